@@ -18,7 +18,7 @@ from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
 from twisted_p2p.nodes.messages import Message, MessageEncoder, Prepared
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 A = "a" * 64
 THREAD_TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test

@@ -18,7 +18,7 @@ from twisted_p2p import compat
 
 PUBLIC = {
     "aio": "AsyncNetwork",
-    "archive.newcomer": "HistoryProgress",
+    "archive.historyreader": "HistoryProgress",
     "blocking": "Network",
     "direct": "Direct",
     "files.words": "Progress",

@@ -30,7 +30,7 @@ LITERALS = {
     "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
     "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
     # Errors that the core sends itself.
-    "core/direct/answering.py": ['"It has answered, but the answer is lost."'],
+    "core/direct/requestserver.py": ['"It has answered, but the answer is lost."'],
     "core/direct/relayed.py": [
         '"It does not admit this peer."',
         '"It was restarted before this arrived. Try again in a moment."',
@@ -47,7 +47,7 @@ LITERALS = {
     "core/invitation.py": ['b"p2p invitation\\n"'],
     "net/landiscovery.py": ['"p2p nearby"'],
     "store/networkstate.py": ['b"p2p key fingerprint"'],
-    "store/parts.py": ['"p2p part {}\\n"'],
+    "store/partfiles.py": ['"p2p part {}\\n"'],
     "run/natstatus.py": ['.secret(f"port {', '} of the router")'],
 }
 

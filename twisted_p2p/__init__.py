@@ -18,7 +18,7 @@ from twisted_p2p import compat  # noqa: E402  # other modules may fail to load o
 compat.install()
 
 from twisted_p2p.networks import (  # noqa: E402  # must follow the import hook
-    ending as ending,  # imported early: exit handlers that are registered before its own run after it
+    exithooks as exithooks,  # imported early: exit handlers that are registered before its own run after it
 )
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.asyncnetwork import AsyncNetwork
     from twisted_p2p.networks.dictionaries import AsyncDictionary, Dictionary
     from twisted_p2p.networks.network import Network
-    from twisted_p2p.nodes.archive.newcomer import HistoryProgress, HistoryReader
+    from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
     from twisted_p2p.nodes.dictionary.changes import Change
     from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
     from twisted_p2p.nodes.direct import Direct
@@ -112,8 +112,8 @@ __all__ = [
 
 # Public names are imported lazily. Importing all of them takes half a second, which is too slow for the `p2p` command.
 _DEFINING_MODULES = {
-    "HistoryProgress": "nodes.archive.newcomer",
-    "HistoryReader": "nodes.archive.newcomer",
+    "HistoryProgress": "nodes.archive.historyreader",
+    "HistoryReader": "nodes.archive.historyreader",
     "AsyncDictionary": "networks.dictionaries",
     "Dictionary": "networks.dictionaries",
     "NodeDictionary": "nodes.dictionary.mapping",

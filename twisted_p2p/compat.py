@@ -130,34 +130,46 @@ MOVED_MODULES: dict[str, str] = {
     "bans": "cli.bans",
     "blocking": "networks.network",
     "catchingup": "nodes.catchingup",
-    "children": "net.children",
+    "children": "net.afterfork",
+    "cli.show": "cli.formatting",
     "cli.tasks": "cli.subcommands",
     "console": "run.console",
     "contacts": "nodes.contacts",
     "core.absence": "core.downtime",
     "core.access": "core.links.access",
     "core.antientropy": "core.broadcast.antientropy",
-    "core.arrivals": "core.links.arrivals",
+    "core.arrivals": "core.links.inboundlimits",
     "core.belonging": "core.joinstate",
     "core.broadcast.bringers": "core.broadcast.sources",
+    "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
+    "core.broadcast.early": "core.broadcast.reorderbuffer",
     "core.broadcast.lateness": "core.broadcast.grafttimeout",
+    "core.broadcast.sent": "core.broadcast.sentindex",
+    "core.broadcast.serving": "core.broadcast.graftserver",
     "core.broadcast.speakers": "core.broadcast.streamlimits",
+    "core.buckets": "core.tokenbuckets",
     "core.catchup": "core.broadcast.catchup",
     "core.conduct": "core.links.penalties",
-    "core.detection": "core.overlay.detection",
+    "core.detection": "core.overlay.failuredetector",
     "core.dials": "core.links.dials",
     "core.digest": "core.directory.digest",
+    "core.direct.answering": "core.direct.requestserver",
+    "core.direct.asking": "core.direct.requestclient",
     "core.direct.letters": "core.direct.relayed",
     "core.direct.outlets": "core.direct.sendqueues",
+    "core.directory.facts": "core.directory.metadata",
     "core.directory.introduction": "core.directory.ownmetadata",
     "core.directory.rations": "core.directory.ratelimits",
     "core.directory.standing": "core.directory.reachability",
     "core.directory.whereabouts": "core.directory.livepeers",
     "core.draw": "core.directory.draw",
-    "core.early": "core.broadcast.early",
+    "core.early": "core.broadcast.reorderbuffer",
+    "core.files.swarm": "core.files.pieceselector",
     "core.flood": "core.overlay.flood",
+    "core.groups": "core.addressgroups",
     "core.join": "core.overlay.join",
     "core.link": "core.links.link",
+    "core.links.arrivals": "core.links.inboundlimits",
     "core.links.conduct": "core.links.penalties",
     "core.links.hints": "core.links.seeds",
     "core.links.pace": "core.links.throttle",
@@ -165,54 +177,81 @@ MOVED_MODULES: dict[str, str] = {
     "core.membership": "core.directory.membership",
     "core.overlay.appointments": "core.overlay.scheduledpunch",
     "core.overlay.betweenhomes": "core.overlay.directlinks",
+    "core.overlay.detection": "core.overlay.failuredetector",
     "core.overlay.doorkeeper": "core.overlay.relayserver",
     "core.overlay.guests": "core.overlay.relayslots",
     "core.overlay.meeting": "core.overlay.merge",
+    "core.overlay.punching": "core.overlay.holepunch",
+    "core.overlay.reach": "core.overlay.dialback",
     "core.pace": "core.links.throttle",
     "core.positions": "core.broadcast.positions",
     "core.promises": "core.broadcast.promises",
     "core.ranges": "core.directory.ranges",
+    "core.routes": "core.dispatch",
     "core.runs": "store.log.runs",
-    "core.serving": "core.broadcast.serving",
-    "core.shares": "store.log.shares",
+    "core.serving": "core.broadcast.graftserver",
+    "core.shares": "store.log.quotas",
     "core.shuffle": "core.overlay.shuffle",
     "core.speakers": "core.broadcast.streamlimits",
-    "core.streamlog": "store.log.streamlog",
+    "core.state": "core.snapshot",
+    "core.streamlog": "store.log.memorylog",
     "core.tree": "core.broadcast.tree",
     "courier": "networks.loopcaller",
     "descriptors": "store.descriptors",
     "direct": "nodes.direct",
-    "ending": "networks.ending",
+    "ending": "networks.exithooks",
     "events": "run.eventswriter",
     "eventsfile": "run.eventsfile",
-    "facts": "core.directory.facts",
+    "facts": "core.directory.metadata",
     "files": "nodes.files",
     "identity": "store.identity",
-    "inquiries": "nodes.inquiries",
+    "inquiries": "nodes.pendingqueries",
     "interfaces": "core.interfaces",
     "joining": "networks.joining",
     "jsonvalues": "nodes.jsonvalues",
     "listeners": "nodes.listeners",
     "messages": "nodes.messages",
+    "net.buffer": "net.buffersize",
+    "net.children": "net.afterfork",
     "net.kept": "net.storage",
     "net.misses": "net.dialerrors",
     "net.nearby": "net.landiscovery",
+    "net.pieces": "net.piecelinks",
     "net.place": "net.listenaddress",
+    "net.recovery": "net.logrecovery",
+    "net.refusals": "net.refusallog",
+    "net.retries": "net.retrylog",
     "net.stranger": "net.wrongprotocol",
     "net.surroundings": "net.discovery",
     "networkkeys": "store.networkkeys",
     "networks.commands": "networks.control",
+    "networks.ending": "networks.exithooks",
+    "networks.reading": "networks.iterators",
     "node": "nodes.node",
+    "nodes.archive.asking": "nodes.archive.client",
     "nodes.archive.census": "nodes.archive.peertable",
     "nodes.archive.mending": "nodes.archive.backfill",
+    "nodes.archive.newcomer": "nodes.archive.historyreader",
+    "nodes.dictionary.answering": "nodes.dictionary.server",
+    "nodes.dictionary.comparing": "nodes.dictionary.rounds",
+    "nodes.dictionary.following": "nodes.dictionary.logfollower",
+    "nodes.dictionary.opened": "nodes.dictionary.loaded",
+    "nodes.dictionary.opening": "nodes.dictionary.registry",
     "nodes.files.asking": "nodes.pull.budget",
+    "nodes.files.disks": "nodes.files.diskthreads",
+    "nodes.files.holders": "nodes.files.partreaders",
+    "nodes.files.seeking": "nodes.files.lookup",
     "nodes.files.taking": "nodes.files.piecerequests",
     "nodes.files.words": "nodes.files.progress",
+    "nodes.inquiries": "nodes.pendingqueries",
+    "nodes.names": "nodes.peernames",
     "nodes.outline": "nodes.topology",
+    "nodes.parts": "nodes.components",
     "nodes.search": "nodes.bootstrap",
+    "nodes.wording": "nodes.usertext",
     "nodethread": "networks.nodethread",
     "operate": "web",
-    "operate.answers": "web.answers",
+    "operate.answers": "web.endpoints",
     "operate.api": "web.api",
     "operate.archive": "run.archive",
     "operate.bar": "cli.progressbar",
@@ -221,7 +260,7 @@ MOVED_MODULES: dict[str, str] = {
     "operate.command": "cli.command",
     "operate.control": "web.control",
     "operate.doctor": "web.monitor.doctor",
-    "operate.figures": "web.monitor.figures",
+    "operate.figures": "web.monitor.timeseries",
     "operate.files": "web.files",
     "operate.findings": "web.monitor.findings",
     "operate.guard": "web.guard",
@@ -229,15 +268,15 @@ MOVED_MODULES: dict[str, str] = {
     "operate.letterbox": "web.monitor.inbox",
     "operate.map": "web.monitor.map",
     "operate.metrics": "web.metrics",
-    "operate.names": "nodes.names",
+    "operate.names": "nodes.peernames",
     "operate.overview": "web.monitor.overview",
-    "operate.owner": "web.owner",
-    "operate.places": "web.running",
+    "operate.owner": "web.admin",
+    "operate.places": "web.registry",
     "operate.rates": "web.monitor.vitals",
     "operate.receipts": "web.receipts",
     "operate.run": "run.foreground",
     "operate.saying": "web.messages",
-    "operate.show": "cli.show",
+    "operate.show": "cli.formatting",
     "operate.site": "web.server",
     "operate.stream": "web.stream",
     "operate.streams": "cli.streams",
@@ -252,42 +291,59 @@ MOVED_MODULES: dict[str, str] = {
     "publishing": "networks.publishing",
     "reader": "nodes.reader",
     "run.athome": "run.natstatus",
+    "run.pasting": "run.invitationinput",
     "shell": "core.shell",
     "signals": "run.signals",
     "sim.homes": "sim.natscenarios",
+    "sim.swarm": "sim.sybil",
     "standardlog": "networks.standardlog",
     "stdin": "run.stdin",
     "store.checkpoints": "store.log.checkpoints",
     "store.database": "store.log.database",
     "store.expiry": "store.log.expiry",
     "store.here": "store.localpeers",
-    "store.holdings": "store.log.holdings",
+    "store.holder": "store.dirlock",
+    "store.holdings": "store.log.summary",
+    "store.invited": "store.invitationstore",
     "store.keptdatabase": "store.sidedatabase",
     "store.keptentries": "store.dictionarydb",
     "store.keptoffers": "store.sharedfilesdb",
     "store.keptsalvage": "store.dbsalvage",
     "store.life": "store.log.cleanshutdown",
     "store.log.clearing": "store.log.compaction",
+    "store.log.holdings": "store.log.summary",
     "store.log.late": "store.log.unindexed",
     "store.log.life": "store.log.cleanshutdown",
     "store.log.mending": "store.log.repair",
+    "store.log.newest": "store.log.linecache",
     "store.log.said": "store.log.uncommitted",
+    "store.log.shares": "store.log.quotas",
+    "store.log.streamlog": "store.log.memorylog",
     "store.log.taken": "store.log.droppedranges",
+    "store.log.turns": "store.log.writer",
     "store.lookup": "store.log.lookup",
-    "store.newest": "store.log.newest",
+    "store.newest": "store.log.linecache",
+    "store.offers": "store.sharedfiles",
+    "store.parts": "store.partfiles",
+    "store.privacy": "store.permissions",
     "store.runs": "store.log.runs",
     "store.salvage": "store.log.salvage",
-    "store.shares": "store.log.shares",
+    "store.shares": "store.log.quotas",
     "store.sqlitelog": "store.log.sqlitelog",
-    "store.streamlog": "store.log.streamlog",
+    "store.streamlog": "store.log.memorylog",
     "store.taken": "store.log.droppedranges",
     "subscriptions": "nodes.callbacks",
     "supervisor": "run.process",
     "tap": "run.process",
     "textinput": "store.textinput",
     "waiters": "nodes.waiters",
+    "web.answers": "web.endpoints",
+    "web.monitor.figures": "web.monitor.timeseries",
     "web.monitor.letterbox": "web.monitor.inbox",
-    "wording": "nodes.wording",
+    "web.owner": "web.admin",
+    "web.reports": "web.taskevents",
+    "web.running": "web.registry",
+    "wording": "nodes.usertext",
 }
 """Old module path -> current path. The value is always the final path, because `python -m` cannot follow a chain."""
 
@@ -301,10 +357,10 @@ RENAMED: dict[str, str] = {
     ),
     "cli.command": "Task=SubcommandHandler",
     "cli.files": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
+    "cli.formatting": "trip_text=format_rtt",
     "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
     "cli.screen": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
     "cli.sending": "whole=read_single_message",
-    "cli.show": "trip_text=format_rtt",
     "cli.streams": (
         "Unread=OutputClosed Unwritable=OutputError fill_streams=open_missing_streams abandon=redirect_to_devnull"
     ),
@@ -315,6 +371,10 @@ RENAMED: dict[str, str] = {
         "Withdrawn=RequestCancelled Seen=ReceiptUpdate Polled=PollUpdate Refused=AdmissionRefused Renew=ReplaceCore "
         "Talked=DirectEvent Last=Notification Connect=ConnectionAction around_commit=split_at_commit "
         "WriteLines.passed_on=forwarded Dial.besides=excluded Dial.answers=as_server OpenTunnel.answers=as_server"
+    ),
+    "core.addressgroups": (
+        "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
+        "is_nobodys=is_unusable_address in_zone=with_zone"
     ),
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
@@ -339,8 +399,7 @@ RENAMED: dict[str, str] = {
         "CatchUp.behind=on_remote_position CatchUp.progressed=on_progress CatchUp.lost=on_link_lost "
         "CatchUp.arrived_early=on_out_of_order"
     ),
-    "core.broadcast.delivered_questions": "DeliveredQuestions=DeliveredPolls",
-    "core.broadcast.early": "Held=BufferedBundle Early=ReorderBuffer",
+    "core.broadcast.deliveredpolls": "DeliveredQuestions=DeliveredPolls",
     "core.broadcast.flow": (
         "Flow=LinkFlow Sender=BundleSender LinkFlow.moved=unannounced LinkFlow.grafts_heard=grafts_received "
         "LinkFlow.level=mark_level LinkFlow.level_on_all=mark_all_level LinkFlow.brought=on_bundle_received "
@@ -353,6 +412,7 @@ RENAMED: dict[str, str] = {
         "Grafts=GraftBatcher GraftBatcher.spread=push GraftBatcher.lateness=graft_timeout GraftBatcher.asks=requests "
         "GraftBatcher.ask=request GraftBatcher.tell_level=notify_level GraftBatcher.stay_eager=request_eager"
     ),
+    "core.broadcast.graftserver": "Serving=GraftServer GraftServer.spread=push",
     "core.broadcast.grafttimeout": (
         "Lateness=GraftTimeout GraftTimeout.measured=add_sample GraftTimeout.came=on_unrequested_bundle "
         "GraftTimeout.made_eager=on_made_eager GraftTimeout.asked=on_request GraftTimeout.came_again=on_duplicate "
@@ -383,8 +443,8 @@ RENAMED: dict[str, str] = {
         "Refusals=RefusedBundles RefusedBundles.concern=has_origin RefusedBundles.stops=blocks "
         "RefusedBundles.take_news=take_recent"
     ),
-    "core.broadcast.sent": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
-    "core.broadcast.serving": "Serving=GraftServer GraftServer.spread=push",
+    "core.broadcast.reorderbuffer": "Held=BufferedBundle Early=ReorderBuffer",
+    "core.broadcast.sentindex": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
     "core.broadcast.sources": (
         "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
         "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
@@ -400,24 +460,23 @@ RENAMED: dict[str, str] = {
         "HELD=MAX_BUFFERED_BYTES ANSWERS=MAX_RESPONSE_BYTES SPARE=SPARE_SHORT_IDS short=short_id "
         "Carried=CarriedRequest Waves.spread=push Waves.carry_questions=set_poll_handlers Waves.gone=on_link_lost"
     ),
-    "core.buckets": "Bucket=OverdraftBucket OverdraftBucket.missing=seconds_overdrawn TokenBuckets.give_back=refund",
-    "core.direct.answering": (
-        "OPEN=MAX_OPEN_PER_PEER OPEN_ALL=MAX_OPEN_REQUESTS BYTES_ALL=MAX_OPEN_BYTES Held=IncomingRequest "
-        "Answering=RequestServer IncomingRequest.waits=queued RequestServer.outlets=send_queues "
-        "RequestServer.lost=on_link_lost"
+    "core.direct.relayed": (
+        "Letters=RelayedMessaging RelayedMessaging.outlets=send_queues "
+        "RelayedMessaging.on_doubt=on_delivery_uncertain RelayedMessaging.on_no_way=on_no_route "
+        "RelayedMessaging.refuse_old_questions=refuse_old_requests RelayedMessaging.way_to=relayed_link_to "
+        "RelayedMessaging.lost=on_link_lost RelayedMessaging.put=seal"
     ),
-    "core.direct.asking": (
+    "core.direct.requestclient": (
         "UNDER_WAY=MAX_IN_FLIGHT Question=OutgoingRequest Talk=RequestChannel Asking=RequestClient "
         "OutgoingRequest.again_at=resend_at RequestChannel.door=relay RequestChannel.vain=failed_relays "
         "RequestClient.outlets=send_queues RequestClient.way_to=relayed_link_to RequestClient.talks=channels "
         "RequestClient.opened=on_link_opened RequestClient.failed=on_dial_failed "
         "RequestClient.returned=on_relay_failed RequestClient.lost=on_link_lost"
     ),
-    "core.direct.relayed": (
-        "Letters=RelayedMessaging RelayedMessaging.outlets=send_queues "
-        "RelayedMessaging.on_doubt=on_delivery_uncertain RelayedMessaging.on_no_way=on_no_route "
-        "RelayedMessaging.refuse_old_questions=refuse_old_requests RelayedMessaging.way_to=relayed_link_to "
-        "RelayedMessaging.lost=on_link_lost RelayedMessaging.put=seal"
+    "core.direct.requestserver": (
+        "OPEN=MAX_OPEN_PER_PEER OPEN_ALL=MAX_OPEN_REQUESTS BYTES_ALL=MAX_OPEN_BYTES Held=IncomingRequest "
+        "Answering=RequestServer IncomingRequest.waits=queued RequestServer.outlets=send_queues "
+        "RequestServer.lost=on_link_lost"
     ),
     "core.direct.sendqueues": (
         "KEPT=LINK_LINGER KINDLY=GRACEFUL_REASONS Outgoing=QueuedFrame Outlets=SendQueues "
@@ -431,7 +490,6 @@ RENAMED: dict[str, str] = {
         "TransferLinks.lost=on_link_lost TransferLinks.failed=on_dial_failed"
     ),
     "core.directory.entry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
-    "core.directory.facts": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
     "core.directory.livepeers": (
         "Whereabouts=LivePeerIndex LivePeerIndex.home=public_ip LivePeerIndex.guests=relay_clients "
         "LivePeerIndex.moved=clear_dial_results LivePeerIndex.not_found=mark_unreached "
@@ -446,6 +504,7 @@ RENAMED: dict[str, str] = {
         "Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
         "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates"
     ),
+    "core.directory.metadata": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
     "core.directory.ownmetadata": "Introduction=MetadataPublisher",
     "core.directory.presence": (
         "Presence=PresenceHistory PresenceHistory.said=bundle_count PresenceHistory.came=record_arrival "
@@ -464,6 +523,7 @@ RENAMED: dict[str, str] = {
         "PUNCHES=PUNCH_LEVEL OPEN=REACHABLE door_name=relay_name hidden=behind_nat standing_of=parse_reachability "
         "more_of=encode_reachability Reachability.doors=relays Reachability.at=public_ip Reachability.names=has_relay"
     ),
+    "core.dispatch": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line FrameDispatcher.frame=dispatch_frame",
     "core.downtime": (
         "Absence=DowntimeEstimator DowntimeEstimator.is_believed=is_confirmed DowntimeEstimator.has_begun=has_started "
         "DowntimeEstimator.has_met=has_linked DowntimeEstimator.begin=start "
@@ -474,14 +534,10 @@ RENAMED: dict[str, str] = {
         "PIECE=MIN_PIECE_SIZE PIECES=TARGET_PIECE_COUNT PIECE_MAX=MAX_PIECE_SIZE PIECES_MAX=MAX_PIECE_COUNT "
         "HASH=HASH_SIZE count_of=piece_count"
     ),
-    "core.files.swarm": (
+    "core.files.pieceselector": (
         "LIES=MAX_BAD_PIECES SLOW=SLOW_PIECE_TIMEOUT Swarm=PieceSelector Proposals=PieceProposer "
         "PieceSelector.is_liar=is_rejected PieceSelector.has=set_holder PieceSelector.gone=remove_holder "
         "PieceSelector.came=on_piece"
-    ),
-    "core.groups": (
-        "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
-        "is_nobodys=is_unusable_address in_zone=with_zone"
     ),
     "core.health": (
         "Health=LocalHealth LocalHealth.most=max_score LocalHealth.woke=record_lag LocalHealth.worse=degrade "
@@ -511,17 +567,17 @@ RENAMED: dict[str, str] = {
         "Access=AccessRules admission=admission_proof PeerList.names=matches AccessRules.is_listed=has_lists "
         "AccessRules.listed_against=list_refusal AccessRules.admits_letters=admits_relayed"
     ),
-    "core.links.arrivals": (
-        "Arrivals=InboundLimiter of_largest=oldest_of_largest_group InboundLimiter.is_too_often=exceeds_rate "
-        "InboundLimiter.came=register InboundLimiter.make_room=choose_eviction InboundLimiter.opened=on_opened "
-        "InboundLimiter.gone=on_closed"
-    ),
     "core.links.dials": (
         "Ration=FailedDialLimiter Dials=DialTracker FailedDialLimiter.is_sensible=is_plausible "
         "FailedDialLimiter.may=allows FailedDialLimiter.may_any=allows_any FailedDialLimiter.begun=charge "
         "FailedDialLimiter.found=refund DialTracker.ration=limiter DialTracker.may=allows "
         "DialTracker.may_any=allows_any DialTracker.was_in_vain=failed_recently "
         "DialTracker.shorten_pause=shorten_backoff DialTracker.forgive=clear_backoffs"
+    ),
+    "core.links.inboundlimits": (
+        "Arrivals=InboundLimiter of_largest=oldest_of_largest_group InboundLimiter.is_too_often=exceeds_rate "
+        "InboundLimiter.came=register InboundLimiter.make_room=choose_eviction InboundLimiter.opened=on_opened "
+        "InboundLimiter.gone=on_closed"
     ),
     "core.links.link": (
         "Purpose=LinkPurpose FOR_PIECES=PIECE_PURPOSES APART=DEDICATED_PURPOSES Attempt=DialAttempt Timing=LinkTiming "
@@ -553,18 +609,31 @@ RENAMED: dict[str, str] = {
         "Pace=LinkThrottle LinkThrottle.read=count_lines LinkThrottle.control=count_control "
         "LinkThrottle.talk=count_direct"
     ),
-    "core.overlay.detection": (
+    "core.overlay.dialback": (
+        "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
+        "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
+        "ReachabilityMonitor.moved=on_address_changed ReachabilityMonitor.neighbour_up=on_neighbour_up "
+        "ReachabilityMonitor.neighbour_down=on_neighbour_down ReachabilityMonitor.back_failed=on_dial_back_failed"
+    ),
+    "core.overlay.directlinks": (
+        "TARGET=DIRECT_LINKS_TARGET MOST=MAX_DIRECT_LINKS BetweenHomes=DirectLinks DirectLinks.direct=link_count "
+        "DirectLinks.look_soon=search_soon DirectLinks.up=on_neighbour_up DirectLinks.failed=on_punch_failed"
+    ),
+    "core.overlay.failuredetector": (
         "Detection=FailureDetector Suspicion.ours=failed_dials Suspicion.theirs=confirmations "
         "FailureDetector.doubt=raise_probe_rate FailureDetector.meet_genesis=probe_vacant_genesis "
         "FailureDetector.miss=on_bundles_unavailable FailureDetector.opened=on_link_opened "
         "FailureDetector.failed=on_dial_failed FailureDetector.link_lost=on_link_lost "
         "FailureDetector.late=on_ping_late FailureDetector.look_for=set_genesis_addresses"
     ),
-    "core.overlay.directlinks": (
-        "TARGET=DIRECT_LINKS_TARGET MOST=MAX_DIRECT_LINKS BetweenHomes=DirectLinks DirectLinks.direct=link_count "
-        "DirectLinks.look_soon=search_soon DirectLinks.up=on_neighbour_up DirectLinks.failed=on_punch_failed"
-    ),
     "core.overlay.flood": "Flood=MembershipFlood MembershipFlood.pass_on=forward",
+    "core.overlay.holepunch": (
+        "Punching=HolePuncher HolePuncher.on_vain=on_failed HolePuncher.is_able=is_supported "
+        "HolePuncher.may_meet=can_reach HolePuncher.may_dial=may_punch HolePuncher.meet=connect "
+        "HolePuncher.opened=on_relay_link_opened HolePuncher.lost=on_relay_link_lost "
+        "HolePuncher.answered=on_relay_response HolePuncher.met=on_connected HolePuncher.not_met=on_connect_failed "
+        "HolePuncher.called=on_punch_request"
+    ),
     "core.overlay.join": (
         "Join=JoinProcedure JoinProcedure.done=finish JoinProcedure.is_let_in=is_being_admitted "
         "JoinProcedure.dial_failed=on_dial_failed JoinProcedure.lost=on_link_lost JoinProcedure.opened=on_link_opened"
@@ -577,19 +646,6 @@ RENAMED: dict[str, str] = {
         "Overlay.stand_still=set_leaving Overlay.guests=nat_neighbours Overlay.is_guest=is_nat_neighbour "
         "Overlay.look_soon=refill_soon Overlay.room=capacity Overlay.ask=request_neighbour "
         "Overlay.opened=on_link_opened Overlay.dial_failed=on_dial_failed Overlay.lost=on_link_lost"
-    ),
-    "core.overlay.punching": (
-        "Punching=HolePuncher HolePuncher.on_vain=on_failed HolePuncher.is_able=is_supported "
-        "HolePuncher.may_meet=can_reach HolePuncher.may_dial=may_punch HolePuncher.meet=connect "
-        "HolePuncher.opened=on_relay_link_opened HolePuncher.lost=on_relay_link_lost "
-        "HolePuncher.answered=on_relay_response HolePuncher.met=on_connected HolePuncher.not_met=on_connect_failed "
-        "HolePuncher.called=on_punch_request"
-    ),
-    "core.overlay.reach": (
-        "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
-        "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
-        "ReachabilityMonitor.moved=on_address_changed ReachabilityMonitor.neighbour_up=on_neighbour_up "
-        "ReachabilityMonitor.neighbour_down=on_neighbour_down ReachabilityMonitor.back_failed=on_dial_back_failed"
     ),
     "core.overlay.relayserver": (
         "PATIENCE=PUNCH_TIMEOUT CALLS=MAX_RENDEZVOUS ASKED_BURST=PUNCH_REQUEST_BURST "
@@ -616,14 +672,16 @@ RENAMED: dict[str, str] = {
         "RestartState.absence=downtime RestartState.meet=confirm_clock RestartState.keep=persist "
         "RestartState.keep_anchors=persist_anchors"
     ),
-    "core.routes": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line FrameDispatcher.frame=dispatch_frame",
     "core.shell": "Told=ApplicationEvent Tally=ShellCounters ShellCounters.committed=count_commit",
-    "core.state": (
+    "core.snapshot": (
         "State=PeerSnapshot is_told=is_synchronised PeerSnapshot.is_told=is_synchronised "
         "PeerSnapshot.in_vain=failed_dial_backs"
     ),
     "core.timers": (
         "Timers=TimerHeap Timer.judges=detects_failure TimerHeap.go_on=continue_from TimerHeap.use_wake=fire_flexible"
+    ),
+    "core.tokenbuckets": (
+        "Bucket=OverdraftBucket OverdraftBucket.missing=seconds_overdrawn TokenBuckets.give_back=refund"
     ),
     "core.turn": (
         "Turn=TurnContext TurnContext.tell=notify TurnContext.pass_on=forward TurnContext.room=payload_budget "
@@ -637,6 +695,10 @@ RENAMED: dict[str, str] = {
     "core.wire.signed": "letter_head=relayed_header read_letter=parse_relayed",
     "errors": "FIND_OWN=FIND_RUNNING_ADVICE",
     "net.admission": "Admission=NetworkAdmission",
+    "net.afterfork": (
+        "ELSEWHERE=FORKED_CHILD_ERROR in_children=register_fork_hook is_left_behind=stays_with_parent "
+        "notice=check_for_fork keep_for_ever=leak_object"
+    ),
     "net.banlist": (
         "BanList.standing=active_bans BanList.times=expiry_times BanList.use=replace_all "
         "BanList.clock_set=on_clock_step"
@@ -645,14 +707,10 @@ RENAMED: dict[str, str] = {
         "LINES=MAX_LINES REMEMBERED=MAX_RECENT_LINES Budget=LogBudget Recent=RepeatFilter "
         "LogBudget.unlogged=suppressed LogBudget.look=advance_period RepeatFilter.has=is_recent BoundedLog.say=emit"
     ),
-    "net.buffer": (
+    "net.buffersize": (
         "LITTLE=MIN_BUFFER_SIZE LONG=LONG_LINE_BYTES SOON=FAST_DRAIN_SECONDS LATE=SLOW_DRAIN_SECONDS "
         "Buffer=AdaptiveBuffer AdaptiveBuffer.of=for_transport AdaptiveBuffer.read=on_read "
         "AdaptiveBuffer.filled=on_full AdaptiveBuffer.emptied=on_drained"
-    ),
-    "net.children": (
-        "ELSEWHERE=FORKED_CHILD_ERROR in_children=register_fork_hook is_left_behind=stays_with_parent "
-        "notice=check_for_fork keep_for_ever=leak_object"
     ),
     "net.clocks": (
         "STEP=MIN_CLOCK_STEP PERIOD=CHECK_INTERVAL steady=monotonic_time boot=boot_number make_steady=make_monotonic "
@@ -695,6 +753,10 @@ RENAMED: dict[str, str] = {
         "ListenAddress.forsake=close_after_fork"
     ),
     "net.listening": "bounded=limit_connections ClaimedPort=ExclusivePort BoundedDoor=ConnectionLimitFactory",
+    "net.logrecovery": (
+        "RECOVER_FIRST=INITIAL_RETRY_DELAY RECOVER_MAX=MAX_RETRY_DELAY Recovery=LogRecovery "
+        "LogRecovery.waiting=retry_timer LogRecovery.failed=on_failure LogRecovery.works=on_recovered"
+    ),
     "net.ownaddress": (
         "NOWHERE=OFFLINE_ADDRESS GROUP=DISCOVERY_GROUP EVERY=CHECK_INTERVAL OwnAddress=AddressMonitor "
         "AddressMonitor.look=refresh"
@@ -703,7 +765,7 @@ RENAMED: dict[str, str] = {
         "Read=ReadPartFunction Part=ServedPart Find=FindPartFunction Question=PieceLinkRequest "
         "Given=PieceResponseHeader"
     ),
-    "net.pieces": (
+    "net.piecelinks": (
         "CHUNK=CHUNK_SIZE AHEAD=READ_AHEAD_CHUNKS DISK_PATIENCE=DISK_TIMEOUT FOREIGN_MAX=MAX_IGNORED_LINES "
         "QUESTIONS=MAX_QUEUED_REQUESTS QUESTIONS_LEAST=MIN_REQUEST_WINDOW ASKED_PATIENCE=RESPONSE_TIMEOUT "
         "IDLE=IDLE_TIMEOUT UNUSED=UNUSED_TIMEOUT OPEN_PATIENCE=OPEN_TIMEOUT PieceLink.received=on_data "
@@ -716,11 +778,7 @@ RENAMED: dict[str, str] = {
         "Mapped=PortMapping OldRouter=PcpUnsupported Asker=PortMappingClient News=AnnouncementListener "
         "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram"
     ),
-    "net.recovery": (
-        "RECOVER_FIRST=INITIAL_RETRY_DELAY RECOVER_MAX=MAX_RETRY_DELAY Recovery=LogRecovery "
-        "LogRecovery.waiting=retry_timer LogRecovery.failed=on_failure LogRecovery.works=on_recovered"
-    ),
-    "net.refusals": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
+    "net.refusallog": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
     "net.relay": (
         "IDLE=CIRCUIT_IDLE_TIMEOUT Pace=CircuitRateLimiter Splice=CircuitEnd Tunnel.received=on_data "
         "CircuitEnd.received=on_data Tunnel.pause=on_congested CircuitEnd.pause=on_congested Tunnel.go_on=on_drained "
@@ -729,7 +787,7 @@ RENAMED: dict[str, str] = {
         "Tunnel.begin=connect_protocol"
     ),
     "net.resolver": "AT_ONCE=MAX_CONCURRENT_LOOKUPS PATIENCE=LOOKUP_TIMEOUT",
-    "net.retries": (
+    "net.retrylog": (
         "FIRST=UNTHROTTLED_FAILURES PERIOD=REPEAT_INTERVAL Repeats=RepeatedFailures "
         "RepeatedFailures.is_last_single=is_last_unthrottled RetryLog.failed=on_failure RetryLog.joined=on_joined"
     ),
@@ -753,8 +811,9 @@ RENAMED: dict[str, str] = {
     ),
     "networks.control": "take_commands=open_control_socket",
     "networks.dictionaries": "Face=DictionaryT",
-    "networks.ending": "at_end=call_at_exit",
+    "networks.exithooks": "at_end=call_at_exit",
     "networks.interruptible": "SLICE=SIGNAL_CHECK_INTERVAL",
+    "networks.iterators": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
     "networks.joining": (
         "Joining=PendingJoin Joins=JoinTracker PendingJoin.finds=uses_discovery JoinTracker.changed=on_change"
     ),
@@ -769,15 +828,14 @@ RENAMED: dict[str, str] = {
         "Begun=PendingCall ReactorThread.over=make_stopped_error ReactorThread.is_own=is_current "
         "ReactorThread.do=call_sync ReactorThread.ask=call_cancellable ReactorThread.forsake=close_after_fork"
     ),
-    "networks.reading": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
     "networks.standardlog": "NAME=LOGGER_NAME",
     "networks.threadcaller": "THREADS=MAX_HANDLER_THREADS FOR_EACH=MAX_THREADS_PER_PEER AGAIN=THREAD_RETRY_DELAY",
     "networks.threadedpeer": "ThreadedPeer.life=node_thread ThreadedPeer.face=facade",
-    "nodes.archive.asking": (
+    "nodes.archive.backfill": "Mender=ArchiveBackfill",
+    "nodes.archive.client": (
         "BadArchive=nodes.archive.selection:BadArchive Asker=ArchiveClient Signed=SignedBundle place_of=position_of "
         "ArchiveClient.held=inventory"
     ),
-    "nodes.archive.backfill": "Mender=ArchiveBackfill",
     "nodes.archive.database": (
         "Page=StoredPage OtherCopy=CursorMismatch Database=ArchiveDatabase ArchiveDatabase.know=store_metadata "
         "ArchiveDatabase.held=inventory"
@@ -785,8 +843,8 @@ RENAMED: dict[str, str] = {
     "nodes.archive.drivers": (
         "DatabaseAway=DatabaseUnavailable Driver=DatabaseDriver DatabaseDriver.is_there=is_same_file"
     ),
+    "nodes.archive.historyreader": "LATE=MAX_ARCHIVE_LAG",
     "nodes.archive.merging": "Merger=ArchiveMerger",
-    "nodes.archive.newcomer": "LATE=MAX_ARCHIVE_LAG",
     "nodes.archive.pages": (
         "FILLING=nodes.wireerrors:ARCHIVE_FILLING WRONG=nodes.wireerrors:ARCHIVE_BAD_REQUEST Answer=PageBlock "
         "Held=InventoryReply PageQuestion=PageRequest RangesQuestion=RangesRequest HeldQuestion=InventoryRequest "
@@ -822,35 +880,39 @@ RENAMED: dict[str, str] = {
         "NOBODY=nodes.wireerrors:NO_HANDLER Callbacks=CallbackRegistry CallbackRegistry.answer_by=set_handler "
         "CallbackRegistry.answering=handler_for"
     ),
-    "nodes.contacts": "Contacts.told=on_change",
-    "nodes.dictionary.answering": (
-        "BUSY=nodes.wireerrors:DICTIONARY_BUSY FULL=nodes.wireerrors:DICTIONARY_FULL Answering=DictionaryServer "
-        "AT_ONCE=MAX_CONCURRENT_PEERS"
+    "nodes.components": (
+        "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
+        "NodeComponents.outline=topology"
     ),
+    "nodes.contacts": "Contacts.told=on_change",
     "nodes.dictionary.antientropy": "AntiEntropy=DictionaryAntiEntropy STALL=STALL_TIMEOUT",
     "nodes.dictionary.changes": "Changes=ChangeQueue AT_ONCE=CHANGES_PER_TURN",
-    "nodes.dictionary.comparing": (
-        "check_progress=nodes.dictionary.exchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
-        "NO_ROOM=REPLICA_FULL DictionaryRounds.know=add_holder"
-    ),
     "nodes.dictionary.entries": (
         "Entries=LwwMap LAST=MAX_STAMP ROOM=MEMORY_LIMIT sum_of=entry_hash LwwMap.take=merge LwwMap.sums=part_hashes"
     ),
     "nodes.dictionary.exchange": "Page=PageReply Sums=HashesReply Exchange=ReplicaExchange",
-    "nodes.dictionary.following": "Batch=WriteBatch",
-    "nodes.dictionary.opened": (
+    "nodes.dictionary.loaded": (
         "Opened=LoadedDictionary LoadedDictionary.answering=server LoadedDictionary.comparing=rounds "
         "LoadedDictionary.is_kept=is_pinned LoadedDictionary.keep=pin LoadedDictionary.face=facade "
         "LoadedDictionary.has_faces=has_facades"
     ),
-    "nodes.dictionary.opening": (
-        "Dictionaries=DictionaryRegistry PERIOD=ANTI_ENTROPY_INTERVAL DictionaryRegistry.keep=pin"
-    ),
+    "nodes.dictionary.logfollower": "Batch=WriteBatch",
     "nodes.dictionary.pages": "Packer=PageBuilder",
     "nodes.dictionary.persistence": "Persistence=ReplicaPersistence",
+    "nodes.dictionary.registry": (
+        "Dictionaries=DictionaryRegistry PERIOD=ANTI_ENTROPY_INTERVAL DictionaryRegistry.keep=pin"
+    ),
     "nodes.dictionary.replica": (
         "Write=LocalWrite Replica.room=memory_limit Replica.learn=merge Replica.forget=remove_listener "
         "Replica.failed=log_failure"
+    ),
+    "nodes.dictionary.rounds": (
+        "check_progress=nodes.dictionary.exchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
+        "NO_ROOM=REPLICA_FULL DictionaryRounds.know=add_holder"
+    ),
+    "nodes.dictionary.server": (
+        "BUSY=nodes.wireerrors:DICTIONARY_BUSY FULL=nodes.wireerrors:DICTIONARY_FULL Answering=DictionaryServer "
+        "AT_ONCE=MAX_CONCURRENT_PEERS"
     ),
     "nodes.direct": (
         "LOGGED=FAILURE_LOG_LIMIT Directs=DirectMessaging Respond=DirectHandler DirectMessaging.told=on_core_event "
@@ -865,7 +927,7 @@ RENAMED: dict[str, str] = {
         "OWN_MAX=MAX_DEDICATED_LINKS LINGER=LINGER_TIME Connections=PieceLinkPool PieceLinkPool.begin=acquire "
         "PieceLinkPool.end=release"
     ),
-    "nodes.files.disks": (
+    "nodes.files.diskthreads": (
         "THREADS=MAX_THREADS IDLE=THREAD_IDLE_TIMEOUT STUCK=STUCK_TIMEOUT STUCK_MAX=STUCK_FOLDER_THRESHOLD "
         "Disks=DiskThreadPool DiskThreadPool.do=submit DiskThreadPool.run=submit_steps "
         "DiskThreadPool.soon=submit_and_wait"
@@ -879,9 +941,10 @@ RENAMED: dict[str, str] = {
         "MEMORY_MAX=MAX_IN_MEMORY_BYTES BytesComing=MemoryTarget Files=FileManager said_of=descriptor_of "
         "listed=listing_entry place_of=destination_path begin_part=open_part_file"
     ),
-    "nodes.files.holders": "LINK_AGAIN=LINK_RETRY_DELAY Own=LocalPartReader Holder=RemotePartReader",
     "nodes.files.index": "PREFIX=PREFIX_LENGTH ENTRIES=MAX_INDEX_ENTRIES BEFORE=ENTRIES_BEFORE Indexes=IndexCache",
     "nodes.files.jobs": "HOLDERS=MAX_ACTIVE_HOLDERS",
+    "nodes.files.lookup": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
+    "nodes.files.partreaders": "LINK_AGAIN=LINK_RETRY_DELAY Own=LocalPartReader Holder=RemotePartReader",
     "nodes.files.piecerequests": (
         "LANES=MIN_LANES LANES_MAX=MAX_LANES AHEAD=MAX_BYTES_IN_FLIGHT QUICK=FAST_PIECE_TIME SLOW=SLOW_PIECE_TIME "
         "NEWS=BITMAP_REFRESH_INTERVAL NEWS_PIECES=BITMAP_PIECES_PER_SECOND IDLE=IDLE_POLL_INTERVAL "
@@ -893,7 +956,6 @@ RENAMED: dict[str, str] = {
         "AGAIN_FIRST=INITIAL_POLL_DELAY AGAIN_MAX=MAX_POLL_DELAY TOLD_MAX=MAX_NOTICES FileReceipts.seeking=finder "
         "FileReceipts.has_all=on_completion_notice"
     ),
-    "nodes.files.seeking": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
     "nodes.files.serving": (
         "BUSY=nodes.wireerrors:FILE_SERVER_BUSY NOT_HELD=nodes.wireerrors:FILE_NOT_HELD BLOCK=BLOCK_SIZE "
         "Serving=FileServer FileServer.dial_by=set_dialler FileServer.tell_of_whole=set_completion_handler "
@@ -901,21 +963,17 @@ RENAMED: dict[str, str] = {
         "FileServer.whole=complete_offers FileServer.whole_lately=cached_complete_offers"
     ),
     "nodes.files.waiting": "Bell=WakeupEvent in_steps=run_in_steps WakeupEvent.ring=notify",
-    "nodes.inquiries": (
-        "Inquiries=PendingQueries PendingQueries.seen=on_receipt PendingQueries.polled=on_poll_update "
-        "PendingQueries.begin=who_has"
-    ),
     "nodes.jsonvalues": "DEPTH=MAX_NESTING_DEPTH plain=to_plain_json",
     "nodes.listeners": (
         "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
     ),
     "nodes.messages": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
-    "nodes.names": "NobodyCalled=PeerLookupError",
     "nodes.neighbourwait": "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT",
     "nodes.outbox": "WINDOW=SEND_WINDOW TURN=MAX_BYTES_PER_TURN PAUSE=BACKPRESSURE_DELAY",
-    "nodes.parts": (
-        "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
-        "NodeComponents.outline=topology"
+    "nodes.peernames": "NobodyCalled=PeerLookupError",
+    "nodes.pendingqueries": (
+        "Inquiries=PendingQueries PendingQueries.seen=on_receipt PendingQueries.polled=on_poll_update "
+        "PendingQueries.begin=who_has"
     ),
     "nodes.pull.budget": "Budget=RequestBudget Slot=RequestSlot",
     "nodes.pull.failures": "Unsupported=UnsupportedRequest",
@@ -928,7 +986,7 @@ RENAMED: dict[str, str] = {
     "nodes.topology": (
         "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source"
     ),
-    "nodes.wording": (
+    "nodes.usertext": (
         "LONGEST=MAX_SHOWN_CHARACTERS why_not_joined=explain_join_failure who_can_use=invitation_notice "
         "ONE_WAY=LOOPBACK_WARNING nobody_here=explain_alone composed=normalise_name is_same=is_same_name "
         "readable=sanitise_text"
@@ -944,12 +1002,12 @@ RENAMED: dict[str, str] = {
         "DONE=EXIT_SUCCESS NO=EXIT_FAILURE WRONG_USE=EXIT_USAGE NO_PEER=EXIT_NO_PEER INTERRUPTED=EXIT_INTERRUPTED"
     ),
     "run.interrupts": "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt",
+    "run.invitationinput": "LONGEST=MAX_PASTE_SIZE",
     "run.natstatus": (
         "AtHome=NatStatusReporter interface_at_home=interface_for_port_mapping NatStatusReporter.change=on_change"
     ),
     "run.optionhints": "Known=KnownOptions check_words=check_arguments KnownOptions.meant_by=suggest",
     "run.options": "ACCESS=ACCESS_OPTIONS ONCE=SINGLE_USE_OPTIONS",
-    "run.pasting": "LONGEST=MAX_PASTE_SIZE",
     "run.process": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
     "run.signals": "Signals=SignalHandlers SignalHandlers.end_once=install_shutdown_guard",
     "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
@@ -963,10 +1021,10 @@ RENAMED: dict[str, str] = {
         "KeptEntries=DictionaryDatabase Row=DictionaryRow BATCH=READ_BATCH_SIZE DictionaryDatabase.is_over=is_closed "
         "DictionaryDatabase.handed_over=hand_over"
     ),
+    "store.dirlock": "holder_of=lock_holder_pid take=acquire_lock",
     "store.filenames": "unusable_part=invalid_windows_component",
-    "store.holder": "holder_of=lock_holder_pid take=acquire_lock",
     "store.identity": "is_exact=verify_cofactorless",
-    "store.invited": "Invited=InvitationStore InvitationStore.keep=save",
+    "store.invitationstore": "Invited=InvitationStore InvitationStore.keep=save",
     "store.localpeers": (
         "Here=LocalPeerRegistry MOST=MAX_ADDRESSES LocalPeerRegistry.enter=register "
         "LocalPeerRegistry.leave=unregister LocalPeerRegistry.others=find_peers "
@@ -988,14 +1046,14 @@ RENAMED: dict[str, str] = {
     "store.log.droppedranges": "pass_front=trim_front is_any=has_ranges",
     "store.log.expiry": "Expiry=RetentionEnforcer RetentionEnforcer.has_runs=has_dropped_ranges",
     "store.log.forgotten": "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN",
-    "store.log.holdings": (
-        "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
-        "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
-        "LogSummary.name=stream_by_id"
-    ),
     "store.log.index": "some_peers=read_recent_peers",
-    "store.log.newest": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
+    "store.log.linecache": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
+    "store.log.memorylog": "ROOM=EVICTION_DIVISOR",
     "store.log.opening": "catch_up=_catch_up",
+    "store.log.quotas": (
+        "Part=OriginUsage Shares=OriginShares OriginShares.enter=add_stream OriginShares.leave=remove_stream "
+        "OriginShares.grew=mark_grown OriginShares.payers=over_share OriginUsage.is_over=exceeds_share"
+    ),
     "store.log.reading": "Open=OpenIndex Reading=LogReader",
     "store.log.records": (
         "Turn=TurnChanges Record=SegmentRecord Entry=EntryRow Peer=StoredPeer sum_of=line_checksum "
@@ -1014,30 +1072,30 @@ RENAMED: dict[str, str] = {
         "number_at=segment_number segments_of=list_segments SegmentFiles.name=path_of SegmentFiles.cut=truncate "
         "SegmentFiles.go_on_at=resume_at"
     ),
-    "store.log.shares": (
-        "Part=OriginUsage Shares=OriginShares OriginShares.enter=add_stream OriginShares.leave=remove_stream "
-        "OriginShares.grew=mark_grown OriginShares.payers=over_share OriginUsage.is_over=exceeds_share"
-    ),
     "store.log.sqlitelog": "SPARE_AN_HOUR=EXPIRY_SLACK_PER_HOUR",
-    "store.log.streamlog": "ROOM=EVICTION_DIVISOR",
-    "store.log.turns": (
-        "Turns=TurnWriter TurnWriter.said=uncommitted TurnWriter.late=unindexed TurnWriter.is_clearing=may_compact "
-        "TurnWriter.take_over=update_index TurnWriter.let_go=close"
+    "store.log.summary": (
+        "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
+        "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
+        "LogSummary.name=stream_by_id"
     ),
     "store.log.uncommitted": "Said=UncommittedWrites UncommittedWrites.is_any=has_changes",
     "store.log.unindexed": (
         "Late=UnindexedWrites Placed=LocatedEntry placed=locate_entries insert=insert_entries "
         "UnindexedWrites.is_in=is_inserted UnindexedWrites.is_any=has_changes"
     ),
+    "store.log.writer": (
+        "Turns=TurnWriter TurnWriter.said=uncommitted TurnWriter.late=unindexed TurnWriter.is_clearing=may_compact "
+        "TurnWriter.take_over=update_index TurnWriter.let_go=close"
+    ),
     "store.networkkeys": (
         "HOW=KEYGEN_ADVICE KEY_BYTES=MIN_KEY_BYTES check_whole=check_not_concatenated may_be_two=may_be_two_keys"
     ),
-    "store.offers": (
+    "store.partfiles": "PART=PART_SUFFIX parts_of=part_paths explained=file_errors",
+    "store.permissions": "advice=permission_advice",
+    "store.sharedfiles": (
         "STEP=HASH_STEP_BYTES FRESH=CTIME_GRANULARITY_NS State=FileStat hash_part=hash_range FileStat.fits=matches "
         "FileStat.proves=proves_unchanged FileOnDisk.now=current_state FileOnDisk.is_as_it_was=is_unchanged"
     ),
-    "store.parts": "PART=PART_SUFFIX parts_of=part_paths explained=file_errors",
-    "store.privacy": "advice=permission_advice",
     "store.sharedfilesdb": "KeptOffers=SharedFilesDatabase",
     "store.sidedatabase": "KeptDatabase=SideDatabase",
     "store.textinput": (
@@ -1064,13 +1122,17 @@ RENAMED: dict[str, str] = {
         "CONVERT=CONVERT_HINT CONVERT_FOREIGN=CONVERT_UNKNOWN_HINT SPLIT_ZEROS=SPLIT_NUL_HINT"
     ),
     "system.winrights": "user_alone=private_attributes Right=AclEntry strangers=untrusted_readers",
-    "web.answers": (
+    "web.admin": (
+        "Wanted=InvitationRequestBody Owner=AdminHandlers AdminHandlers.read_again=reload_files "
+        "AdminHandlers.has_left=on_left"
+    ),
+    "web.connections": "Bounded=HttpConnectionLimiter",
+    "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
+    "web.endpoints": (
         "Answer=RequestHandler TooLarge=RequestLimitExceeded WrongRequest=BadRequest Place=ApiParentResource "
         "NOTHING=NOT_FOUND Answers=ApiEndpoint begin_events=start_event_stream argument=query_parameter "
         "flag=query_flag"
     ),
-    "web.connections": "Bounded=HttpConnectionLimiter",
-    "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
     "web.files": (
         "Shared=ShareRequestBody Fetched=FetchRequestBody heard_of=find_known_files announced=find_announced_files"
     ),
@@ -1084,10 +1146,6 @@ RENAMED: dict[str, str] = {
     ),
     "web.metrics": "answer=serve_metrics page=render_metrics",
     "web.monitor.doctor": "examine=run_checks",
-    "web.monitor.figures": (
-        "EVERY=SAMPLE_INTERVAL KEPT=MAX_SAMPLES Figures=ChartSeries ChartSeries.heard=received_count "
-        "ChartSeries.facts=to_json"
-    ),
     "web.monitor.findings": (
         "CODES=WARNING_DELAYS REMEMBERED=EVENT_WARNING_DURATION Found=Finding Findings=HealthMonitor "
         "HealthMonitor.others=extra_checks HealthMonitor.was_level=has_caught_up HealthMonitor.look=check"
@@ -1103,6 +1161,10 @@ RENAMED: dict[str, str] = {
         "GONE_SHOWN=DEPARTED_RETENTION Facts=JsonObject Overview=NodeOverview NodeOverview.letterbox=inbox "
         "NodeOverview.has_page=set_page_url"
     ),
+    "web.monitor.timeseries": (
+        "EVERY=SAMPLE_INTERVAL KEPT=MAX_SAMPLES Figures=ChartSeries ChartSeries.heard=received_count "
+        "ChartSeries.facts=to_json"
+    ),
     "web.monitor.vitals": (
         "PERIOD=SAMPLE_PERIOD BUCKETS=LAG_BUCKETS Rate=RateMeter Lag=LoopLag Disk=DiskSpaceMonitor "
         "agreed=median_offset Vitals=PeerVitals RateMeter.look=record RateMeter.a_second=per_second "
@@ -1110,21 +1172,17 @@ RENAMED: dict[str, str] = {
         "PeerVitals.heard=receive_rate PeerVitals.said=send_rate PeerVitals.look=measure "
         "PeerVitals.ahead=clock_offset PeerVitals.facts=to_json"
     ),
-    "web.owner": (
-        "Wanted=InvitationRequestBody Owner=AdminHandlers AdminHandlers.read_again=reload_files "
-        "AdminHandlers.has_left=on_left"
-    ),
     "web.page": (
         "CONNECTIONS_MAX=web.connections:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
         "File=StaticFile WebPage.key=token_fragment"
     ),
     "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
-    "web.reports": "PULSE=KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
-    "web.running": (
+    "web.registry": (
         "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
         "made_at=entry_created_at is_left_over=is_stale_entry"
     ),
     "web.stream": "PULSE=KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
+    "web.taskevents": "PULSE=KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
 }
 """Current module path -> the renamed names of that module, separated by spaces.
 

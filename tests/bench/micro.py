@@ -30,8 +30,8 @@ from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.net.link import LineSplitter
 from twisted_p2p.nodes.messages import MessageEncoder, decode
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
+from twisted_p2p.store.log.memorylog import MemoryLog
 from twisted_p2p.store.log.sqlitelog import SqliteLog
-from twisted_p2p.store.log.streamlog import MemoryLog
 
 TEXT = "x" * 100
 SIZES = (1, 64)

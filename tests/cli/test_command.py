@@ -21,8 +21,8 @@ from tests.web.client import connect
 from twisted_p2p.cli import streams
 from twisted_p2p.cli.client import ControlClient, PeerStalled, PeerStopped, RequestRejected, RequestTooLarge
 from twisted_p2p.cli.command import COMMANDS, main, make_parser
+from twisted_p2p.cli.formatting import TerminalColours
 from twisted_p2p.cli.screen import CommandLineError, Screen
-from twisted_p2p.cli.show import TerminalColours
 from twisted_p2p.cli.subcommands import qr_lines
 from twisted_p2p.cli.tryjoin import STEPS, check_steps
 from twisted_p2p.core.actions import Banned, Changed, Kind, Reason
@@ -36,10 +36,10 @@ from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.system import machine
 from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.owner import AdminHandlers
-from twisted_p2p.web.running import BODY_MAX
+from twisted_p2p.web.registry import BODY_MAX
 
 
 class MemoryControlClient:

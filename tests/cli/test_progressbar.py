@@ -7,7 +7,7 @@ import io
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.cli.progressbar import ProgressBar
-from twisted_p2p.nodes.wording import size_text
+from twisted_p2p.nodes.usertext import size_text
 
 
 class Terminal(io.StringIO):

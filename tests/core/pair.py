@@ -12,7 +12,7 @@ from twisted_p2p.core.actions import Actions, Changed, Deliver, Dial, DirectEven
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 END = None
 """The queue item that marks a closed connection."""

@@ -30,7 +30,7 @@ from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Claim, Frame, Record
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 NETWORK = "test"
 BEGINNING = 1_600_000_000.0

@@ -10,7 +10,7 @@ from tests.core.puppet import BEGINNING
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.downtime import DowntimeEstimator
 from twisted_p2p.core.turn import TurnContext
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 HOUR, DAY = 3600.0, 86_400.0
 

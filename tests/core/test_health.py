@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from tests.core.overlay.test_detection import ALICE, BOB, CAROL, CONFIG, DAVE, PERIOD, TIMEOUT, DetectionCase
+from tests.core.overlay.test_failuredetector import ALICE, BOB, CAROL, CONFIG, DAVE, PERIOD, TIMEOUT, DetectionCase
 from tests.core.puppet import OWN, Line
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Reason

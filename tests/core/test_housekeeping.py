@@ -10,7 +10,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.digest import bucket_of
 from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 
 class FullLog(MemoryLog):

@@ -13,10 +13,10 @@ from twisted.python.failure import Failure
 
 from tests.fuzz.choices import Choices
 from tests.fuzz.mutation import mutated
-from twisted_p2p.core.buckets import OverdraftBucket
+from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.exchange import check_progress
-from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
+from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
 from twisted_p2p.nodes.dictionary.pages import unpack
 from twisted_p2p.nodes.dictionary.replica import row_of
 from twisted_p2p.nodes.direct import Direct

@@ -32,11 +32,11 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.broadcast.polls import POLL_NUMBER_OFFSET
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.direct.answering import MAX_OPEN_PER_PEER
+from twisted_p2p.core.direct.requestserver import MAX_OPEN_PER_PEER
 from twisted_p2p.core.links.link import LinkPurpose
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 SMALL = attrs.evolve(
     LAN,

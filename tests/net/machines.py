@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.net.memory import Net, Transport, Wire
 from tests.systems import write_secret
 from twisted_p2p import Node
-from twisted_p2p.core.groups import is_public
+from twisted_p2p.core.addressgroups import is_public
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.lans import Lan
 from twisted_p2p.net.service import PeerService

@@ -13,7 +13,7 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.link import CLOSE_TIMEOUT, LinkFactory
 from twisted_p2p.net.pieceformat import ServedPart
-from twisted_p2p.net.pieces import CHUNK_SIZE
+from twisted_p2p.net.piecelinks import CHUNK_SIZE
 
 
 class ConnectionLifecycleTests(ServiceCase):

@@ -33,15 +33,15 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.broadcast.flow import BundleSender
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.direct.asking import OutgoingRequest
+from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import CannotListen, DataDirError, LogError, PeerAway
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory
-from twisted_p2p.net.recovery import INITIAL_RETRY_DELAY, MAX_RETRY_DELAY
-from twisted_p2p.net.retries import UNTHROTTLED_FAILURES
+from twisted_p2p.net.logrecovery import INITIAL_RETRY_DELAY, MAX_RETRY_DELAY
+from twisted_p2p.net.retrylog import UNTHROTTLED_FAILURES
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.settings import Settings

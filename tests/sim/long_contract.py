@@ -16,7 +16,7 @@ from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Action, Actions, Deliver
 from twisted_p2p.core.broadcast.catchup import WantedStream
-from twisted_p2p.core.overlay.detection import Suspicion
+from twisted_p2p.core.overlay.failuredetector import Suspicion
 from twisted_p2p.sim import checks, contract, cores
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.attacks import ATTACKS

@@ -20,7 +20,7 @@ from twisted_p2p.sim.outcome import fingerprint
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.signing import CheapSigner
 from twisted_p2p.sim.stage import broadcast_from
-from twisted_p2p.sim.swarm import SybilAttacker
+from twisted_p2p.sim.sybil import SybilAttacker
 from twisted_p2p.sim.world import World
 
 PEERS = 12

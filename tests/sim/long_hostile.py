@@ -12,7 +12,7 @@ from tests.sim.test_fuzz import command
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.broadcast.waves import MAX_WAVES
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.direct.answering import MAX_OPEN_PER_PEER
+from twisted_p2p.core.direct.requestserver import MAX_OPEN_PER_PEER
 from twisted_p2p.sim import checks, faults, fuzz
 from twisted_p2p.sim.attacks import ATTACKS, PLACEMENTS, AttackCost, AttackRun, cost, run_attack
 from twisted_p2p.sim.hostile import BOMBS, KINDS, make_hostile

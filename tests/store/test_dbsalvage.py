@@ -6,7 +6,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.store.sqlitepages import live_cells
-from tests.store.test_offers import hashed
+from tests.store.test_sharedfiles import hashed
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import sidedatabase
 from twisted_p2p.store.dictionarydb import DictionaryDatabase, DictionaryRow

@@ -9,10 +9,10 @@ from pathlib import Path
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.store.test_offers import hashed
+from tests.store.test_sharedfiles import hashed
 from tests.systems import IS_WINDOWS
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store.offers import FileOnDisk
+from twisted_p2p.store.sharedfiles import FileOnDisk
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 

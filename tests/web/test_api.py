@@ -18,11 +18,11 @@ from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web import api
-from twisted_p2p.web.answers import start_event_stream
+from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_api, make_root
+from twisted_p2p.web.endpoints import start_event_stream
 from twisted_p2p.web.eventids import EventId
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.server import BODY_MAX
 from twisted_p2p.web.stream import KEEPALIVE_INTERVAL, MAX_QUEUED_CHANGES
 

@@ -11,10 +11,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import logged
 from tests.systems import posix_only
 from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.control import ControlSocket
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.owner import AdminHandlers
-from twisted_p2p.web.running import SOCKET, is_stale_entry, socket_address
+from twisted_p2p.web.registry import SOCKET, is_stale_entry, socket_address
 
 
 class ControlSocketTests(SynchronousTestCase):

@@ -8,7 +8,7 @@ from twisted.web.server import Request
 
 from tests.web.client import HttpResponse, unchunked
 from tests.web.test_api import ApiCase
-from twisted_p2p.nodes.dictionary.opening import BLANK_MAX
+from twisted_p2p.nodes.dictionary.registry import BLANK_MAX
 from twisted_p2p.web.dictionaries import SYNC_TIMEOUT
 
 SCORES = "/api/dictionaries/scores"

@@ -86,7 +86,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.wine", description=__doc__)
     parser.add_argument("--jobs", type=int, default=2, help="number of parallel processes [%(default)s]")
     parser.add_argument("--verbose", action="store_true", help="show trial's full output, not only the failures")
-    parser.add_argument("modules", nargs="*", help="module names as for trial, such as tests.store.test_parts")
+    parser.add_argument("modules", nargs="*", help="module names as for trial, such as tests.store.test_partfiles")
     options = parser.parse_args()
     with ThreadPoolExecutor(options.jobs) as pool:
         results = []

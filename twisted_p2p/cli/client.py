@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from twisted_p2p.cli.streams import WatchedSocket
-from twisted_p2p.store.holder import lock_holder_pid
+from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.paths import BadPath, find_data_dir
 from twisted_p2p.system import machine
-from twisted_p2p.web.running import (
+from twisted_p2p.web.registry import (
     BODY_MAX,
     HOST,
     entry_created_at,
@@ -42,7 +42,7 @@ RECONNECT_DELAY = 0.5
 _MAX_LISTED_PEERS = 10
 _PEER_STOPPED_MESSAGE = "The peer stopped before it responded."
 _ENTRY_PATTERN = re.compile(r"(?P<network>.*)-(?P<port>\d+)(\.\d+)?\Z")
-"""The name of a running peer's registry entry; see `twisted_p2p.web.running`."""
+"""The name of a running peer's registry entry; see `twisted_p2p.web.registry`."""
 
 
 class PeerUnavailable(Exception):
@@ -335,7 +335,7 @@ def _port_of(entry: Path) -> int:
 
 def _describe_peer(entry: Path) -> str:
     """Return a peer's name and network, if it responds within a second."""
-    from twisted_p2p.nodes.names import short_name
+    from twisted_p2p.nodes.peernames import short_name
 
     try:
         status = ControlClient(entry, timeout=1.0).request("GET", "/api/status")

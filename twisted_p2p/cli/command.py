@@ -29,7 +29,7 @@ from twisted_p2p.cli.values import (
     parse_text,
     require_value,
 )
-from twisted_p2p.nodes.wording import sanitise_text
+from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.interrupts import exit_on_interrupt
 from twisted_p2p.run.redaction import redact

@@ -11,7 +11,7 @@ from twisted_p2p.cli import sending, streams
 from twisted_p2p.cli.client import RECONNECT_DELAY, ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.screen import CommandLineError, Screen
 from twisted_p2p.nodes.eventlines import text_of
-from twisted_p2p.nodes.wording import is_same_name, sanitise_text, shortened
+from twisted_p2p.nodes.usertext import is_same_name, sanitise_text, shortened
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 
 _SYNC_TIMEOUT = 18.0

@@ -8,10 +8,10 @@ from argparse import Namespace
 from typing import Any
 from urllib.parse import urlencode
 
-from twisted_p2p.cli import show
+from twisted_p2p.cli import formatting
 from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.screen import CommandLineError, Screen
-from twisted_p2p.nodes.wording import count, is_same_name, names_text, sanitise_text, size_text
+from twisted_p2p.nodes.usertext import count, is_same_name, names_text, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine
 
@@ -79,7 +79,7 @@ def _wait_all(peer: ControlClient, screen: Screen, options: Namespace, file_info
         if options.json:
             screen.print_json([{"file": file_info["file"], **last}])
         elif last["new"]:
-            names = {each["peer"]: show.name_of(each) for each in peer.request("GET", "/api/peers")}
+            names = {each["peer"]: formatting.name_of(each) for each in peer.request("GET", "/api/peers")}
             new = [next((names[id] for id in names if id.startswith(digits)), digits[:8]) for digits in last["new"]]
             screen.print([f"{names_text(new)} {'has' if len(new) == 1 else 'have'} {name}."])
     if last.get("waiting", 1):

@@ -9,7 +9,7 @@ from typing import Any
 
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.filenames import safe_name
-from twisted_p2p.store.offers import hash_file
+from twisted_p2p.store.sharedfiles import hash_file
 
 Announcement = Mapping[str, Any]
 """An entry of the response to `GET /api/files?topic=`."""

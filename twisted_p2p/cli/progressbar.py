@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import TextIO
 
-from twisted_p2p.nodes.wording import span_text
+from twisted_p2p.nodes.usertext import span_text
 
 WIDTH = 24
 SPEED_WARMUP = 3.0

@@ -11,10 +11,10 @@ from twisted_p2p.cli import streams
 from twisted_p2p.cli.client import RequestRejected
 from twisted_p2p.cli.progressbar import ProgressBar
 from twisted_p2p.nodes.eventlines import TerminalColours
-from twisted_p2p.nodes.wording import MAX_SHOWN_CHARACTERS, sanitise_text
+from twisted_p2p.nodes.usertext import MAX_SHOWN_CHARACTERS, sanitise_text
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
-from twisted_p2p.web.running import BODY_MAX
+from twisted_p2p.web.registry import BODY_MAX
 
 
 class CommandLineError(Exception):

@@ -8,13 +8,13 @@ from argparse import Namespace
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NoReturn
 
-from twisted_p2p.cli import show
+from twisted_p2p.cli import formatting
 from twisted_p2p.cli.client import ControlClient, PeerStalled, PeerStopped, RequestTooLarge
 from twisted_p2p.cli.screen import CommandLineError, Screen
-from twisted_p2p.nodes import wording
+from twisted_p2p.nodes import usertext
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.store.textinput import InputLine, InputLineDecoder, decode_text, describe_faults
-from twisted_p2p.web.running import BODY_MAX
+from twisted_p2p.web.registry import BODY_MAX
 
 _MAX_BATCH_LINES = 500
 """The maximum number of lines in one request to the peer."""
@@ -115,7 +115,7 @@ def _post_lines(
 
 def _describe_undelivered(answer: Mapping[str, Any], known: Iterable[Mapping[str, Any]], timeout: float) -> str:
     """Return an error message that lists the peers without a receipt and whether they may still get the message."""
-    names = {each["peer"]: show.name_of(each) for each in known}
+    names = {each["peer"]: formatting.name_of(each) for each in known}
     text = f"Delivered to {answer['has']} of {answer['of']} peers after {timeout:g} s."
     for field, what in (
         ("waiting", "May still receive it"),
@@ -123,7 +123,7 @@ def _describe_undelivered(answer: Mapping[str, Any], known: Iterable[Mapping[str
         ("lost", "Offline for too long to ever receive it"),
     ):
         if answer[field]:
-            text += f" {what}: {wording.names_text(names.get(each, each[:8]) for each in answer[field])}."
+            text += f" {what}: {usertext.names_text(names.get(each, each[:8]) for each in answer[field])}."
     return text
 
 
@@ -232,7 +232,7 @@ def ask(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     if options.json:
         screen.print_json(answers)
     else:
-        screen.print(show.answer_lines(answers, screen.paint))
+        screen.print(formatting.answer_lines(answers, screen.paint))
     status = peer.request("GET", "/api/status")
     others = 1 if options.to else status["peers"] - 1
     if not status["ready"]:

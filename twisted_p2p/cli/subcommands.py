@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from twisted_p2p.cli import show, streams
+from twisted_p2p.cli import formatting, streams
 from twisted_p2p.cli.client import RECONNECT_DELAY, ControlClient, PeerStopped, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.screen import CommandLineError, Screen
-from twisted_p2p.nodes import wording
+from twisted_p2p.nodes import usertext
 from twisted_p2p.nodes.eventlines import event_line
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
-from twisted_p2p.store.holder import lock_holder_pid
+from twisted_p2p.store.dirlock import lock_holder_pid
 
 _MAP_TIMEOUT = 5.0
 """Seconds that the peer may spend polling other peers for the round-trip times in `p2p peers`."""
@@ -42,7 +42,7 @@ def status(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     if options.json:
         screen.print_json([answer])
     else:
-        screen.print(show.status_lines(answer, screen.paint))
+        screen.print(formatting.status_lines(answer, screen.paint))
     return EXIT_SUCCESS if answer["ready"] else EXIT_FAILURE
 
 
@@ -51,11 +51,11 @@ def peers(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     found = peer.request("GET", "/api/peers")
     _add_map_fields(found, peer)
     if options.word:
-        found = [each for each in found if wording.normalise_name(options.word).lower() in _search_text(each)]
+        found = [each for each in found if usertext.normalise_name(options.word).lower() in _search_text(each)]
     if options.json:
         screen.print_json(found)
     elif found or not options.word:
-        screen.print(show.peer_lines(found, time.time(), screen.paint))
+        screen.print(formatting.peer_lines(found, time.time(), screen.paint))
     else:
         screen.print_error(f'No peer matches "{options.word}".')
     return EXIT_SUCCESS if found else EXIT_FAILURE
@@ -77,8 +77,8 @@ def _add_map_fields(found: list[dict[str, Any]], peer: ControlClient) -> None:
 
 
 def _search_text(peer: Mapping[str, Any]) -> str:
-    words = [peer["peer"], peer["address"], peer["state"], show.state_text(peer), *peer["about"].values()]
-    return wording.normalise_name(" ".join(words)).lower()
+    words = [peer["peer"], peer["address"], peer["state"], formatting.state_text(peer), *peer["about"].values()]
+    return usertext.normalise_name(" ".join(words)).lower()
 
 
 def follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn:
@@ -161,7 +161,7 @@ def bans(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     width = max((len(ban["whom"]) for ban in found), default=0)
     now = time.time()
     screen.print(
-        f"{ban['whom'].ljust(width)}  expires in {wording.span_text(ban['until'] - now)}  {ban['reason']}"
+        f"{ban['whom'].ljust(width)}  expires in {usertext.span_text(ban['until'] - now)}  {ban['reason']}"
         for ban in found
     )
     return EXIT_SUCCESS
@@ -189,9 +189,9 @@ def reload(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     parts = [f"{answer['keys']} network key{'s' * (answer['keys'] != 1)}", f"{answer['denied']} denied"]
     if answer["allowed"] is not None:
         parts.append(f"{answer['allowed']} allowed")
-    ended = [show.name_of(each) for each in answer["ended"]]
+    ended = [formatting.name_of(each) for each in answer["ended"]]
     links = "1 link" if len(ended) == 1 else f"{len(ended)} links"
-    rest = f" Closed {links}: {wording.names_text(ended)}." if ended else ""
+    rest = f" Closed {links}: {usertext.names_text(ended)}." if ended else ""
     same = "" if answer.get("changed", True) else ", unchanged"  # older peers omit this field
     screen.print([f"Reloaded{same}: {', '.join(parts)}.{rest}"])
     return EXIT_SUCCESS
@@ -212,7 +212,7 @@ def invite(peer: ControlClient, screen: Screen, options: Namespace) -> int:
                 "To join, run p2p run --join - and paste the invitation. In Python, call join_network(INVITATION).",
             ]
         )
-    screen.print_error(wording.invitation_notice(answer["addresses"]))
+    screen.print_error(usertext.invitation_notice(answer["addresses"]))
     return EXIT_SUCCESS
 
 
@@ -230,10 +230,10 @@ def leave(peer: ControlClient, screen: Screen, options: Namespace) -> int:
         screen.print_json([answer])
     elif answer["heard"] or not answer["others"]:
         rest = "Other peers have received all its messages." if answer["heard"] else "There were no other peers."
-        screen.print([f"{show.name_of(answer)} has left. {rest}"])
+        screen.print([f"{formatting.name_of(answer)} has left. {rest}"])
     else:
         screen.print_error(
-            f"{show.name_of(answer)} has left, but its last messages may not have reached any other peer."
+            f"{formatting.name_of(answer)} has left, but its last messages may not have reached any other peer."
         )
     return EXIT_SUCCESS if answer["heard"] or not answer["others"] else EXIT_FAILURE
 
@@ -250,7 +250,7 @@ def try_join(screen: Screen, options: Namespace) -> int:
     from twisted_p2p.cli import tryjoin
     from twisted_p2p.core.invitation import is_invitation, read_invitation
     from twisted_p2p.errors import P2PError
-    from twisted_p2p.run.pasting import read_join
+    from twisted_p2p.run.invitationinput import read_join
 
     if options.port is not None or options.data_dir is not None:
         raise CommandLineError(
@@ -271,5 +271,5 @@ def _report_checks(checks: list[dict[str, Any]], screen: Screen, options: Namesp
     if options.json:
         screen.print_json(checks)
     else:
-        screen.print(line for check in checks for line in show.check_lines(check, screen.paint))
+        screen.print(line for check in checks for line in formatting.check_lines(check, screen.paint))
     return EXIT_SUCCESS if all(check["ok"] for check in checks) else EXIT_FAILURE

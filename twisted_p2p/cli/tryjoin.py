@@ -11,15 +11,15 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
-from twisted_p2p.core.groups import is_this_machine
+from twisted_p2p.core.addressgroups import is_this_machine
 from twisted_p2p.core.hosts import address_text, read_contact
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.errors import JoinError, NotRunning
 from twisted_p2p.net.ownaddress import address_towards
 from twisted_p2p.networks.network import Network
-from twisted_p2p.nodes import wording
-from twisted_p2p.nodes.wording import explain_join_failure
+from twisted_p2p.nodes import usertext
+from twisted_p2p.nodes.usertext import explain_join_failure
 
 JOIN_TIMEOUT = 15.0
 """Seconds to wait for the result, per address."""
@@ -135,5 +135,5 @@ def check_steps(
             message = explain_join_failure(address, why.reason, network, why.met, is_invited)
             yield {"check": step, "ok": False, "text": message, "do": ""}
             return
-        shown = text.format(address=address, network=network, peers=wording.count(count, "peer"))
+        shown = text.format(address=address, network=network, peers=usertext.count(count, "peer"))
         yield {"check": step, "ok": True, "text": shown, "do": ""}

@@ -20,7 +20,7 @@ from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.errors import JoinError
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.accessfiles import AccessFiles
-from twisted_p2p.store.invited import InvitationStore
+from twisted_p2p.store.invitationstore import InvitationStore
 from twisted_p2p.store.networkstate import NetworkStateFile, fingerprint
 
 MAX_FINGERPRINTS = 32

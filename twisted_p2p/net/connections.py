@@ -23,7 +23,7 @@ from twisted_p2p.core.shell import ShellCounters
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.dialerrors import DialErrorHistory
 from twisted_p2p.net.link import LinkFactory, LinkProtocol
-from twisted_p2p.net.pieces import PieceLinks
+from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.relay import CircuitRateLimiter, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
 from twisted_p2p.net.tls import TLSCredentials, TLSFactory

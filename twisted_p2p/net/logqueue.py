@@ -8,7 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from twisted_p2p.net.children import check_for_fork, register_fork_hook
+from twisted_p2p.net.afterfork import check_for_fork, register_fork_hook
 
 MAX_QUEUED = 10_000
 """Log records that may wait for a blocked output."""

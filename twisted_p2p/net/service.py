@@ -36,15 +36,15 @@ from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
 from twisted_p2p.net.admission import NetworkAdmission
+from twisted_p2p.net.afterfork import leak_object, register_fork_hook, stays_with_parent
 from twisted_p2p.net.banlist import BanList
-from twisted_p2p.net.children import leak_object, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import PeerClock
 from twisted_p2p.net.connections import ConnectionManager
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.listenaddress import ListenAddress
-from twisted_p2p.net.pieces import PieceLinks
-from twisted_p2p.net.recovery import LogRecovery
-from twisted_p2p.net.refusals import RefusalLog
+from twisted_p2p.net.logrecovery import LogRecovery
+from twisted_p2p.net.piecelinks import PieceLinks
+from twisted_p2p.net.refusallog import RefusalLog
 from twisted_p2p.net.sharedports import can_share
 from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.net.tls import TLSCredentials

@@ -12,7 +12,7 @@ from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.identity import Ed25519Signer
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 MAX_MEMORY_BUNDLES = 100_000

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from twisted_p2p.core.groups import parse_ip_address
+from twisted_p2p.core.addressgroups import parse_ip_address
 from twisted_p2p.net.lans import Lan
 from twisted_p2p.store.networkstate import NetworkStateFile
 

@@ -12,11 +12,11 @@ import attrs
 from twisted_p2p.core.actions import Changed, Fork, Gap
 from twisted_p2p.errors import LogError
 from twisted_p2p.networks.awaiting import follow, in_loop, in_thread, outcome
+from twisted_p2p.networks.iterators import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.loopcaller import AT_ONCE as AT_ONCE  # re-exported for compatibility
 from twisted_p2p.networks.loopcaller import LoopCaller
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
 from twisted_p2p.networks.page import page_server
-from twisted_p2p.networks.reading import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
 from twisted_p2p.nodes.arguments import (
     check_callback,
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from twisted_p2p.core.actions import Banned, Receipt
     from twisted_p2p.networks.dictionaries import AsyncDictionary
     from twisted_p2p.networks.nodethread import NodeThread
-    from twisted_p2p.nodes.archive.newcomer import HistoryProgress
+    from twisted_p2p.nodes.archive.historyreader import HistoryProgress
     from twisted_p2p.nodes.direct import Direct
     from twisted_p2p.nodes.files.progress import Progress
     from twisted_p2p.store.paths import AnyPath

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted_p2p.store.datadir import folder_name
+from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.control import ControlSocket
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.owner import AdminHandlers
-from twisted_p2p.web.running import programs_folder
+from twisted_p2p.web.registry import programs_folder
 
 
 def open_control_socket(overview: NodeOverview, reactor: Any, end: Callable[[], object]) -> ControlSocket:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.networks.reactorthread import PendingCall
     from twisted_p2p.nodes.dictionary.changes import Change
-    from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
+    from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
     from twisted_p2p.nodes.messages import Prepared
     from twisted_p2p.nodes.node import Node
 
@@ -197,4 +197,4 @@ def open_dictionary(life: NodeThread, name: str, kind: type[DictionaryT]) -> Pen
         opened = await node.dictionaries.open_slowly(name)
         return opened.facade(kind, lambda: kind(life, opened))
 
-    return life.ask(lambda node: Deferred.fromCoroutine(find(node)))
+    return life.call_cancellable(lambda node: Deferred.fromCoroutine(find(node)))

@@ -10,9 +10,9 @@ import attrs
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
-from twisted_p2p.net.children import check_for_fork
+from twisted_p2p.net.afterfork import check_for_fork
+from twisted_p2p.networks.iterators import Messages, ThreadSafeReader
 from twisted_p2p.networks.page import page_server
-from twisted_p2p.networks.reading import Messages, ThreadSafeReader
 from twisted_p2p.networks.threadcaller import ThreadCaller
 from twisted_p2p.networks.threadedpeer import ThreadedPeer, running
 from twisted_p2p.networks.waiting import follow, outcome, wait_to_join
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from twisted_p2p.core.actions import Banned, Receipt
     from twisted_p2p.networks.dictionaries import Dictionary
-    from twisted_p2p.nodes.archive.newcomer import HistoryProgress
+    from twisted_p2p.nodes.archive.historyreader import HistoryProgress
     from twisted_p2p.nodes.files.progress import Progress
     from twisted_p2p.nodes.reader import Item
     from twisted_p2p.store.paths import AnyPath

@@ -12,8 +12,8 @@ import attrs
 from twisted_p2p.core.hosts import read_contact, read_contacts, read_host, read_port
 from twisted_p2p.core.invitation import Invitation, is_invitation, read_invitation
 from twisted_p2p.errors import LogError, NotRunning, P2PError
-from twisted_p2p.net.children import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook
-from twisted_p2p.networks.ending import call_at_exit
+from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook
+from twisted_p2p.networks.exithooks import call_at_exit
 from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
 from twisted_p2p.networks.standardlog import use_standard_log
 from twisted_p2p.nodes.callbacks import CallbackRegistry

@@ -13,7 +13,7 @@ from twisted_p2p.core.directory.entry import FAILED, LEFT, PeerEntry
 from twisted_p2p.core.hosts import PORT, address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.wording import explain_alone
+from twisted_p2p.nodes.usertext import explain_alone
 
 Address = tuple[str, int]
 DEFAULT_ADDRESS = ("127.0.0.1", PORT)

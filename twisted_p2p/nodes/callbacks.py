@@ -8,12 +8,12 @@ from typing import Any
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.core.directory.facts import RESERVED_PREFIX
+from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.errors import AskError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.usertext import is_same_name, normalise_name
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
-from twisted_p2p.nodes.wording import is_same_name, normalise_name
 
 _log = Logger()
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.state import is_synchronised
+from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.direct import Direct
@@ -21,7 +21,7 @@ from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import NodeComponents
+    from twisted_p2p.nodes.components import NodeComponents
 
 __all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]
 

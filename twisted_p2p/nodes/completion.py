@@ -18,7 +18,7 @@ from twisted_p2p.nodes.pull.job import RoundResult, describe
 from twisted_p2p.nodes.pull.round import Round
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import NodeComponents
+    from twisted_p2p.nodes.components import NodeComponents
 
 ADVANCING = 2.0
 """A new round waits while an earlier one has made progress within this many seconds: both would fetch the same data."""

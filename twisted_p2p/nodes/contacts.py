@@ -11,9 +11,9 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.net.retries import RetryLog
+from twisted_p2p.net.retrylog import RetryLog
 from twisted_p2p.nodes.bootstrap import DEFAULT_ADDRESS, NetworkBootstrap
-from twisted_p2p.nodes.wording import explain_join_failure
+from twisted_p2p.nodes.usertext import explain_join_failure
 
 Address = tuple[str, int]
 DISCOVERY_DELAY = 1.0

@@ -16,10 +16,10 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import DirectEvent, RequestCancelled, RequestFault, RequestOutcome, RequestReceived
-from twisted_p2p.core.buckets import TokenBuckets
-from twisted_p2p.core.direct.asking import OutgoingRequest
-from twisted_p2p.core.directory.facts import RESERVED_PREFIX
+from twisted_p2p.core.direct.requestclient import OutgoingRequest
+from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire

@@ -6,8 +6,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from twisted_p2p.nodes.names import short_name
-from twisted_p2p.nodes.wording import clock_text, sanitise_text, shortened, topic_text
+from twisted_p2p.nodes.peernames import short_name
+from twisted_p2p.nodes.usertext import clock_text, sanitise_text, shortened, topic_text
 
 
 class TerminalColours:

@@ -10,7 +10,7 @@ from twisted_p2p.core.actions import Bundle, Fork
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.callbacks import CallbackRegistry, call
 from twisted_p2p.nodes.messages import Message, decode, visible
-from twisted_p2p.nodes.wording import is_same_name
+from twisted_p2p.nodes.usertext import is_same_name
 
 
 class MessageDelivery:

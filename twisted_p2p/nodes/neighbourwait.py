@@ -10,11 +10,11 @@ from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.state import is_synchronised
+from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import NodeComponents
+    from twisted_p2p.nodes.components import NodeComponents
 
 CHECK_INTERVAL = 0.05
 """Seconds between checks of the peer's state while a call is waiting."""

@@ -18,8 +18,8 @@ from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message, decode, visible
+from twisted_p2p.nodes.usertext import is_same_name
 from twisted_p2p.nodes.waiters import Waiters
-from twisted_p2p.nodes.wording import is_same_name
 
 BATCH_BYTES = 262_144
 """The number of bytes that are read per reactor turn."""

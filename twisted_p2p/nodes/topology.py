@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.core.shell import IPeerShell
-from twisted_p2p.core.state import state_of
+from twisted_p2p.core.snapshot import state_of
 
 MAP_TOPIC = "p2p-map"
 """The topic of the request."""

@@ -6,7 +6,7 @@ bytes can never change. Our code and our users see the clearer texts that are de
 
 from __future__ import annotations
 
-from twisted_p2p.core.direct.answering import BUSY
+from twisted_p2p.core.direct.requestserver import BUSY
 
 NO_HANDLER = "The peer has no handler for this message or request."
 HANDLER_FAILED = "The peer's handler failed. See that peer's log for the cause."

@@ -22,7 +22,7 @@ from twisted_p2p.nodes.backlog import EventBacklog
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.eventlines import TerminalColours, event_line, notice_line
 from twisted_p2p.nodes.events import events_of
-from twisted_p2p.nodes.wording import MAX_SHOWN_CHARACTERS, sanitise_text, shortened
+from twisted_p2p.nodes.usertext import MAX_SHOWN_CHARACTERS, sanitise_text, shortened
 from twisted_p2p.run.eventswriter import LineWriter
 from twisted_p2p.run.stdin import InputSource
 from twisted_p2p.store.textinput import InputLineDecoder, describe_faults

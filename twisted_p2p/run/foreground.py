@@ -23,7 +23,7 @@ from twisted.python import usage
 from zope.interface import implementer
 
 from twisted_p2p.net.reactors import install_reactor
-from twisted_p2p.nodes.wording import sanitise_text
+from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.greetings import greeting, has_console
 from twisted_p2p.run.interrupts import hold_signals

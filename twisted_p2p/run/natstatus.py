@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.groups import is_address, is_public, is_this_machine
+from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine
 from twisted_p2p.net.portmap import NONCE_BYTES, PORT, Address, PortMapper
 from twisted_p2p.net.routers import address_towards, find_router
 

@@ -13,21 +13,21 @@ from typing import Any, NoReturn
 from twisted.python import usage
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.facts import write_about
+from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.hosts import PORT, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
+from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.nodes.version import installed_version
-from twisted_p2p.nodes.wording import sanitise_text
 from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
+from twisted_p2p.run.invitationinput import read_join
 from twisted_p2p.run.logstream import redirect_parent_log
 from twisted_p2p.run.optionhints import KnownOptions, check_arguments
-from twisted_p2p.run.pasting import read_join
 from twisted_p2p.run.redaction import is_credential, redact
 from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_synchronous
-from twisted_p2p.store.holder import lock_holder_pid
+from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.paths import find_data_dir, full_path
 from twisted_p2p.store.textinput import decode_argument
 from twisted_p2p.web.guard import read_origin

@@ -30,9 +30,9 @@ from twisted_p2p.errors import (
     P2PError,
 )
 from twisted_p2p.net.clocks import make_monotonic, wall_clock_of
-from twisted_p2p.nodes.names import short_name
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.wording import explain_join_failure
+from twisted_p2p.nodes.peernames import short_name
+from twisted_p2p.nodes.usertext import explain_join_failure
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 from twisted_p2p.run.eventsfile import BOOKMARK_FILE
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, LineWriter
@@ -44,13 +44,13 @@ from twisted_p2p.run.options import ACCESS_OPTIONS, Options
 from twisted_p2p.run.signals import SignalHandlers
 from twisted_p2p.run.stdin import StdinReader
 from twisted_p2p.store.datadir import folder_name
-from twisted_p2p.store.holder import lock_holder_pid
+from twisted_p2p.store.dirlock import lock_holder_pid
+from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.control import ControlSocket
 from twisted_p2p.web.folder import USER_PAGES_PATH, read_folder
 from twisted_p2p.web.monitor.findings import HealthMonitor
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.page import WebPage, read_token
 
 __all__ = ["Options", "makeService"]  # used by the twistd plugin

@@ -41,7 +41,7 @@ from twisted_p2p.core.actions import (
     split_at_commit,
 )
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.direct.asking import OutgoingRequest
+from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.interfaces import ISigner, LogEntry, Stream
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.access import AccessRules
@@ -52,7 +52,7 @@ from twisted_p2p.sim.backlog import ReadBacklog
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 if TYPE_CHECKING:
     from twisted_p2p.sim.world import SimConnection, SimDelayedCall, World

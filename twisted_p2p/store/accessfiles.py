@@ -18,7 +18,7 @@ from twisted_p2p.core.redaction import redact_text
 from twisted_p2p.errors import AccessError
 from twisted_p2p.store.networkkeys import KEYGEN_ADVICE, BadKey, check_not_concatenated, find_keys, may_be_two_keys
 from twisted_p2p.store.paths import BadPath, full_path
-from twisted_p2p.store.privacy import permission_advice
+from twisted_p2p.store.permissions import permission_advice
 from twisted_p2p.store.textinput import numbered_lines
 
 _log = Logger()

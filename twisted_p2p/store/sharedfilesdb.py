@@ -13,7 +13,7 @@ import attrs
 
 from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
 from twisted_p2p.store.dbsalvage import DamagedDatabase, DamagedRow
-from twisted_p2p.store.offers import FileOnDisk, FileStat
+from twisted_p2p.store.sharedfiles import FileOnDisk, FileStat
 from twisted_p2p.store.sidedatabase import SideDatabase
 
 FILES_MAX = 100_000

@@ -17,14 +17,14 @@ from zope.interface import implementer
 from twisted_p2p.errors import NotCaughtUp
 from twisted_p2p.nodes.completion import RETRY_ADVICE
 from twisted_p2p.nodes.dictionary.changes import Change
+from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
-from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.events import encode_lines, escaped
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.names import PeerLookupError
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.answers import ApiEndpoint, BadRequest, query_flag, read_body, start_event_stream
+from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, read_body, start_event_stream
 from twisted_p2p.web.stream import KEEPALIVE_INTERVAL
 
 SYNC_TIMEOUT = 18.0

@@ -17,14 +17,14 @@ from twisted_p2p.nodes.files.files import listing_entry
 from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
 from twisted_p2p.nodes.files.waiting import run_in_steps
 from twisted_p2p.nodes.messages import Message, decode
-from twisted_p2p.nodes.names import PeerLookupError
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.nodes.reader import BATCH_BYTES
-from twisted_p2p.nodes.wording import is_same_name
+from twisted_p2p.nodes.usertext import is_same_name
 from twisted_p2p.web.announcements import AnnouncementIndex
-from twisted_p2p.web.answers import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
+from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
 from twisted_p2p.web.monitor.overview import JsonObject
-from twisted_p2p.web.reports import TaskEventStream
+from twisted_p2p.web.taskevents import TaskEventStream
 
 
 class ShareRequestBody(msgspec.Struct, forbid_unknown_fields=True):

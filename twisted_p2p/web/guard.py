@@ -15,7 +15,7 @@ from zope.interface import implementer
 
 from twisted_p2p.core.hosts import address_text, read_host
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.nodes.wording import sanitise_text
+from twisted_p2p.nodes.usertext import sanitise_text
 
 _SAFE_METHODS = (b"GET", b"HEAD")
 _CONTENT_SECURITY_POLICY = (

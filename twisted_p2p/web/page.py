@@ -20,7 +20,7 @@ from twisted.web.server import Request
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.errors import AccessError, CannotListen
 from twisted_p2p.net.listening import limit_connections
-from twisted_p2p.store.privacy import permission_advice
+from twisted_p2p.store.permissions import permission_advice
 from twisted_p2p.store.textinput import numbered_lines
 from twisted_p2p.system import machine
 from twisted_p2p.web.api import make_root

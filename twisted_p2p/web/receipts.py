@@ -7,9 +7,9 @@ from typing import Any
 from twisted.web.server import NOT_DONE_YET, Request
 
 from twisted_p2p.core.actions import Receipt
-from twisted_p2p.web.answers import query_parameter
+from twisted_p2p.web.endpoints import query_parameter
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
-from twisted_p2p.web.reports import TaskEventStream
+from twisted_p2p.web.taskevents import TaskEventStream
 
 RECEIPT_TIMEOUT = 30.0
 """Seconds to wait for a message's receipts. A peer that has not responded by then is assumed to be offline.

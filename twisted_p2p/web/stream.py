@@ -13,15 +13,15 @@ from zope.interface import implementer
 
 from twisted_p2p.core.actions import CURSOR_BITS, Changed, Fork, Gap
 from twisted_p2p.errors import LogDamaged, P2PError
-from twisted_p2p.nodes.archive.newcomer import HistoryProgress, HistoryReader
+from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
 from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
-from twisted_p2p.nodes.wording import is_same_name
-from twisted_p2p.web.answers import BadRequest, log_of, query_flag, query_parameter, start_event_stream
+from twisted_p2p.nodes.usertext import is_same_name
+from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_parameter, start_event_stream
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.newest import find_newest

@@ -8,7 +8,7 @@ from tests.core.puppet import peer_id
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.tombstones import MAX_TOMBSTONES, Tombstones
 from twisted_p2p.core.config import LAN
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 ORIGIN = peer_id(1)
 

@@ -11,8 +11,8 @@ from tests.core.homes import NATPuppet, befriend
 from tests.core.puppet import NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason, RequestReceived
-from twisted_p2p.core.direct import answering
-from twisted_p2p.core.direct.answering import BUSY, MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS
+from twisted_p2p.core.direct import requestserver
+from twisted_p2p.core.direct.requestserver import BUSY, MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS
 from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.core.wire import Answer, Ask, Letter, Returned
@@ -209,8 +209,8 @@ class RelayedReceiveTests(RelayedCase):
         self.stage.perform(self.stage.core.answer(writer.peer, 7, b"2", "", self.stage.now))
 
     def test_replay_is_rejected_after_many_other_requesters(self) -> None:
-        self.patch(answering, "_MAX_RECENT_REQUESTERS", 10)
-        self.patch(answering, "_MAX_PACKED_REQUESTERS", 20)
+        self.patch(requestserver, "_MAX_RECENT_REQUESTERS", 10)
+        self.patch(requestserver, "_MAX_PACKED_REQUESTERS", 20)
         message = sealed(self.carol, OWN, Ask(7, ONE), self.incarnation)
         self.to_alice.send(message)
         self.stage.perform(self.stage.core.answer(self.carol.peer, 7, b"2", "", self.stage.now))

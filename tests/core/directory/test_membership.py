@@ -13,10 +13,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import BEGINNING, NETWORK, OWN, CountingVerifier, Puppet, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, claim_order, record_order
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Claim, Record
 from twisted_p2p.sim.signing import CheapSigner, disputed_signature

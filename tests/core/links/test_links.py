@@ -14,7 +14,7 @@ from twisted_p2p.core.actions import Dial, Hangup, Kind, Reason, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 
 class LinkCase(SynchronousTestCase):

@@ -12,7 +12,7 @@ from twisted_p2p.nodes.archive.mending import START_DELAY
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of
 from twisted_p2p import NoAnswer
-from twisted_p2p.nodes.archive.asking import JOB, ArchiveClient, position_of
+from twisted_p2p.nodes.archive.client import JOB, ArchiveClient, position_of
 from twisted_p2p.nodes.archive.merging import ArchiveMerger
 from twisted_p2p.nodes.archive.pages import BLOCK
 from twisted_p2p.nodes.archive.ranges import BundleRange

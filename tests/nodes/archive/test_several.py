@@ -13,7 +13,7 @@ import attrs
 from twisted.internet.defer import Deferred, execute
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.archive.test_newcomer import HistoryCollector
+from tests.nodes.archive.test_historyreader import HistoryCollector
 from twisted_p2p import LAN, AskError, Node
 from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import open_sqlite

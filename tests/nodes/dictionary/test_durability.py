@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import DataDirError, LogError, NotRunning
-from twisted_p2p.nodes.dictionary import following
+from twisted_p2p.nodes.dictionary import logfollower
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
@@ -33,7 +33,7 @@ class DurabilityCase(SynchronousTestCase):
         else:
             self.network.result(self.node.stopService())
         self.node = self.network.restart(self.node)
-        expired = self.patch(following, "read_batch", lambda log, after: following.WriteBatch(log.last, False, {}))
+        expired = self.patch(logfollower, "read_batch", lambda log, after: logfollower.WriteBatch(log.last, False, {}))
         self.shared = self.node.dictionary("d")
         expired.restore()
         return dict(self.shared)

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.dictionary.play import DictionaryCluster
 from twisted_p2p import AskError, DictionaryFull, KeyLocked, NotCaughtUp
-from twisted_p2p.nodes.dictionary import answering, exchange
+from twisted_p2p.nodes.dictionary import exchange, server
 from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, PARTS, Entry, part_of
 from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.pull.failures import BadReply
@@ -75,9 +75,9 @@ class HostileTests(SynchronousTestCase):
             asked.addBoth(lambda result: answers.append(getattr(result, "value", result)))
         self.play.network.advance(1)
         self.assertEqual(sorted({type(each) for each in answers}, key=str), [list, AskError])
-        self.assertEqual({str(each) for each in answers if isinstance(each, AskError)}, {answering.DICTIONARY_BUSY})
+        self.assertEqual({str(each) for each in answers if isinstance(each, AskError)}, {server.DICTIONARY_BUSY})
         begin = self.play.network.world.seconds()
-        pages = 3 * answering.RATE // PAGE_MAX
+        pages = 3 * server.RATE // PAGE_MAX
         for _ in range(pages):
             self.ask(["give", [*range(PARTS)], ""])
         took = self.play.network.world.seconds() - begin

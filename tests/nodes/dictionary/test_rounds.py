@@ -10,7 +10,7 @@ from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import LAN, WAN, AskError, NotCaughtUp, NotRunning
-from twisted_p2p.core.direct import answering, relayed
+from twisted_p2p.core.direct import relayed, requestserver
 from twisted_p2p.core.links.dials import _DialBackoff
 from twisted_p2p.nodes import logpositions
 from twisted_p2p.nodes.direct import Direct
@@ -164,8 +164,8 @@ class RoundTests(SynchronousTestCase):
         copy = self.node.dictionary("unknown")
         for text in (
             DICTIONARY_BUSY,
-            answering.BUSY,
-            answering._RESPONSE_LOST,
+            requestserver.BUSY,
+            requestserver._RESPONSE_LOST,
             relayed._NOT_ADMITTED,
             relayed._RESTARTED,
             HANDLER_FAILED,

@@ -13,15 +13,15 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.store.test_offers import hashed
+from tests.store.test_sharedfiles import hashed
 from twisted_p2p import FileAbsent, FileError, NoAnswer, NotRunning, Progress
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.files import MAX_IN_MEMORY_BYTES
 from twisted_p2p.nodes.files.serving import FILE
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.store.offers import FileStat
-from twisted_p2p.store.parts import PartFile
+from twisted_p2p.store.partfiles import PartFile
+from twisted_p2p.store.sharedfiles import FileStat
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 from twisted_p2p.testing import MemoryNetwork
 

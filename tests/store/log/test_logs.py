@@ -11,8 +11,8 @@ from zope.interface.verify import verifyObject
 from tests.store.log.model import STREAMS, NaiveLog, log_scenarios
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
+from twisted_p2p.store.log.memorylog import MemoryLog
 from twisted_p2p.store.log.sqlitelog import SqliteLog
-from twisted_p2p.store.log.streamlog import MemoryLog
 
 A, B, C = ("a" * 64, 1), ("b" * 64, 1), ("c" * 64, 1)
 NO_BYTE_LIMIT = 1 << 30
@@ -554,7 +554,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
     ) -> None:
         # Cache lines of 10 bytes or more, so that the cache of recent lines is exercised.
-        with patch.multiple("twisted_p2p.store.log.newest", MIN_LINE_BYTES=10, MAX_CACHE_BYTES=60):
+        with patch.multiple("twisted_p2p.store.log.linecache", MIN_LINE_BYTES=10, MAX_CACHE_BYTES=60):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
     @log_scenarios

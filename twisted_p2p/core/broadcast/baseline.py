@@ -19,12 +19,12 @@ import attrs
 
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.digest import BUCKETS, bucket_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import GiveNodesInNetwork, History, NodesInNetwork, Position
 

@@ -15,9 +15,9 @@ import msgspec
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
 from twisted_p2p.core.broadcast.waves import CarriedRequest, Waves
-from twisted_p2p.core.buckets import TokenBuckets
-from twisted_p2p.core.directory.facts import RESERVED_PREFIX
+from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.interfaces import ISigner, IVerifier
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 
 POLL_NUMBER_OFFSET = 2**64

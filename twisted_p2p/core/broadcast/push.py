@@ -13,10 +13,10 @@ import attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Bundle, Fork, Gap, Reason
 from twisted_p2p.core.broadcast.bundleevents import BundleEvents
-from twisted_p2p.core.broadcast.early import ReorderBuffer
 from twisted_p2p.core.broadcast.flow import BundleSender, LinkFlow
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.refusals import RefusedBundles
+from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer
 from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link import Link

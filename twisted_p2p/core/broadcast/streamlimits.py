@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 
 

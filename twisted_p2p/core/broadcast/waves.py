@@ -14,13 +14,13 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.delivered_questions import DeliveredPolls
+from twisted_p2p.core.broadcast.deliveredpolls import DeliveredPolls
 from twisted_p2p.core.broadcast.push import EagerPush
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 
 ECHO_INTERVAL = 0.25

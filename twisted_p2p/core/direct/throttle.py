@@ -8,9 +8,9 @@ from collections.abc import Callable
 import attrs
 
 from twisted_p2p.core.actions import PauseReading
-from twisted_p2p.core.buckets import OverdraftBucket
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.core.turn import TurnContext
 
 SHORT_MESSAGE_BYTES = 4_096

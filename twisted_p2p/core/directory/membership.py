@@ -14,12 +14,12 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.core.addressgroups import is_public, is_this_machine
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, PeerEntry, claim_order, record_order
 from twisted_p2p.core.directory.livepeers import LivePeerIndex
 from twisted_p2p.core.directory.ratelimits import DirectoryRateLimits
 from twisted_p2p.core.directory.reachability import REACHABLE, Reachability, encode_reachability, parse_reachability
-from twisted_p2p.core.groups import is_public, is_this_machine
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Claim, Record

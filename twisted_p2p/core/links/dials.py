@@ -10,10 +10,10 @@ from collections.abc import Callable
 
 import attrs
 
-from twisted_p2p.core.buckets import TokenBuckets
+from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine, is_unusable_address
 from twisted_p2p.core.directory.ranges import range_of
-from twisted_p2p.core.groups import is_address, is_public, is_this_machine, is_unusable_address
 from twisted_p2p.core.links.link import Address, DialAttempt
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record
 

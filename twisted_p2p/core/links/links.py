@@ -10,12 +10,12 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import AdmissionRefused, Dial, Hangup, OpenTunnel, PauseReading, Reason, RefusalReason
+from twisted_p2p.core.addressgroups import is_this_machine, with_zone, zone_of
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.groups import is_this_machine, with_zone, zone_of
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules, Role, admission_proof
-from twisted_p2p.core.links.arrivals import InboundLimiter
 from twisted_p2p.core.links.dials import DialTracker, FailedDialLimiter
+from twisted_p2p.core.links.inboundlimits import InboundLimiter
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.links.pings import PingMonitor

@@ -12,7 +12,7 @@ from collections.abc import Callable, Container, Iterable
 import attrs
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.groups import is_address, is_public, is_this_machine
+from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine
 from twisted_p2p.core.invitation import Invitation, member_prefix
 from twisted_p2p.core.links.link import Address, Link, LinkPurpose
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.buckets import OverdraftBucket
 from twisted_p2p.core.config import Config
+from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.core.wire import (
     AskNodesToConnect,
     AskRandomNode,

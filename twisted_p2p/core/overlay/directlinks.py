@@ -11,8 +11,8 @@ import attrs
 
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import LinkPurpose
+from twisted_p2p.core.overlay.holepunch import HolePuncher
 from twisted_p2p.core.overlay.overlay import Overlay
-from twisted_p2p.core.overlay.punching import HolePuncher
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 

@@ -15,13 +15,13 @@ from math import ceil, log10
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.links.link import Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.relayslots import RelaySlots
 from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import NodeConnAddr, NodeConnAnswer, Record
 

@@ -11,11 +11,11 @@ from itertools import islice
 
 import attrs
 
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record, Shuffle, Shuffled
 

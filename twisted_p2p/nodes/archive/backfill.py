@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.asking import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
+from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
 from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.messages import Message

@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.errors import P2PError, PeerAway
-from twisted_p2p.nodes.archive.asking import JOB, ArchiveClient
+from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.pages import ARCHIVE
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown

@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import CancelledError
 
 from twisted_p2p.core.files.manifest import MAX_PIECE_SIZE, TARGET_PIECE_COUNT
-from twisted_p2p.core.files.swarm import SLOW_PIECE_TIMEOUT
+from twisted_p2p.core.files.pieceselector import SLOW_PIECE_TIMEOUT
 from twisted_p2p.nodes.files.jobs import FEATURE, MAX_ACTIVE_HOLDERS, Holding
 from twisted_p2p.nodes.files.piecerequests import PartReader
 from twisted_p2p.nodes.pull.failures import NotHeld, Unavailable

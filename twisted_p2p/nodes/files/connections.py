@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredLock
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.net.pieces import PieceLink, PieceLinks
+from twisted_p2p.net.piecelinks import PieceLink, PieceLinks
 
 SMALL_FILE_SIZE, MAX_LINKLESS_FETCHES = 2**20, 4
 """Up to `MAX_LINKLESS_FETCHES` concurrent files of at most `SMALL_FILE_SIZE` bytes are fetched with direct requests,

@@ -13,14 +13,14 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
-from twisted_p2p.core.files.swarm import PieceSelector
+from twisted_p2p.core.files.pieceselector import PieceSelector
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
 from twisted_p2p.nodes.files.candidates import HolderCandidates
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
+from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader, PieceRequester, StorePieceFunction
 from twisted_p2p.nodes.files.progress import FileAbsent, FileDescriptor, Progress
-from twisted_p2p.nodes.files.seeking import HolderFinder, repeat
 from twisted_p2p.nodes.files.serving import LIST
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.failures import BadReply

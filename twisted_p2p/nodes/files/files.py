@@ -17,24 +17,24 @@ from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NotRunning, P2PError
 from twisted_p2p.net.pieceformat import Bytes
-from twisted_p2p.net.pieces import PieceLinks
+from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.nodes.files.connections import PieceLinkPool
-from twisted_p2p.nodes.files.disks import DiskThreadPool
+from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.fetching import FileDownload
-from twisted_p2p.nodes.files.holders import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.jobs import DIAL, NOTICE, REQUEST, Holding
+from twisted_p2p.nodes.files.lookup import HolderFinder
+from twisted_p2p.nodes.files.partreaders import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader
 from twisted_p2p.nodes.files.polling import FilePolls
 from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
 from twisted_p2p.nodes.files.receipts import FileReceipts
-from twisted_p2p.nodes.files.seeking import HolderFinder
 from twisted_p2p.nodes.files.serving import WHOLE, FileServer
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.replies import COUNT_MAX
 from twisted_p2p.store.filenames import safe_name
-from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, hash_file
-from twisted_p2p.store.parts import PartFile, check_free, file_errors
+from twisted_p2p.store.partfiles import PartFile, check_free, file_errors
 from twisted_p2p.store.paths import AnyPath, BadPath, full_path
+from twisted_p2p.store.sharedfiles import BytesInMemory, FileOnDisk, hash_file
 
 MAX_IN_MEMORY_BYTES = 64 * 2**20
 """The limit in bytes for all data that a node shares from memory, and for each file that it fetches into memory."""

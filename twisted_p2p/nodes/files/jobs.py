@@ -8,7 +8,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.files.manifest import FILE_MAX, MAX_PIECE_COUNT, piece_count
-from twisted_p2p.core.files.swarm import SLOW_PIECE_TIMEOUT
+from twisted_p2p.core.files.pieceselector import SLOW_PIECE_TIMEOUT
 from twisted_p2p.nodes.files.serving import FILE, MORE_MAX
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, NotHeld
 from twisted_p2p.nodes.pull.job import PullJob

@@ -11,12 +11,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.files.manifest import bits_from_bytes
-from twisted_p2p.core.files.swarm import MAX_BAD_PIECES, PieceSelector
+from twisted_p2p.core.files.pieceselector import MAX_BAD_PIECES, PieceSelector
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.nodes.files.serving import HELD
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.store.offers import Offer
+from twisted_p2p.store.sharedfiles import Offer
 
 MIN_LANES, MAX_LANES = 2, 64
 """The initial and maximum number of concurrent piece requests to one holder."""

@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.nodes.files.jobs import FEATURE, LOOKUP, Holding, LookupReply
 from twisted_p2p.nodes.files.serving import MORE, MORE_MAX
-from twisted_p2p.nodes.inquiries import PollResult
+from twisted_p2p.nodes.pendingqueries import PollResult
 from twisted_p2p.nodes.pull.puller import Puller
 
 OnHolder = Callable[[str, Holding], object]

@@ -12,16 +12,16 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
-from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.files.manifest import bits_to_bytes
-from twisted_p2p.core.files.swarm import PieceProposer
+from twisted_p2p.core.files.pieceselector import PieceProposer
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.errors import AskError, DataDirError
 from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.disks import DiskThreadPool
+from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.index import encode_index
 from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
-from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, FileStat, Offer
+from twisted_p2p.store.sharedfiles import BytesInMemory, FileOnDisk, FileStat, Offer
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 FILE = "p2p-file"

@@ -17,7 +17,7 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.direct import DirectMessaging
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.inquiries import PendingQueries, PollResult
+from twisted_p2p.nodes.pendingqueries import PendingQueries, PollResult
 from twisted_p2p.nodes.pull.budget import RequestBudget
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.health import JobHealth

@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.nodes.inquiries import PollResult
+from twisted_p2p.nodes.pendingqueries import PollResult
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.job import PullJob, RoundResult
 from twisted_p2p.nodes.pull.race import NOT_ASKED

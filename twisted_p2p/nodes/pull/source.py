@@ -9,7 +9,7 @@ from typing import Any
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
-from twisted_p2p.core.direct.asking import TOO_OLD
+from twisted_p2p.core.direct.requestclient import TOO_OLD
 from twisted_p2p.errors import AskError, LogError, NoAnswer, PeerAway, PeerLost
 from twisted_p2p.nodes.direct import DirectMessaging
 from twisted_p2p.nodes.files.waiting import pause

@@ -9,8 +9,8 @@ from typing import Annotated
 import msgspec
 
 from twisted_p2p.store.log.database import read_state
-from twisted_p2p.store.log.holdings import StreamRow
 from twisted_p2p.store.log.records import StoredPeer
+from twisted_p2p.store.log.summary import StreamRow
 
 _RECENT_PEER_COUNT = 32
 

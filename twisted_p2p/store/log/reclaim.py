@@ -11,7 +11,7 @@ import attrs
 from twisted_p2p.core.config import Config
 from twisted_p2p.store.log.checkpoints import Checkpointer
 from twisted_p2p.store.log.expiry import RetentionEnforcer
-from twisted_p2p.store.log.turns import TurnWriter
+from twisted_p2p.store.log.writer import TurnWriter
 
 
 @attrs.define(eq=False, repr=False)

@@ -29,7 +29,6 @@ from twisted_p2p.store.log.database import (
 )
 from twisted_p2p.store.log.expiry import RetentionEnforcer
 from twisted_p2p.store.log.forgotten import ForgottenStreams
-from twisted_p2p.store.log.holdings import LogSummary, LogTotals, StreamSummary
 from twisted_p2p.store.log.index import (
     read_progress,
     read_streams,
@@ -45,7 +44,8 @@ from twisted_p2p.store.log.records import StoredPeer
 from twisted_p2p.store.log.reserve import DiskReserve
 from twisted_p2p.store.log.salvage import salvage, set_aside
 from twisted_p2p.store.log.segments import SegmentFiles
-from twisted_p2p.store.log.turns import TurnWriter
+from twisted_p2p.store.log.summary import LogSummary, LogTotals, StreamSummary
+from twisted_p2p.store.log.writer import TurnWriter
 
 _log = Logger(namespace="p2p")
 

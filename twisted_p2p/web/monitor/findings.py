@@ -9,9 +9,9 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.hosts import address_text
-from twisted_p2p.core.state import PeerSnapshot
-from twisted_p2p.nodes.names import short_name
-from twisted_p2p.nodes.wording import explain_join_failure, is_local, names_text, sanitise_text, size_text, span_text
+from twisted_p2p.core.snapshot import PeerSnapshot
+from twisted_p2p.nodes.peernames import short_name
+from twisted_p2p.nodes.usertext import explain_join_failure, is_local, names_text, sanitise_text, size_text, span_text
 from twisted_p2p.system import machine
 from twisted_p2p.web.monitor.vitals import PeerVitals
 

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.broadcast.waves import short_id
-from twisted_p2p.core.state import BEHIND_MAX
+from twisted_p2p.core.snapshot import BEHIND_MAX
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.job import PullJob

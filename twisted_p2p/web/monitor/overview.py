@@ -10,16 +10,16 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
-from twisted_p2p.core.directory.facts import read_about
+from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.hosts import address_text
-from twisted_p2p.core.state import PeerSnapshot
-from twisted_p2p.nodes.names import find_peer
+from twisted_p2p.core.snapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.monitor.figures import ChartSeries
+from twisted_p2p.nodes.peernames import find_peer
 from twisted_p2p.web.monitor.findings import HealthMonitor
 from twisted_p2p.web.monitor.inbox import DirectInbox
 from twisted_p2p.web.monitor.map import TopologyMap
+from twisted_p2p.web.monitor.timeseries import ChartSeries
 from twisted_p2p.web.monitor.vitals import PeerVitals
 
 DEPARTED_RETENTION = 3_600.0

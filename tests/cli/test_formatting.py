@@ -1,0 +1,41 @@
+"""Tests for formatting API responses as text."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.cli.formatting import TerminalColours, status_lines
+
+STATUS = {
+    "peer": "ab" * 32,
+    "nick": "server",
+    "network": "p2p",
+    "ready": True,
+    "address": "203.0.113.7:5050",
+    "reachable": True,
+    "peers": 3,
+    "neighbours": 2,
+    "behind": 0,
+    "in": 0,
+    "out": 0,
+    "page": "",
+    "warnings": [],
+}
+
+
+class StatusFormatTests(SynchronousTestCase):
+    """Tests for the output of `p2p status`."""
+
+    def relay(self, **more: object) -> list[str]:
+        """Return the relay lines, without their label."""
+        lines = status_lines(STATUS | more, TerminalColours(False))
+        return [line.partition("  ")[2].strip() for line in lines if line.startswith("relay")]
+
+    def test_relay_line_shows_traffic_and_limit_only_for_a_reachable_peer(self) -> None:
+        carried = {"relays": 2, "relayed": 31_000_000, "relay_rate": 4_000_000}
+        self.assertEqual(self.relay(**carried), ["31 MB relayed for peers behind NAT, 2 circuits open, limit 4 MB/s"])
+        carried = {"relays": 1, "relayed": 0, "relay_rate": 0}
+        self.assertEqual(self.relay(**carried), ["0 bytes relayed for peers behind NAT, 1 circuit open, no rate limit"])
+        self.assertEqual(self.relay(**carried, reachable=False), [])
+        self.assertEqual(self.relay(**carried, address="127.0.0.1:5050"), [])
+        self.assertEqual(self.relay(), [], "older peers omit the relay fields")

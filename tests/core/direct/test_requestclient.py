@@ -1,0 +1,288 @@
+"""Tests for outgoing requests and direct messages."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.homes import NATPuppet, befriend
+from tests.core.puppet import Line, Puppet, Stage, peer_id
+from twisted_p2p.core import wire
+from twisted_p2p.core.actions import Dial, Reason, RequestFault, RequestOutcome
+from twisted_p2p.core.direct.requestclient import MAX_IN_FLIGHT, OutgoingRequest
+from twisted_p2p.core.direct.sendqueues import LINK_LINGER
+from twisted_p2p.core.links.access import AccessRules, PeerList
+from twisted_p2p.core.wire import Answer, Ask, Cancel
+
+NEW = "p2p=2"
+
+
+def rpc_puppet(number: int) -> Puppet:
+    """Return a puppet whose release supports requests."""
+    puppet = Puppet(number)
+    puppet.more = NEW
+    return puppet
+
+
+class RequestClientCase(SynchronousTestCase):
+    """Helpers for a requesting peer and a scripted responder, Bob."""
+
+    def setUp(self) -> None:
+        self.stage, self.bob = Stage(), rpc_puppet(0x10)
+        self.key = 0
+
+    def ask(self, value: bytes = b"1", timeout: float | None = 30.0, peer: str = "", answer: bool = True) -> int:
+        self.key += 1
+        request = OutgoingRequest(self.key, value, "t", answer)
+        self.stage.perform(self.stage.core.ask(peer or self.bob.peer, request, timeout, self.stage.now))
+        return self.key
+
+    def know(self, puppet: Puppet) -> None:
+        """Add the record of `puppet` to the directory."""
+        introducer = self.stage.meet(Puppet(0x70))
+        introducer.send(wire.JoinedInNetwork(puppet.record()))
+        introducer.close()
+
+    def asks(self, line: Line) -> list[Ask]:
+        return [frame for frame in line.take_kind(Ask) if isinstance(frame, Ask)]
+
+    def faults(self) -> list[RequestFault | None]:
+        told = [each.fault for each in self.stage.direct_events if isinstance(each, RequestOutcome)]
+        self.stage.direct_events.clear()
+        return told
+
+
+class SendRequestTests(RequestClientCase):
+    """Requests to a neighbour, and to a peer that has to be dialled."""
+
+    def test_request_uses_neighbour_link_and_only_first_response_counts(self) -> None:
+        line = self.stage.befriend(self.bob)
+        key = self.ask(b'{"a":1}')
+        [ask] = self.asks(line)
+        self.assertEqual((bytes(ask.value), ask.topic, ask.answer, ask.again), (b'{"a":1}', "t", True, False))
+        line.send(Answer(ask.n, wire.msgspec.Raw(b"[2]")), Answer(ask.n, wire.msgspec.Raw(b"[3]")))
+        self.assertEqual(self.stage.direct_events, [RequestOutcome(key, b"[2]")])
+        self.assertEqual(self.stage.counts["answer_unasked"], 1)
+
+    def test_non_neighbour_is_dialled_and_link_is_reused(self) -> None:
+        self.know(self.bob)
+        self.stage.take_dials()
+        self.ask(b"1")
+        self.ask(b"2")
+        [dial] = self.stage.take_dials()
+        self.assertEqual((dial.host, dial.port), self.bob.address)
+        line = self.stage.connect(self.bob, dial)
+        line.shake_hands()
+        asks = self.asks(line)
+        self.assertEqual([bytes(ask.value) for ask in asks], [b"1", b"2"])
+        line.send(*(Answer(ask.n) for ask in asks))
+        self.assertEqual(self.faults(), [None, None])
+        self.stage.pass_time(LINK_LINGER - 1)
+        self.ask(b"3")
+        [third] = self.asks(line)
+        line.send(Answer(third.n))
+        self.assertIsNone(line.ended)
+        self.stage.pass_time(2 * LINK_LINGER)
+        assert line.ended is not None
+        self.assertEqual(line.ended.reason, Reason.DONE)
+
+    def test_requests_beyond_window_are_sent_in_order_as_responses_arrive(self) -> None:
+        line = self.stage.befriend(self.bob)
+        for n in range(MAX_IN_FLIGHT + 3):
+            self.ask(b"%d" % n)
+        asks = self.asks(line)
+        self.assertEqual([int(bytes(ask.value)) for ask in asks], [*range(MAX_IN_FLIGHT)])
+        line.send(Answer(asks[5].n), Answer(asks[0].n))
+        self.assertEqual([int(bytes(ask.value)) for ask in self.asks(line)], [MAX_IN_FLIGHT, MAX_IN_FLIGHT + 1])
+
+    def test_requests_wait_on_congested_link_and_are_sent_in_order(self) -> None:
+        line = self.stage.befriend(self.bob)
+        line.congest()
+        for n in range(3):
+            self.ask(b"%d" % n)
+        self.assertEqual(self.asks(line), [])
+        line.drain()
+        self.assertEqual([bytes(ask.value) for ask in self.asks(line)], [b"0", b"1", b"2"])
+
+
+class ConcurrentDialTests(RequestClientCase):
+    """The peer is already being dialled for another purpose, and the message has no timeout to fall back on."""
+
+    def test_second_link_is_dialled_if_first_is_for_transfer(self) -> None:
+        self.stage.core.transfers.is_supported = True
+        self.know(self.bob)
+        self.stage.take_dials()
+        self.stage.perform(self.stage.core.carry(self.bob.peer, False, self.stage.now))
+        [dial] = self.stage.take_dials()
+        self.ask(timeout=None, answer=False)
+        self.assertEqual(self.stage.take_dials(), [])
+        pieces = self.stage.connect(self.bob, dial)
+        pieces.shake_hands()
+        [dial] = self.stage.take_dials()
+        line = self.stage.connect(self.bob, dial)
+        line.shake_hands()
+        self.assertEqual((len(self.asks(line)), self.asks(pieces)), (1, []))
+
+    def dialled_back(self) -> Dial:
+        """Send Bob, a former neighbour, a message while his dial-back is pending. Return that dial."""
+        line = befriend(self.stage, self.bob, self.bob.address[0])
+        self.stage.pass_time(12)
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
+        line.send(wire.Bye("done"))
+        self.ask(timeout=None, answer=False)
+        self.assertEqual(self.stage.take_dials(), [])
+        return dial
+
+    def test_second_link_is_dialled_if_first_is_dial_back(self) -> None:
+        self.stage.connect(self.bob, self.dialled_back()).shake_hands()
+        [dial] = self.stage.take_dials()
+        line = self.stage.connect(self.bob, dial)
+        line.shake_hands()
+        self.assertEqual(len(self.asks(line)), 1)
+
+    def test_failed_dial_back_fails_message_as_away(self) -> None:
+        self.stage.fail(self.dialled_back())
+        self.assertEqual(self.faults(), [RequestFault.AWAY])
+
+
+class RequestFailureTests(RequestClientCase):
+    """The ways in which a request can fail."""
+
+    def test_unknown_departed_or_old_peer_fails_immediately_without_dial(self) -> None:
+        old, gone = Puppet(0x11), rpc_puppet(0x12)
+        self.know(old)
+        self.know(gone)
+        introducer = self.stage.meet(Puppet(0x71))
+        introducer.send(wire.Disconnect(gone.record(2, "left")))
+        self.stage.take_dials()
+        for peer in (peer_id(0x55), gone.peer, old.peer):
+            self.ask(peer=peer)
+        self.assertEqual(self.faults(), [RequestFault.AWAY, RequestFault.AWAY, RequestFault.REFUSED])
+        self.assertEqual(self.stage.take_dials(), [])
+
+    def test_request_to_neighbour_of_older_release_is_refused_locally(self) -> None:
+        line = self.stage.befriend(Puppet(0x11))
+        self.ask(peer=line.puppet.peer)
+        self.assertEqual(self.faults(), [RequestFault.REFUSED])
+        self.assertEqual(self.asks(line), [])
+
+    def test_peer_excluded_by_local_lists_is_neither_dialled_nor_relayed_to(self) -> None:
+        nat_peer = NATPuppet(0x12, self.bob.peer)
+        line = befriend(self.stage, self.bob, self.bob.address[0])
+        line.send(wire.JoinedInNetwork(nat_peer.record()))
+        other = rpc_puppet(0x13)
+        self.know(other)
+        for access in (
+            AccessRules(deny=PeerList.of([nat_peer.peer, other.peer])),
+            AccessRules(allow=PeerList.of([self.bob.peer])),
+        ):
+            self.stage.perform(self.stage.core.admit(access, self.stage.now))
+            self.stage.take_dials()
+            line.take()
+            for peer in (nat_peer.peer, other.peer):
+                self.ask(peer=peer)
+                [told] = self.stage.direct_events
+                assert isinstance(told, RequestOutcome)
+                self.assertEqual(
+                    (told.fault, told.why), (RequestFault.AWAY, "The local allow or deny list excludes the peer.")
+                )
+                self.faults()
+            self.assertEqual((line.take_kind(wire.Letter), self.stage.take_dials()), ([], []))
+
+    def test_failed_dial_fails_this_request_and_the_next_as_away(self) -> None:
+        self.know(self.bob)
+        self.stage.take_dials()
+        self.ask()
+        self.stage.fail(self.stage.take_dials()[0])
+        self.ask()
+        self.assertEqual(self.faults(), [RequestFault.AWAY, RequestFault.AWAY])
+        self.assertNotIn(self.bob.peer, self.stage.core.requester.channels)
+
+    def test_request_is_not_sent_to_different_peer_at_address(self) -> None:
+        self.know(self.bob)
+        self.stage.take_dials()
+        self.ask()
+        line = self.stage.connect(rpc_puppet(0x13), self.stage.take_dials()[0])
+        line.shake_hands()
+        self.assertEqual(self.faults(), [RequestFault.AWAY])
+        self.assertEqual(self.asks(line), [])
+
+    def test_timeout_cancels_request_and_late_response_is_ignored(self) -> None:
+        line = self.stage.befriend(self.bob)
+        self.ask(timeout=5.0)
+        [ask] = self.asks(line)
+        self.stage.pass_time(5.1)
+        self.assertEqual(self.faults(), [RequestFault.LATE])
+        self.assertEqual(line.take_kind(Cancel), [Cancel(ask.n)])
+        line.send(Answer(ask.n))
+        self.assertEqual(self.faults(), [])
+
+    def test_cancel_notifies_peer_only_of_requests_already_sent(self) -> None:
+        line = self.stage.befriend(self.bob)
+        keys = [self.ask() for _ in range(MAX_IN_FLIGHT + 1)]
+        asks = self.asks(line)
+        for key in (keys[-1], keys[0], keys[0]):
+            self.stage.perform(self.stage.core.cancel(key, self.stage.now))
+        self.assertEqual(line.take_all(), [Cancel(asks[0].n)])
+        self.assertEqual(self.faults(), [])
+
+    def test_broken_link_fails_request_as_lost_without_retry(self) -> None:
+        self.know(self.bob)
+        line = self.stage.befriend(self.bob)
+        self.ask()
+        line.close()
+        self.assertEqual(self.faults(), [RequestFault.LOST])
+        self.stage.pass_time(0.1)
+        self.assertNotIn(self.bob.peer, self.stage.core.requester.channels)
+
+    def test_error_response_is_reported_as_refused_with_its_text(self) -> None:
+        line = self.stage.befriend(self.bob)
+        key = self.ask()
+        line.send(Answer(self.asks(line)[0].n, error="no such block"))
+        self.assertEqual(
+            self.stage.direct_events, [RequestOutcome(key, b"null", RequestFault.REFUSED, "no such block")]
+        )
+
+
+class RetryTests(RequestClientCase):
+    """Requests are resent after a graceful close, because the peer is still running."""
+
+    def test_open_request_is_resent_on_next_link_and_marked_as_repeat(self) -> None:
+        line = self.stage.befriend(self.bob)
+        self.ask(b"7")
+        [first] = self.asks(line)
+        self.stage.take_dials()
+        line.send(wire.Bye("displaced"))
+        self.stage.pass_time(0.01)
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
+        second = self.stage.connect(self.bob, dial)
+        second.shake_hands()
+        self.assertEqual([(ask.n, ask.again) for ask in self.asks(second)], [(first.n, True)])
+        second.send(Answer(first.n))
+        self.assertEqual(self.faults(), [None])
+
+    def test_request_is_lost_if_the_next_link_has_a_newer_incarnation(self) -> None:
+        """The peer may have restarted between the two links, and would handle the request twice."""
+        line = self.stage.befriend(self.bob)
+        self.ask(b"7")
+        self.stage.take_dials()
+        line.send(wire.Bye("displaced"))
+        self.stage.pass_time(0.01)
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
+        second = self.stage.connect(self.bob, dial)
+        second.shake_hands(life=2)
+        self.assertEqual((self.asks(second), self.faults()), ([], [RequestFault.LOST]))
+        self.assertEqual(self.stage.core.requester.channels, {})
+
+    def test_request_fails_as_lost_after_too_many_closed_links(self) -> None:
+        self.know(self.bob)
+        line = self.stage.befriend(self.bob)
+        self.ask(timeout=None)
+        for _ in range(9):
+            line.send(wire.Bye("done"))
+            self.stage.pass_time(0.01)
+            dials = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
+            if not dials:
+                break
+            line = self.stage.connect(self.bob, dials[0])
+            line.shake_hands()
+        self.assertEqual(self.faults(), [RequestFault.LOST])

@@ -1,0 +1,313 @@
+"""Tests for piece links, with a downloader and an uploader connected in memory."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.core.actions import HandOver
+from twisted_p2p.core.direct.transfers import MAX_INBOUND_TRANSFERS
+from twisted_p2p.core.tokenbuckets import OverdraftBucket
+from twisted_p2p.errors import AskError, PeerLost
+from twisted_p2p.net.pieceformat import ServedPart
+from twisted_p2p.net.piecelinks import (
+    CHUNK_SIZE,
+    DISK_TIMEOUT,
+    IDLE_TIMEOUT,
+    LINE_MAX,
+    MAX_IGNORED_LINES,
+    MAX_QUEUED_REQUESTS,
+    MIN_REQUEST_WINDOW,
+    READY,
+    RESPONSE_TIMEOUT,
+    UNUSED_TIMEOUT,
+    PieceLink,
+    PieceLinks,
+)
+
+FILE = "f" * 64
+
+
+class Wire:
+    """Records what one end writes. Like a socket transport, it accepts too much and then signals backpressure."""
+
+    def __init__(self) -> None:
+        self.written, self.is_aborted = b"", False
+        self.end: Any = None
+
+    def write(self, data: bytes) -> None:
+        self.written += data
+        if len(self.written) > CHUNK_SIZE and self.end is not None:
+            self.end.pause()
+
+    def abortConnection(self) -> None:
+        self.is_aborted = True
+
+
+class Pair:
+    """Both ends of a piece link. `parts` are the parts of the file that the uploader has."""
+
+    def __init__(
+        self,
+        parts: dict[int | str, bytes],
+        rate_limiter: OverdraftBucket | None = None,
+        waits_for_ready: bool = False,
+        clock: Clock | None = None,
+    ) -> None:
+        self.clock, self.parts = clock or Clock(), parts
+        self.up, self.down = Wire(), Wire()
+        self.downloader = PieceLink("g", self.up, self.clock, waits_for_ready=waits_for_ready)
+        self.uploader = self.down.end = PieceLink("a", self.down, self.clock, self.find, rate_limiter=rate_limiter)
+
+    def find(self, file: str, part: int | str) -> ServedPart | None:
+        data = self.parts.get(part) if file == FILE else None
+        if data is None:
+            return None
+
+        def read(begin: int, most: int) -> Deferred[bytes | None]:
+            return succeed(self.parts[part][begin : begin + most] if part in self.parts else None)
+
+        return ServedPart(len(data), read, 5)
+
+    def exchange(self, cut: int = 10**9) -> None:
+        """Deliver written bytes in reads of `cut` bytes, until both ends are idle."""
+        while self.up.written or self.down.written:
+            for wire, reader in ((self.up, self.uploader), (self.down, self.downloader)):
+                data, wire.written = wire.written, b""
+                for begin in range(0, len(data), cut):
+                    reader.on_data(data[begin : begin + cut])
+            self.uploader.on_drained()
+
+
+class PieceLinkTests(SynchronousTestCase):
+    """Requests and responses on one piece link."""
+
+    @given(st.lists(st.integers(1, 3 * CHUNK_SIZE), min_size=1, max_size=4), st.integers(50_000, CHUNK_SIZE))
+    def test_responses_are_complete_and_match_their_requests_for_any_read_size(
+        self, sizes: list[int], cut: int
+    ) -> None:
+        pair = Pair({number: os.urandom(size) for number, size in enumerate(sizes)})
+        asked = [pair.downloader.get(FILE, number, size) for number, size in enumerate(sizes)]
+        pair.exchange(cut)
+        self.assertEqual([self.successResultOf(each) for each in asked], [*pair.parts.values()])
+
+    def test_single_byte_reads_deliver_responses_and_proposals(self) -> None:
+        pair = Pair({"list": b"abc", 0: b"\n{"})
+        asked = [pair.downloader.get(FILE, "list", 3), pair.downloader.get(FILE, 0, 2)]
+        pair.exchange(1)
+        self.assertEqual([self.successResultOf(each) for each in asked], [b"abc", b"\n{"])
+        self.assertEqual(pair.downloader.proposals, {FILE: 5})
+
+    def test_missing_or_short_part_fails_its_request_but_not_the_link(self) -> None:
+        pair = Pair({0: b"abc"})
+        wrong = [pair.downloader.get(FILE, 1, 3), pair.downloader.get("0" * 64, 0, 3), pair.downloader.get(FILE, 0, 4)]
+        right = pair.downloader.get(FILE, 0, 3)
+        pair.exchange()
+        for each in wrong:
+            self.failureResultOf(each, AskError)
+        self.assertEqual(self.successResultOf(right), b"abc")
+
+    def test_file_that_changes_during_an_upload_closes_the_link(self) -> None:
+        pair = Pair({0: bytes(5 * CHUNK_SIZE)})
+        asked = pair.downloader.get(FILE, 0, 5 * CHUNK_SIZE)
+        pair.uploader.on_data(pair.up.written)
+        pair.parts.clear()
+        pair.uploader.on_drained()
+        self.assertTrue(pair.down.is_aborted)
+        pair.downloader.on_connection_lost()
+        self.failureResultOf(asked, PeerLost)
+        self.failureResultOf(pair.downloader.get(FILE, 0, 1), PeerLost)
+        self.assertEqual(pair.clock.getDelayedCalls(), [])
+
+    def test_oversized_or_unsolicited_response_or_endless_line_closes_the_link(self) -> None:
+        for line in (b'{"title":"#GIVEN","bytes":4}\n', b'{"title":"#GIVEN","bytes":-1}\n', b"x" * (LINE_MAX + 1)):
+            pair = Pair({})
+            pair.downloader.get(FILE, 0, 3).addErrback(lambda _: None)
+            pair.downloader.on_data(line)
+            self.assertTrue(pair.up.is_aborted, line)
+        pair = Pair({})
+        pair.downloader.on_data(b'{"title":"#GIVEN","bytes":0}\n')
+        self.assertTrue(pair.up.is_aborted)
+
+    def test_downloader_that_requests_without_reading_is_disconnected(self) -> None:
+        """The data that it does not accept is not read from disk."""
+        pair = Pair({0: bytes(9 * CHUNK_SIZE)})
+        request = b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode()
+        pair.uploader.on_data(request * MAX_QUEUED_REQUESTS)
+        self.assertLess(len(pair.down.written), 3 * CHUNK_SIZE)
+        self.assertFalse(pair.down.is_aborted)
+        pair.uploader.on_data(request * 2)
+        self.assertTrue(pair.down.is_aborted)
+
+    def test_frames_in_flight_at_the_handover_and_invalid_lines_are_ignored(self) -> None:
+        pair = Pair({0: b"abc"})
+        for end in (pair.downloader, pair.uploader):
+            end.on_data(b'{"title":"#PING","n":1}\nnonsense\n[]\n\n')
+        asked = pair.downloader.get(FILE, 0, 3)
+        pair.exchange()
+        self.assertEqual(self.successResultOf(asked), b"abc")
+
+    def test_undecodable_lines_are_ignored(self) -> None:
+        """Deep nesting and invalid UTF-8 raise nothing at either end, and the link keeps working."""
+        pair = Pair({0: b"abc"})
+        for end in (pair.downloader, pair.uploader):
+            end.on_data(b'{"x":' + b"[" * 1_010 + b"\n")
+            end.on_data(b'{"title":"#PIECE","file":"\xff","part":0}\n{"title":"\xff"}\n')
+        asked = pair.downloader.get(FILE, 0, 3)
+        pair.exchange()
+        self.assertEqual(self.successResultOf(asked), b"abc")
+
+    def test_invalid_hints_are_dropped(self) -> None:
+        """A piece arrives even if the optional fields of its header are out of range or have the wrong type."""
+        for hint in (b"-1", b"9" * 400, b'"none"', b"1.5", b"true", b"[]"):
+            pair = Pair({})
+            asked = pair.downloader.get(FILE, 0, 3)
+            pair.downloader.on_data(b'{"title":"#GIVEN","bytes":3,"next":%b,"room":%b}\nabc' % (hint, hint))
+            self.assertEqual((self.successResultOf(asked), pair.downloader.proposals), (b"abc", {}), hint)
+
+    def test_concurrent_requests_respect_the_window_and_report_their_own_progress(self) -> None:
+        parts = {number: b"%02d" % number for number in range(50)}
+        pair, progress = Pair(dict(parts)), list[int]()
+        asked = [
+            pair.downloader.get(FILE, number, 2, lambda number=number: progress.append(number)) for number in parts
+        ]
+        self.assertEqual(pair.up.written.count(b"#PIECE"), MIN_REQUEST_WINDOW)
+        for number in (3, 30):
+            asked[number].addErrback(lambda _: b"no").cancel()
+            parts[number] = b"no"
+        pair.exchange()
+        self.assertEqual([self.successResultOf(each) for each in asked], [*parts.values()])
+        self.assertEqual(progress, [number for number in parts if number not in (3, 30)])
+
+    def test_too_many_unrecognised_lines_close_the_link(self) -> None:
+        for line in (b"", b'{"title":"#PING","n":1}'):
+            pair = Pair({0: b"abc"})
+            for end, wire in ((pair.downloader, pair.up), (pair.uploader, pair.down)):
+                end.on_data((line + b"\n") * MAX_IGNORED_LINES)
+                self.assertFalse(wire.is_aborted)
+                end.on_data(line + b"\n")
+                self.assertTrue(wire.is_aborted)
+
+    def test_too_many_requests_in_one_read_close_the_link_before_any_response(self) -> None:
+        pair = Pair({})
+        pair.uploader.on_data(b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode() * (MAX_QUEUED_REQUESTS + 1))
+        self.assertEqual((pair.down.is_aborted, pair.down.written), (True, b""))
+
+    def test_dialled_downloader_waits_until_the_uploader_is_ready(self) -> None:
+        pair = Pair({0: b"abc"}, waits_for_ready=True)
+        asked = pair.downloader.get(FILE, 0, 3)
+        self.assertEqual(pair.up.written, b"")
+        pair.downloader.on_data(b'{"title":"#PONG","n":1}\n' + READY + b"\n")
+        pair.exchange()
+        self.assertEqual(self.successResultOf(asked), b"abc")
+
+    def test_both_ends_time_out_without_progress(self) -> None:
+        pair = Pair({0: bytes(9 * CHUNK_SIZE)})
+        asked = pair.downloader.get(FILE, 0, 9 * CHUNK_SIZE)
+        pair.uploader.on_data(pair.up.written)
+        for _ in range(4):
+            pair.clock.advance(RESPONSE_TIMEOUT - 1)
+            pair.downloader.on_data(pair.down.written)
+            pair.down.written = b""
+            pair.uploader.on_drained()
+        self.assertFalse(pair.up.is_aborted)
+        pair.clock.advance(RESPONSE_TIMEOUT)
+        pair.clock.advance(RESPONSE_TIMEOUT)
+        self.assertTrue(pair.up.is_aborted)
+        self.failureResultOf(asked, PeerLost)
+        pair.clock.advance(IDLE_TIMEOUT)
+        self.assertTrue(pair.down.is_aborted)
+        self.assertEqual(pair.clock.getDelayedCalls(), [])
+
+    def test_link_is_reported_unused_without_piece_requests_and_used_when_they_resume(self) -> None:
+        """Requests for other parts do not count as use."""
+        reports = list[bool]()
+        pair = Pair({0: b"abc", "held": b"x"})
+        pair.uploader = PieceLink("a", pair.down, pair.clock, pair.find, report_unused=reports.append)
+        for _ in range(3):
+            pair.clock.advance(UNUSED_TIMEOUT - 1)
+            pair.downloader.get(FILE, 0, 3)
+            pair.exchange()
+        self.assertEqual(reports, [])
+        for _ in range(2):
+            pair.downloader.get(FILE, "held", 1)
+            pair.exchange()
+            pair.clock.advance(UNUSED_TIMEOUT - 1)
+        self.assertEqual(reports, [True])
+        pair.downloader.get(FILE, 0, 3)
+        pair.exchange()
+        self.assertEqual(reports, [True, False])
+
+    def test_part_that_waits_for_the_disk_is_reported_missing_and_blocks_no_others(self) -> None:
+        pair, reads = Pair({1: b"awake", 2: b"too"}), list[Deferred[bytes | None]]()
+
+        def read(begin: int, most: int) -> Deferred[bytes | None]:
+            reads.append(Deferred())
+            return reads[-1]
+
+        find = pair.find
+        pair.uploader._find = lambda file, part: ServedPart(9 * CHUNK_SIZE, read) if part == 0 else find(file, part)
+        asked = [
+            pair.downloader.get(FILE, part, size)
+            for part, size in ((0, 9 * CHUNK_SIZE), (1, 5), (0, 9 * CHUNK_SIZE), (2, 3))
+        ]
+        pair.exchange()
+        self.assertNoResult(asked[1])
+        for _ in range(2):
+            pair.clock.advance(DISK_TIMEOUT)
+            pair.exchange()
+        for number in (0, 2):
+            self.failureResultOf(asked[number], AskError)
+        self.assertEqual([self.successResultOf(asked[number]) for number in (1, 3)], [b"awake", b"too"])
+        self.assertTrue(all(each.called for each in reads), "the disk reads were cancelled")
+
+    def test_link_throttled_by_our_rate_limit_is_not_reported_unused(self) -> None:
+        reports, clock = list[bool](), Clock()
+        part = ServedPart(3_000, lambda begin, most: succeed(bytes(most)))
+        uploader = PieceLink("a", Wire(), clock, lambda *_: part, False, OverdraftBucket(1_000, 100), reports.append)
+        uploader.on_data(b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode())
+        clock.pump([1.0] * 15)
+        self.assertEqual((reports, uploader.has_ended), ([], False))
+        uploader.end()
+        self.assertEqual(clock.getDelayedCalls(), [])
+
+    def test_downloaders_that_share_a_slow_uplink_do_not_time_out(self) -> None:
+        clock, rate_limiter, piece = Clock(), OverdraftBucket(CHUNK_SIZE, 200_000), bytes(2 * CHUNK_SIZE)
+        pairs = [Pair({0: piece}, rate_limiter, clock=clock) for _ in range(MAX_INBOUND_TRANSFERS)]
+        asked = [pair.downloader.get(FILE, 0, len(piece)) for pair in pairs]
+        for _ in range(2 * MAX_INBOUND_TRANSFERS * len(piece) // 200_000):
+            for pair in pairs:
+                pair.exchange()
+            clock.advance(1)
+        for each in asked:
+            self.assertTrue(self.successResultOf(each) == piece)
+
+    def test_uploader_obeys_its_rate_limit(self) -> None:
+        pair = Pair({0: bytes(11 * CHUNK_SIZE)}, OverdraftBucket(CHUNK_SIZE, CHUNK_SIZE))
+        asked = pair.downloader.get(FILE, 0, 11 * CHUNK_SIZE)
+        while not asked.called:
+            pair.exchange()
+            pair.clock.advance(0.25)
+        self.assertEqual(round(pair.clock.seconds()), 10)  # the first chunk is sent at once
+
+
+class PieceLinkOpeningTests(SynchronousTestCase):
+    """Piece links that this peer opens."""
+
+    def test_link_that_opens_as_its_caller_cancels_is_closed(self) -> None:
+        """It must not occupy a slot at the uploader."""
+        clock = Clock()
+        links = PieceLinks(lambda call: None, clock)
+        opening = links.open(FILE)
+        link = links.on_handover(HandOver(1, FILE, give=False, is_ours=True), Wire())
+        assert link is not None
+        opening.cancel()
+        self.failureResultOf(opening, CancelledError)
+        clock.advance(0)
+        self.assertTrue(link.has_ended)

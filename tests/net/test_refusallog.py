@@ -1,0 +1,60 @@
+"""Tests for the log of refused links."""
+
+from __future__ import annotations
+
+from twisted.logger import formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.logs import logged
+from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
+from twisted_p2p.net.boundedlog import MAX_LINES, MAX_RECENT_LINES, PERIOD
+from twisted_p2p.net.refusallog import REPEAT_INTERVAL, RefusalLog
+
+
+class RefusalLogTests(SynchronousTestCase):
+    """One line per refusal, with a rate limit."""
+
+    def setUp(self) -> None:
+        """Capture the log."""
+        self.events = logged(self)
+        self.log = RefusalLog()
+
+    @property
+    def lines(self) -> list[str]:
+        """The logged lines."""
+        return [formatEvent(event) for event in self.events]
+
+    def refuse(self, number: int, now: float, why: RefusalReason = RefusalReason.WRONG_KEY) -> None:
+        """Record a refusal of the peer with this number."""
+        self.log.record(AdmissionRefused(f"{number:064x}", "192.0.2.7", why), now)
+
+    def test_line_names_the_peer_its_address_and_the_reason(self) -> None:
+        self.log.record(AdmissionRefused("a1" * 32, "192.0.2.7", RefusalReason.DENIED), 0)
+        self.log.record(AdmissionRefused("", "192.0.2.8", RefusalReason.NOT_ALLOWED), 0)
+        self.assertEqual(
+            self.lines,
+            [
+                f"No link with {'a1' * 32} at 192.0.2.7: it is on the deny list.",
+                "No link with an unidentified peer at 192.0.2.8: it is not on the allow list.",
+            ],
+        )
+
+    def test_repeated_refusal_is_suppressed_but_a_new_reason_is_logged_at_once(self) -> None:
+        for now in (0, 1, REPEAT_INTERVAL - 1):
+            self.refuse(1, now)
+        self.assertEqual(len(self.lines), 1)
+        self.refuse(1, 2, RefusalReason.DENIED)
+        self.refuse(1, REPEAT_INTERVAL)
+        self.assertEqual(len(self.lines), 3)
+
+    def test_flood_of_refusals_is_summarised_and_uses_bounded_memory(self) -> None:
+        for number in range(3 * MAX_RECENT_LINES):
+            self.refuse(number, 0)
+        self.assertEqual(len(self.lines), MAX_LINES)
+        self.refuse(1, PERIOD)
+        self.assertEqual(
+            self.lines[MAX_LINES:], [f"{3 * MAX_RECENT_LINES - MAX_LINES} more links were refused for similar reasons."]
+        )
+        for number in range(3 * MAX_RECENT_LINES):
+            self.refuse(number, (number // MAX_LINES + 2) * PERIOD)
+        self.assertLessEqual(len(self.log._recent._logged), MAX_RECENT_LINES)

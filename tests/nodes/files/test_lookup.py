@@ -1,0 +1,96 @@
+"""Finding the holders of many small files, in virtual time."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.nodes.files.peers import files_of, honest_reply, intercept
+from twisted_p2p import Node
+from twisted_p2p.nodes.files import lookup
+from twisted_p2p.testing import MemoryNetwork
+
+
+def omit_index(node: Node) -> list[Any]:
+    """Make a node ignore requests for an index, as release 1.1.0 does. Return its request log."""
+    return intercept(node, lambda request: honest_reply(node, request | {"index": None}))
+
+
+class SeekingTests(SynchronousTestCase):
+    """Requests to all peers are rate limited, so known holders are asked directly."""
+
+    def create(self, holders: int, files: int) -> list[dict[str, Any]]:
+        """Create a network whose holders share files in turn. Return the files."""
+        self.network = MemoryNetwork()
+        self.holders, self.fetcher = [self.network.node() for _ in range(holders)], self.network.node()
+        self.network.settle()
+        return [self.network.result(self.holders[number % holders].share(b"%d" % number)) for number in range(files)]
+
+    def fetch_all(self, files: list[dict[str, Any]]) -> float:
+        """Fetch files one after the other. Return the virtual seconds."""
+        began = self.network.world.now
+        for file in files:
+            self.network.result(self.fetcher.fetch(file))
+        return float(self.network.world.now - began)
+
+    def test_holders_that_take_turns_are_found_without_rate_limit(self) -> None:
+        """Sixty files from six peers in turn take seconds, not a second each."""
+        network = MemoryNetwork()
+        holders, fetcher = [network.node() for _ in range(6)], network.node()
+        network.settle()
+        files = [network.result(holders[number % 6].share(b"%d" % number)) for number in range(60)]
+        began = network.world.now
+        for number, file in enumerate(files):
+            self.assertEqual(network.result(fetcher.fetch(file)), b"%d" % number)
+        self.assertLess(network.world.now - began, 10)
+
+    def test_twenty_holders_take_at_most_twice_as_long_as_one(self) -> None:
+        """In any order, 200 files cost neither twice the time nor twice the requests."""
+        costs = []
+        for holders in (1, 20):
+            files = self.create(holders, 200)
+            random.Random(0).shuffle(files)
+            costs.append((self.fetch_all(files), files_of(self.fetcher).puller.health.counts["file", "requests"]))
+        for one, twenty in zip(*costs, strict=True):
+            self.assertLess(twenty, 2 * one)
+
+    def test_more_holders_than_direct_limit_degrade_gradually(self) -> None:
+        """With one holder too many and no index, few look-ups need a poll, and each look-up stays bounded."""
+        self.patch(lookup, "DIRECT_MAX", 12)
+        files = self.create(13, 21 * 13)
+        logs = [omit_index(node) for node in self.holders]
+        self.fetch_all(files[:13])
+        polls = 0
+        for file in files[13:]:
+            self.fetch_all([file])
+            lookups = [each for log in logs for each in log if each["file"] == file["file"]]
+            lookups = [each for each in lookups if not {"part", "whole"} & {*each}]
+            polls += len(lookups) > 12
+            self.assertLessEqual(len(lookups), 12 + 13)
+        # Each of the 260 samples misses with a probability of 1/13, so the mean is 20 and the deviation 4.3.
+        self.assertLess(polls, 40)
+
+    def test_silent_holder_delays_one_lookup(self) -> None:
+        """A holder that has timed out does not delay the next look-ups."""
+        self.fetch_all(self.create(3, 3)[:1])
+        intercept(self.holders[0], lambda _: Deferred())
+        files = [self.network.result(node.share(node.peer.encode())) for node in self.holders[1:]]
+        self.assertGreater(self.fetch_all(files[:1]), 1)
+        self.assertLess(self.fetch_all(files[1:]), 0.5)
+
+    def test_peer_that_copied_its_own_file_does_not_ask_itself(self) -> None:
+        """A local copy causes no invalid request in the next look-up."""
+        files = self.create(1, 1)
+        self.fetch_all([self.network.result(self.fetcher.share(b"own")), *files])
+        self.assertEqual(files_of(self.fetcher).puller.health.counts["file", "bad_replies"], 0)
+
+    def test_wrong_index_costs_one_round_trip(self) -> None:
+        """A file is found although the index of a peer that has withdrawn it still lists it."""
+        files = self.create(2, 8)
+        self.fetch_all(files[:6])
+        self.holders[0].unshare(files[6])
+        self.network.result(self.holders[1].share(b"6"))
+        self.assertLess(self.fetch_all(files[6:7]), 0.1)

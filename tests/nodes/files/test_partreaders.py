@@ -1,0 +1,55 @@
+"""Tests for reading from a remote holder, over a piece link whenever one can be opened."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.nodes.files.partreaders import LINK_RETRY_DELAY, RemotePartReader
+
+
+class FakePieceLink:
+    """A fake piece link that returns every requested part."""
+
+    proposals: dict[str, int] = {}  # noqa: RUF012  # never modified
+
+    def get(self, file: str, part: int | str, size: int, on_bytes: Any) -> Deferred[bytes]:
+        return succeed(b"l" * size)
+
+
+class RemotePartReaderTests(SynchronousTestCase):
+    """The holder always responds to direct requests, and accepts links once the test allows it."""
+
+    def setUp(self) -> None:
+        self.clock, self.tries = Clock(), 0
+        self.is_there = False
+        self.holder = RemotePartReader(
+            self.clock, "a" * 64, "f" * 64, None, self.ask, self, lambda: None, lambda: 4_096
+        )  # type: ignore[arg-type]
+
+    def ask(self, *_: Any) -> Deferred[Any]:
+        return succeed(b"q")
+
+    def begin(self, peer: str) -> None:
+        """Stand in for `PieceLinkPool.acquire`."""
+
+    async def open(self, peer: str, file: str, size: int | None) -> Any:
+        """Stand in for `PieceLinkPool.open`."""
+        self.tries += 1
+        return FakePieceLink() if self.is_there else None
+
+    def get(self) -> bytes:
+        return self.successResultOf(Deferred.fromCoroutine(self.holder.get(0, 1)))
+
+    def test_reader_uses_direct_requests_and_retries_the_link_with_backoff(self) -> None:
+        self.assertEqual([self.get(), self.get(), self.tries], [b"q", b"q", 1])
+        self.clock.advance(LINK_RETRY_DELAY)
+        self.assertEqual([self.get(), self.tries], [b"q", 2])
+        self.is_there = True
+        self.clock.advance(LINK_RETRY_DELAY)
+        self.assertEqual([self.get(), self.tries], [b"q", 2])
+        self.clock.advance(LINK_RETRY_DELAY)
+        self.assertEqual([self.get(), self.get(), self.tries], [b"l", b"l", 3])

@@ -1,0 +1,170 @@
+"""Formats API responses as text for the `p2p` command."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+from unicodedata import combining, east_asian_width
+
+from twisted_p2p.nodes.eventlines import TerminalColours, text_of
+from twisted_p2p.nodes.peernames import short_name
+from twisted_p2p.nodes.usertext import (
+    count,
+    is_local,
+    names_text,
+    sanitise_text,
+    size_text,
+    span_text,
+)
+
+
+def format_rtt(seconds: float | None) -> str:
+    """Format a round-trip time, such as "84 ms"."""
+    return "" if seconds is None else f"{seconds * 1000:.0f} ms" if seconds >= 0.001 else "<1 ms"
+
+
+def name_of(peer: Mapping[str, Any]) -> str:
+    """Return a peer's nickname, or else a prefix of its id."""
+    return short_name(peer["peer"], peer.get("nick") or "")
+
+
+def width_of(text: str) -> int:
+    """Return the width of `text` in terminal columns. East Asian wide characters take two, combining accents none."""
+    return sum(0 if combining(character) else 1 + (east_asian_width(character) in "WF") for character in text)
+
+
+def padded(text: str, width: int) -> str:
+    """Pad `text` with trailing spaces to `width` terminal columns."""
+    return text + " " * (width - width_of(text))
+
+
+# --- status
+
+
+def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]:
+    """Return the output of `p2p status`: a headline, details and warnings."""
+    others, address = status["peers"] - 1, status["address"]
+    reach = "reachable by other peers" if status["reachable"] else "not publicly reachable"
+    if is_local(address):
+        reach = "reachable only from this machine"
+    neighbours = str(status["neighbours"])
+    if status.get("trip") is not None:
+        neighbours += f", highest RTT {format_rtt(status['trip'])}"
+    lines = [
+        paint(headline(status, others), 1),
+        f"id          {status['peer']}",
+        f"address     {address}, {reach}",
+        f"neighbours  {neighbours}",
+        f"messages    {messages_text(status)}",
+    ]
+    if status["reachable"] and not is_local(address) and "relays" in status:
+        lines.append(f"relay       {relay_text(status)}")
+    if status["page"]:
+        lines.append(f"page        {status['page']}")
+    return [*lines, *(warning_line(warning, paint) for warning in status["warnings"])]
+
+
+def relay_text(status: Mapping[str, Any]) -> str:
+    """Describe the traffic that this peer relays between peers behind NAT."""
+    rate = f"limit {size_text(status['relay_rate'])}/s" if status["relay_rate"] else "no rate limit"
+    return (
+        f"{size_text(status['relayed'])} relayed for peers behind NAT, {count(status['relays'], 'circuit')} open, "
+        f"{rate}"
+    )
+
+
+def headline(status: Mapping[str, Any], others: int) -> str:
+    """Return the first line of `p2p status`: whether the peer has joined and is up to date."""
+    name, network = name_of(status), status["network"]
+    if not status["ready"]:
+        return f"{name} has not joined the network {network} yet."
+    if any(warning["code"] == "alone" for warning in status["warnings"]):
+        return f"{name} is in the network {network}, but is not connected to any peer."
+    if not others:
+        return f"{name} is alone in the network {network}."
+    behind = f"is {status['behind']} messages behind" if status["behind"] else "is up to date"
+    return f"{name} is in the network {network} with {count(others, 'other peer')}, and {behind}."
+
+
+def messages_text(status: Mapping[str, Any]) -> str:
+    """Describe the message rates and the retained log. Older peers omit some of these fields."""
+    parts = []
+    if "in" in status:
+        parts.append(f"{rate_text(status['in'])}/s received, {rate_text(status['out'])}/s sent")
+    if status.get("span"):
+        parts.append(f"{size_text(status['kept'])} retained, the oldest from {span_text(status['span'])} ago")
+    return "; ".join(parts) or "none retained"
+
+
+def rate_text(rate: float) -> str:
+    """Format a rate, with one decimal place if it is small."""
+    return f"{rate:.1f}" if 0.05 <= rate < 100 else f"{rate:.0f}"
+
+
+def warning_line(warning: Mapping[str, Any], paint: TerminalColours) -> str:
+    """Format a warning and its advice."""
+    return f"{paint('!', 31)} {paint(warning['code'], 31)}  {sanitise_text(warning['text'])} {sanitise_text(warning['do'])}".rstrip()
+
+
+# --- peers
+
+
+def peer_lines(peers: Sequence[Mapping[str, Any]], now: float, paint: TerminalColours) -> list[str]:
+    """Return the output of `p2p peers`: a table and a summary line."""
+    live_peers = [peer for peer in peers if peer["state"] == "here"]
+    rows = [("NAME", "ID", "ADDRESS", "RTT", "STATE")]
+    rows += [
+        (
+            name_of(peer),
+            peer["peer"][:8],
+            sanitise_text(peer["address"]),
+            format_rtt(peer.get("trip")),
+            state_text(peer),
+        )
+        for peer in live_peers
+    ]
+    widths = [max(width_of(row[column]) for row in rows) for column in range(4)]
+    lines = []
+    for number, (name, identity, address, rtt, state) in enumerate(rows):
+        shown = padded(name, widths[0])
+        if number:
+            shown = paint.name(live_peers[number - 1]["peer"], shown)
+        cells = [shown, identity.ljust(widths[1]), address.ljust(widths[2]), rtt.rjust(widths[3]), state]
+        lines.append("  ".join(cells).rstrip())
+    gone = [
+        f"{name_of(peer)} ({peer['state']} {span_text(now - peer['gone'])} ago)" for peer in peers if "gone" in peer
+    ]
+    last = f"{count(len(live_peers), 'peer')}."
+    return [*lines, f"{last} Departed in the last hour: {names_text(gone)}." if gone else last]
+
+
+def state_text(peer: Mapping[str, Any]) -> str:
+    """Return the STATE column of `p2p peers`."""
+    if peer["self"]:
+        return "this peer"
+    words = ["neighbour"] if peer["neighbour"] else []
+    words += ["archive"] if "archive" in peer["about"].get("roles", "").split(",") else []
+    words += [] if peer["reachable"] else ["behind NAT"]
+    if peer.get("behind"):
+        words.append(f"{peer['behind']} messages behind")
+    words += [sanitise_text(code) for code in peer.get("warnings", ()) if code not in ("behind", "unreachable")]
+    return ", ".join(words)
+
+
+# --- responses and checks
+
+
+def answer_lines(answers: Sequence[Mapping[str, Any]], paint: TerminalColours) -> list[str]:
+    """Return the output of `p2p ask`: one line per response."""
+    width = max((width_of(name_of(answer)) for answer in answers), default=0)
+    return [
+        f"{paint.name(answer['peer'], padded(name_of(answer), width))}  {sanitise_text(text_of(answer['answer']))}"
+        for answer in answers
+    ]
+
+
+def check_lines(check: Mapping[str, Any], paint: TerminalColours) -> list[str]:
+    """Format one check of `p2p doctor`, with any advice on a second line."""
+    mark = paint("ok ", 32) if check["ok"] else paint("BAD", 31)
+    lines = [f"{mark}  {check['check']:<9}  {sanitise_text(check['text'])}"]
+    return [*lines, *([f"{'':16}{sanitise_text(check['do'])}"] if check["do"] else [])]

@@ -1,0 +1,259 @@
+"""Opens, serves, closes and removes the dictionaries of one node: one object for each name."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import AsyncIterator, Iterable
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.core.wire import TOPIC_MAX
+from twisted_p2p.errors import AskError, DataDirError, NotRunning
+from twisted_p2p.nodes.dictionary.antientropy import DictionaryAntiEntropy, answer_catalogue
+from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
+from twisted_p2p.nodes.dictionary.logfollower import LogFollower
+from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX
+from twisted_p2p.nodes.usertext import normalise_name
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
+
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.components import NodeComponents
+    from twisted_p2p.nodes.direct import Direct
+    from twisted_p2p.nodes.node import Node
+
+ANTI_ENTROPY_INTERVAL = 60.0
+"""Seconds between two turns of anti-entropy, on average."""
+BLANK_MAX = 128
+"""The maximum number of empty dictionaries that a node retains for HTTP clients. Each takes about 100 kB."""
+NAME_MAX = TOPIC_MAX - len(DICTIONARY_TOPIC_PREFIX)
+"""The maximum length of a name, in characters."""
+MESSAGE_MIN = 131_072
+"""The smallest `message_max` with which peers can exchange all entries."""
+
+
+def read_name(value: object) -> str:
+    """Validate a dictionary name and return its normalised Unicode form. Raises TypeError, ValueError."""
+    if not isinstance(value, str):
+        raise TypeError(f"A dictionary name must be a string, not {value!r}.")
+    name = normalise_name(str(value))
+    if not 0 < len(name) <= NAME_MAX or not name.isprintable():
+        raise ValueError(f"A dictionary name must have 1 to {NAME_MAX} printable characters.")
+    return name
+
+
+class DictionaryRegistry:
+    """The dictionaries of one node.
+
+    The node serves every dictionary in its store to other peers. One that is not open is loaded for the request, and
+    unloaded when it has been idle for a turn of anti-entropy.
+    """
+
+    _log = Logger()
+
+    def __init__(self, node: Node, parts: NodeComponents) -> None:
+        self._node, self._parts, self._clock = node, parts, node.shell.clock
+        self._opened: dict[str, LoadedDictionary] = {}
+        self._stored: dict[str, str] | None = None
+        """The names in the store, each with the root that it had when it was last closed, or ""."""
+        self._follower = LogFollower(parts.readers)
+        self._anti_entropy = DictionaryAntiEntropy(node.shell, parts.puller, self.list_open, self._catalogue)
+        self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
+        self._timer: IDelayedCall | None = None
+        self._turn: Deferred[None] | None = None
+        self._is_stopped = False
+        node.on_change(self._on_change)
+
+    # --- opening
+
+    def open(self, name: object) -> LoadedDictionary:
+        """Return the named dictionary, reading the store and the log synchronously. Raises TypeError, ValueError."""
+        opened = self._find(name)
+        opened.load()
+        opened.pin()
+        return opened
+
+    async def open_slowly(self, name: object) -> LoadedDictionary:
+        """Open a dictionary like `open`, but let the reactor run while it loads."""
+        async with self.borrow(name) as opened:
+            opened.pin()
+            return opened
+
+    @contextlib.asynccontextmanager
+    async def borrow(self, name: object) -> AsyncIterator[LoadedDictionary]:
+        """Load a dictionary for one request. An empty dictionary leaves no trace unless `pin` is called."""
+        opened = self._find(name)
+        opened.borrowers += 1
+        try:
+            await opened.load_slowly()
+            yield opened
+        finally:
+            opened.borrowers -= 1
+            opened.was_borrowed = True
+            if not (opened.is_pinned or opened.borrowers) and opened.is_loaded and opened.replica.is_known_blank:
+                self.close(opened)
+
+    def pin(self, opened: LoadedDictionary) -> None:
+        """Keep a dictionary open for other peers. Beyond `BLANK_MAX` empty dictionaries, remove the oldest."""
+        if opened.is_pinned:
+            return
+        opened.pin()
+        unused = [each for each in self.list_open() if not (each.has_facades or each.borrowers)]
+        for each in [each for each in unused if each.replica.is_known_blank][:-BLANK_MAX]:
+            with contextlib.suppress(DataDirError):  # the name then stays in the store
+                self.remove(each.replica.name)
+
+    def reopen(self, names: Iterable[str]) -> None:
+        """Open the named dictionaries in the background, in turn. A request for one of them loads it immediately."""
+
+        async def open_all() -> None:
+            for name in names:
+                if name not in self._stored_names():
+                    continue  # it was removed meanwhile
+                async with self.borrow(name) as opened:
+                    self.pin(opened)
+                self._log.info("The dictionary {name} has {n} keys.", name=name, n=len(opened.replica.entries))
+
+        Deferred.fromCoroutine(open_all()).addErrback(self._log_failure, "Opening the stored dictionaries failed")
+
+    def list_open(self) -> list[LoadedDictionary]:
+        """Return the dictionaries that the node keeps up to date."""
+        return [each for each in self._opened.values() if each.is_pinned]
+
+    def counts(self) -> dict[str, int]:
+        """Return the number of keys of each open, non-empty dictionary, by name."""
+        counts = sorted((each.replica.name, len(each.replica.entries)) for each in self.list_open())
+        return {name: count for name, count in counts if count}
+
+    def _find(self, name: object) -> LoadedDictionary:
+        known, node, parts = read_name(name), self._node, self._parts
+        if self._is_stopped:
+            raise NotRunning(STOPPED)
+        if known not in self._opened:
+            limit = node.shell.core.config.message_max
+            if limit < MESSAGE_MIN:
+                raise ValueError(
+                    f"Dictionaries need a message_max of at least {MESSAGE_MIN:,} bytes; this peer has {limit:,}."
+                )
+            replica = Replica(node, known, parts.encoder.encode, parts.date, node.shell.dictionaries)
+            self._opened[known] = LoadedDictionary(replica, parts, self._follower)
+            self._schedule_turn()
+        return self._opened[known]
+
+    # --- closing
+
+    def close(self, opened: LoadedDictionary) -> None:
+        """Store a dictionary, and release its memory. Does nothing if it is closed already.
+
+        Raises:
+            DataDirError: its changes can't be stored, so it stays open.
+        """
+        replica = opened.replica
+        if self._opened.get(replica.name) is not opened:
+            return
+        replica.flush()
+        del self._opened[replica.name]
+        if self._stored is not None and replica.is_stored:
+            self._stored[replica.name] = replica.entries.root() if opened.is_loaded else ""
+        opened.close(CLOSED)
+
+    def remove(self, name: object) -> bool:
+        """Close a dictionary, and delete the local copy. Return whether there was one. Raises DataDirError."""
+        known, store = read_name(name), self._node.shell.dictionaries
+        opened, stored = self._opened.get(known), self._stored_names()
+        exists = opened is not None or known in stored
+        if exists and store is not None:
+            store.remove(known)
+        stored.pop(known, None)
+        if opened is not None:
+            del self._opened[known]
+            opened.close(CLOSED, save=False)
+        return exists
+
+    def end(self) -> None:
+        """Store all changes when the node stops. Nothing is written, stored or compared afterwards."""
+        self._is_stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._turn is not None:
+            self._turn.cancel()
+        for opened in [*self._opened.values()]:
+            opened.close(STOPPED)
+
+    # --- serving other peers
+
+    def answer(self, direct: Direct) -> Deferred[Any]:
+        """Handle a request whose topic starts with `DICTIONARY_TOPIC_PREFIX`. The Deferred may fail with AskError."""
+        return Deferred.fromCoroutine(self._answer(direct.topic.removeprefix(DICTIONARY_TOPIC_PREFIX), direct))
+
+    async def _answer(self, name: str, direct: Direct) -> Any:
+        try:
+            if not name:
+                return answer_catalogue(self._catalogue(), direct.message)
+            if name in self._opened or name in self._stored_names():
+                async with self.borrow(name) as opened:
+                    return await opened.server.answer(direct)
+        except (DataDirError, NotRunning):
+            raise AskError(DICTIONARY_BUSY) from None  # a denial would count as "has nothing"
+        except ValueError as error:
+            raise AskError(str(error)) from None
+        if direct.message == "who":
+            return False  # unlike a refusal, this is delivered in a poll
+        raise AskError(NO_HANDLER)
+
+    def _stored_names(self) -> dict[str, str]:
+        """Return the names in the store, each with its last known root hash. Raises DataDirError."""
+        if self._stored is None:
+            store = self._node.shell.dictionaries
+            self._stored = dict.fromkeys(store.names() if store is not None else (), "")
+        return self._stored
+
+    def _catalogue(self) -> dict[str, str]:
+        """Return the root of each dictionary, or "" if it is not known without loading. Raises DataDirError."""
+        loaded = {name: each.replica.entries.root() for name, each in self._opened.items() if each.is_loaded}
+        return self._stored_names() | loaded
+
+    def _on_change(self, changed: Changed) -> None:
+        if changed.kind is Kind.READY:
+            for opened in [*self._opened.values()]:
+                # The copy was complete while this peer was alone, but the new members may have more entries.
+                opened.server.is_complete = False
+                opened.on_missed_writes()
+
+    # --- periodic work
+
+    def _schedule_turn(self) -> None:
+        if self._timer is None and self._opened and not self._is_stopped:
+            self._timer = self._clock.callLater(
+                ANTI_ENTROPY_INTERVAL * self._random.uniform(0.75, 1.25), self._on_timer
+            )
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._follower.save_cursors()
+        for opened in [*self._opened.values()]:
+            if not (opened.is_pinned or opened.borrowers or opened.was_borrowed):
+                with contextlib.suppress(DataDirError):  # the next turn tries again
+                    self.close(opened)
+            opened.was_borrowed = False
+        self._schedule_turn()
+        if self._turn is None:
+            turn = self._turn = Deferred.fromCoroutine(self._anti_entropy.run_turn())
+            turn.addErrback(self._log_failure, "Anti-entropy of the dictionaries failed")
+            turn.addCallback(self._on_turn_ended)
+
+    def _on_turn_ended(self, _: None) -> None:
+        self._turn = None
+
+    def _log_failure(self, failure: Failure, text: str) -> None:
+        if failure.check(DataDirError):
+            self._log.error("{text}: {error}", text=text, error=failure.value)
+        elif not failure.check(NotRunning, CancelledError):
+            self._log.failure(text, failure)

@@ -1,0 +1,111 @@
+"""Serves other peers' requests for one dictionary, with concurrency and rate limits."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any
+
+import attrs
+
+from twisted_p2p.core.tokenbuckets import OverdraftBucket
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.dictionary.entries import PARTS
+from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
+from twisted_p2p.nodes.dictionary.replica import Replica
+from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
+
+MAX_CONCURRENT_PEERS = 8
+"""The number of peers that are served concurrently. Each may have one open request."""
+BURST, RATE = 8_000_000, 8_000_000
+"""The token bucket for pages: its burst in bytes, and its rate in bytes/s. This rate takes a third of a CPU core."""
+_HASH_REQUEST_COST, _MIN_PAGE_COST, _MAX_PAGE_COST = 10_000, 65_536, 180_000
+"""Costs in bytes: of a request for hashes, and the minimum and maximum of a request for a page."""
+_INVALID_REQUEST = "Invalid dictionary request."
+
+
+@attrs.define(eq=False, repr=False)
+class DictionaryServer:
+    """The server side of the dictionary protocol, for one replica.
+
+    Attributes:
+        is_complete: whether the replica includes everything that the other members had in the latest round.
+    """
+
+    replica: Replica
+    is_complete: bool = False
+    _active_peers: set[str] = attrs.field(factory=set)
+    _work: OverdraftBucket = attrs.field(factory=lambda: OverdraftBucket(BURST, RATE))
+
+    @property
+    def _is_complete_holder(self) -> bool:
+        return self.is_complete and not self.replica.is_full
+
+    async def answer(self, direct: Direct) -> Any:
+        """Return the response to a request. Raises AskError."""
+        request, peer = direct.message, direct.origin
+        if self.replica.is_unread:
+            raise AskError(DICTIONARY_BUSY)  # the requester would mistake the entries in memory for the whole replica
+        if request == "who":
+            await self._throttle(_HASH_REQUEST_COST)
+            return [self._is_complete_holder, self.replica.entries.root()]
+        if peer in self._active_peers or len(self._active_peers) >= MAX_CONCURRENT_PEERS:
+            raise AskError(DICTIONARY_BUSY)
+        self._active_peers.add(peer)
+        try:
+            return await self._answer(request)
+        finally:
+            self._active_peers.discard(peer)
+
+    async def _answer(self, request: Any) -> Any:
+        entries = self.replica.entries
+        match request:
+            case ["sums", str(root), *more]:
+                await self._throttle(_HASH_REQUEST_COST)
+                sums = "" if root == entries.root() else base64.b64encode(entries.part_hashes()).decode()
+                # Releases up to 1.1.0 send no third field, and reject a reply that has one.
+                return [self._is_complete_holder, sums, True] if more else [self._is_complete_holder, sums]
+            case ["give", [*parts], str(after), *more] if _are_parts(parts):
+                limit = min(more[0], PAGE_MAX) if more and type(more[0]) is int else PAGE_MAX
+                await self._throttle(max(limit, _MIN_PAGE_COST))
+                return self._page(parts, after, limit)
+            case ["take", page, *_]:
+                await self._throttle(2 * _MAX_PAGE_COST)
+                if self.replica.is_full:
+                    raise AskError(DICTIONARY_FULL)
+                try:
+                    self.replica.merge(unpack(page))
+                except ValueError:
+                    raise AskError("Invalid dictionary page.") from None
+                return None
+        raise AskError(_INVALID_REQUEST)
+
+    async def _throttle(self, size: int) -> None:
+        """Wait until the rate limit allows `size` bytes. Raises NotRunning if the replica is closed meanwhile."""
+        clock = self.replica.clock
+        wait = self._work.spend(size, clock.seconds())
+        if wait:
+            await pause(clock, wait)
+        self.replica.check_open()
+
+    def _page(self, parts: list[int], after: str, limit: int) -> list[Any]:
+        """Return a page, the number of parts that it completes, and its last key in the next part."""
+        page = PageBuilder(limit)
+        for done, number in enumerate(parts):
+            part = self.replica.entries.parts[number].copy()
+            for key in sorted(key for key in part if key > after):
+                if not page.add(key, part[key]):
+                    return [page.pack(), done, after]
+                after = key
+            after = ""
+        return [page.pack(), len(parts), ""]
+
+
+def _are_parts(parts: list[Any]) -> bool:
+    """Return whether `parts` are valid part numbers in strictly ascending order."""
+    return (
+        all(type(part) is int and 0 <= part < PARTS for part in parts)
+        and len(parts) <= PARTS
+        and parts == sorted({*parts})
+    )

@@ -1,0 +1,362 @@
+"""The in-memory log, from which a peer can resend any delivered bundle within the retention limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import attrs
+from zope.interface import implementer
+
+from twisted_p2p.core.config import Config
+from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
+from twisted_p2p.store.log.quotas import OriginShares, OriginUsage
+from twisted_p2p.store.log.runs import NO_STREAM, DroppedRangeList
+
+EVICTION_DIVISOR = 1024
+"""A full log frees 1/EVICTION_DIVISOR of its limit at once, which is cheaper than evicting for each new bundle."""
+_MIN_COMPACT_SLOTS = 1024
+
+
+@attrs.define(eq=False, repr=False)
+class _StreamBuffer:
+    """The stored lines of one stream. The first has seq `first`, and is at index `start`, after the freed slots."""
+
+    first: int
+    usage: OriginUsage
+    lines: list[bytes] = attrs.field(factory=list)
+    numbers: list[int] = attrs.field(factory=list)
+    """The entry number of each line."""
+    start: int = 0
+
+    @property
+    def end(self) -> int:
+        """The seq after the last stored line."""
+        return self.first + len(self.lines) - self.start
+
+    def at(self, seq: int) -> bytes | None:
+        """Return the line with this seq, or None if it is not stored."""
+        return self.lines[seq - self.first + self.start] if self.first <= seq < self.end else None
+
+    @property
+    def oldest_number(self) -> int:
+        """The entry number of the first line."""
+        return self.numbers[self.start]
+
+    def drop_first(self) -> int:
+        """Drop the first line, and return its size."""
+        size = len(self.lines[self.start])
+        self.lines[self.start] = b""
+        self.first += 1
+        self.start += 1
+        if self.start >= _MIN_COMPACT_SLOTS and 2 * self.start >= len(self.lines):
+            del self.lines[: self.start], self.numbers[: self.start]
+            self.start = 0
+        return size
+
+
+_Arrival = tuple[float, Stream, int, int, bool]
+"""The arrival time, stream, seq, last seq of a gap (or 0), and replayed flag."""
+
+
+@implementer(IMessageLog)
+@attrs.define(eq=False, repr=False)
+class MemoryLog:
+    """Stores bundles by stream and seq in memory, with retention by age, count and size in order of arrival.
+
+    When the log is full, origins that exceed their share lose bundles first. The age limit and the shares spare the
+    newest bundle of each stream, which proves how far the stream has advanced. A hole in a stream drops the bundles
+    before it, because this log can only serve one contiguous range.
+    """
+
+    config: Config
+    size: int = 0
+    """The total bytes of the stored lines."""
+    saved: SavedState = attrs.field(factory=SavedState)
+    jumps: Sequence[tuple[int, int]] = attrs.field(default=(), init=False)
+    _streams: dict[Stream, _StreamBuffer] = attrs.field(factory=dict)
+    _arrivals: dict[int, _Arrival] = attrs.field(factory=dict)
+    """The entries by number, in ascending order. Missing numbers are recorded in `_runs`."""
+    _runs: DroppedRangeList = attrs.field(factory=DroppedRangeList)
+    _shares: OriginShares = attrs.field(factory=OriginShares)
+    _spared: dict[Stream, None] = attrs.field(factory=dict)
+    """The streams of which only the spared newest bundle is left, oldest first."""
+    _count: int = 0
+    first: int = 1
+    last: int = 0
+    _peers: dict[str, tuple[bytes, bytes | None, float]] = attrs.field(factory=dict)
+    _new: list[tuple[Stream, int, bool]] = attrs.field(factory=list)
+    """The entries of this turn: stream, seq, and whether the entry is a bundle."""
+    _before: dict[tuple[str, object], object] = attrs.field(factory=dict)
+    """The previous values of what this turn has changed, or None for new values."""
+
+    def load(self) -> SavedState:
+        """Roll back, and return the saved state. The log survives a restart of the core, but not of the process."""
+        self.rollback()
+        saved = self.saved
+        return SavedState(dict(saved.positions), [*self._peers.values()], dict(saved.values), saved.is_whole)
+
+    # --- bundles
+
+    def append(self, stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
+        """Append a bundle, and return its entry number."""
+        held = self._streams.get(stream)
+        if held is None:
+            held = self._begin(stream, seq)
+        elif seq != held.end:
+            self._drop(stream)
+            held = self._begin(stream, seq)
+        size, usage = len(line), held.usage
+        number = self._add(stream, seq, 0, now, replayed)
+        held.lines.append(line)
+        held.numbers.append(number)
+        self.size += size
+        self._count += 1
+        usage.count += 1
+        usage.size += size
+        if not usage.has_grown:
+            self._shares.mark_grown(usage)
+        if stream in self._spared:
+            del self._spared[stream]
+            self._drop_first(stream, held)
+        if self._count > self.config.retention_count or self.size > self.config.retention_bytes:
+            self.expire(now)
+        return number
+
+    def _begin(self, stream: Stream, seq: int) -> _StreamBuffer:
+        held = self._streams[stream] = _StreamBuffer(seq, self._shares.add_stream(stream))
+        return held
+
+    def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
+        """Append an entry which records that seqs `first` to `last` were delivered as a gap."""
+        return self._add(stream, first, last, now, False)
+
+    def _add(self, stream: Stream, seq: int, last: int, now: float, replayed: bool) -> int:
+        self.last += 1
+        self._arrivals[self.last] = (now, stream, seq, last, replayed)
+        self._new.append((stream, seq, not last))
+        return self.last
+
+    def withdraw(self, stream: Stream, seq: int) -> None:
+        """Drop a stream's bundles from `seq` on, which were never sent."""
+        held = self._streams.get(stream)
+        while held is not None and held.first < held.end and held.end > seq:
+            self._drop_last(stream, held)
+        self._arrivals = {
+            number: (arrival[0], NO_STREAM, 0, 0, False) if arrival[1] == stream and arrival[2] >= seq else arrival
+            for number, arrival in self._arrivals.items()
+        }
+
+    def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
+        """Return lines from `seq` on, or nothing if `seq` is not stored."""
+        held = self._streams.get(stream)
+        if held is None or not held.first <= seq < held.end:
+            return []
+        begin = end = seq - held.first + held.start
+        size = 0
+        while end < len(held.lines):
+            size += len(held.lines[end])
+            if end > begin and size > max_bytes:
+                break
+            end += 1
+        return held.lines[begin:end]
+
+    def floor(self, stream: Stream, seq: int = 1) -> int:
+        """Return the first stored seq at or after `seq`, or 0 if there is none."""
+        held = self._streams.get(stream)
+        return max(held.first, seq) if held is not None and seq < held.end else 0
+
+    def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
+        """Return the entries after number `after`."""
+        found: list[LogEntry] = []
+        size = 0
+        for entry in self._after(max(after, self.first - 1)):
+            size += len(entry.line or b"")
+            if found and size > max_bytes:
+                break
+            found.append(entry)
+        return found
+
+    def _after(self, number: int) -> Iterator[LogEntry]:
+        for run in self._runs.after(number):
+            yield from self._between(number, run.first)
+            yield run.entry(number)
+            number = run.last
+        yield from self._between(number, self.last + 1)
+
+    def _between(self, after: int, before: int) -> Iterator[LogEntry]:
+        """Yield the entries strictly between two numbers. The range must contain no dropped entry."""
+        for number in range(after + 1, before):
+            _, stream, seq, last, replayed = self._arrivals[number]
+            if last:
+                yield LogEntry(number, stream, seq, None, last)
+            elif stream != NO_STREAM:
+                yield LogEntry(number, stream, seq, self._streams[stream].at(seq), 0, replayed)
+
+    def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
+        """Return each stream's lowest seq among the newest bundles, limited by `age` and `count`."""
+        if age is None and count is None:
+            return {stream: held.first for stream, held in self._streams.items()}
+        found = dict[Stream, int]()
+        oldest = now - age if age is not None else 0.0
+        for at, stream, seq, last, _ in reversed(self._arrivals.values()):
+            if stream == NO_STREAM:
+                continue
+            if at < oldest or count == 0:
+                break
+            held = self._streams.get(stream)
+            if not last and held is not None and held.first <= seq:
+                found[stream] = seq
+                count = count - 1 if count is not None else None
+        return found
+
+    def expire(self, now: float) -> bool:
+        """Drop all entries that exceed the retention limits.
+
+        Entries past the age limit go first, then those of origins that exceed their share, then the oldest of all.
+        """
+        oldest = now - self.config.retention_age
+        while self._arrivals and self._arrivals[self.first][0] < oldest:
+            self._drop_oldest_entry()
+        count, size = self.config.retention_count, self.config.retention_bytes
+        if self._count > count or self.size > size:
+            self._evict(count - count // EVICTION_DIVISOR, size - size // EVICTION_DIVISOR)
+        return False
+
+    def _evict(self, count: int, size: int) -> None:
+        """Drop bundles until at most `count` bundles and `size` bytes remain."""
+        for usage in self._shares.over_share(self.config):
+            while usage.exceeds_share(
+                self.config, self._count > count, self.size > size
+            ) and self._drop_oldest_of_origin(usage):
+                pass
+        while self._arrivals and (self._count > count or self.size > size):
+            self._drop_oldest_entry()
+        while self._spared and (self._count > count or self.size > size):
+            self._drop(next(iter(self._spared)))
+
+    def _drop_oldest_entry(self) -> None:
+        """Drop the oldest entry, but spare the newest bundle of a stream."""
+        _, stream, seq, last, _ = self._arrivals.pop(self.first)
+        self.first = self._runs.trim_front(self.first + 1)
+        held = self._streams.get(stream)
+        if held is not None and held.first == seq and not last:
+            if held.end == seq + 1:
+                self._spared[stream] = None
+            else:
+                self._drop_first(stream, held)
+
+    def _drop_oldest_of_origin(self, usage: OriginUsage) -> bool:
+        """Drop an origin's oldest bundle, sparing the newest of each stream. Return whether one was dropped."""
+        found = [
+            (held.oldest_number, stream)
+            for stream in usage.streams
+            if len((held := self._streams[stream]).lines) - held.start > 1
+        ]
+        if found:
+            _, stream = min(found)
+            self._drop_first(stream, self._streams[stream])
+        return bool(found)
+
+    def _drop(self, stream: Stream) -> None:
+        """Drop all bundles of a stream."""
+        self._spared.pop(stream, None)
+        held = self._streams.get(stream)
+        while held is not None and held.first < held.end:
+            self._drop_first(stream, held)
+
+    def _drop_first(self, stream: Stream, held: _StreamBuffer) -> None:
+        number, seq = held.oldest_number, held.first
+        self._dropped(stream, held, held.drop_first())
+        if number >= self.first:
+            del self._arrivals[number]
+            if number == self.first:
+                self.first = self._runs.trim_front(number + 1)
+            else:
+                self._runs.add(number, stream, seq)
+
+    def _drop_last(self, stream: Stream, held: _StreamBuffer) -> None:
+        held.numbers.pop()
+        self._dropped(stream, held, len(held.lines.pop()))
+        if stream not in self._streams:
+            self._spared.pop(stream, None)
+
+    def _dropped(self, stream: Stream, held: _StreamBuffer, size: int) -> None:
+        self.size -= size
+        self._count -= 1
+        held.usage.count -= 1
+        held.usage.size -= size
+        if held.first == held.end:
+            del self._streams[stream]
+            self._shares.remove_stream(stream, held.usage)
+
+    def __len__(self) -> int:
+        return self._count
+
+    # --- positions, peers and values
+
+    def move(self, stream: Stream, position: int) -> None:
+        """Store a stream's position."""
+        self._set_with_undo("position", self.saved.positions, stream, position)
+
+    def forget(self, stream: Stream) -> None:
+        """Drop a stream and its position."""
+        self._drop(stream)
+        self._set_with_undo("position", self.saved.positions, stream, None)
+
+    def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
+        """Store a peer's record and the claim about it."""
+        self._set_with_undo("peer", self._peers, peer, (record, claim, since))
+
+    def forget_peer(self, peer: str) -> None:
+        """Delete a stored peer."""
+        self._set_with_undo("peer", self._peers, peer, None)
+
+    def keep(self, name: str, value: int | None) -> None:
+        """Store a named integer. None deletes it."""
+        self._set_with_undo("value", self.saved.values, name, value)
+
+    def _set_with_undo(self, kind: str, table: dict[Any, Any], key: object, value: object) -> None:
+        self._before.setdefault((kind, key), table.get(key))
+        _put(table, key, value)
+
+    # --- turns
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether this turn has changed anything."""
+        return bool(self._new or self._before)
+
+    def commit(self) -> None:
+        """Commit the current turn. This cannot fail."""
+        self.saved.is_whole |= self.is_changed
+        self._new.clear()
+        self._before.clear()
+
+    def rollback(self) -> None:
+        """Undo the current turn."""
+        last = max(self.last - len(self._new), self.first - 1)
+        for number in range(last + 1, self.last + 1):
+            self._arrivals.pop(number, None)
+        self._runs.truncate(last)
+        self.last = last
+        for stream, seq, is_bundle in reversed(self._new):
+            held = self._streams.get(stream)
+            if is_bundle and held is not None and held.end == seq + 1:
+                self._drop_last(stream, held)
+        saved = self.saved
+        table: dict[str, dict[Any, Any]] = {"position": saved.positions, "peer": self._peers, "value": saved.values}
+        for (kind, key), value in self._before.items():
+            _put(table[kind], key, value)
+        self.commit()
+
+    def close(self) -> None:
+        """Do nothing, because there are no files to close."""
+
+
+def _put(table: dict[Any, Any], key: object, value: object) -> None:
+    """Set a value, or delete it if it is None."""
+    if value is None:
+        table.pop(key, None)
+    else:
+        table[key] = value

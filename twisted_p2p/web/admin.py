@@ -1,0 +1,105 @@
+"""The administrative HTTP routes, available only to the peer's owner: bans, reload, invitations and leave."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import attrs
+import msgspec
+from twisted.internet.defer import Deferred
+from twisted.web.server import Request
+
+from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.invitation import read_invitation
+from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.store.bans import match_banned
+from twisted_p2p.web.endpoints import ApiEndpoint, read_body
+from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
+
+
+class InvitationRequestBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of `POST /api/invitations`. `days` is the invitation's intended lifetime."""
+
+    days: int = 7
+
+
+@attrs.define(eq=False, repr=False)
+class AdminHandlers:
+    """Handles administrative requests for a peer and its process.
+
+    Attributes:
+        reload: Reloads the same files as SIGHUP. Raises P2PError.
+        end: Stops the process. The peer first leaves its network, after which `on_left` is called.
+    """
+
+    overview: NodeOverview
+    reload: Callable[[], object]
+    end: Callable[[], object]
+    _leaving: list[Deferred[JsonObject]] = attrs.field(factory=list)
+
+    def routes(self) -> dict[str, ApiEndpoint]:
+        """Return the administrative endpoints, by their path below `/api`."""
+        return {
+            "bans": ApiEndpoint({"GET": lambda _: self.bans(), "DELETE": self._lift}),
+            "reload": ApiEndpoint({"POST": lambda _: self.reload_files()}),
+            "invitations": ApiEndpoint(
+                {"POST": lambda request: self.invite(read_body(request, InvitationRequestBody))}
+            ),
+            "leave": ApiEndpoint({"POST": lambda _: self.leave()}),
+        }
+
+    def bans(self) -> list[JsonObject]:
+        """Return the response to `GET /api/bans`."""
+        return [{"whom": ban.subject, "until": ban.until, "reason": ban.reason} for ban in self.overview.node.bans]
+
+    def _lift(self, request: Request) -> JsonObject:
+        return self.lift("/".join(part.decode(errors="replace") for part in request.postpath or ()))
+
+    def lift(self, whom: str) -> JsonObject:
+        """Lift the ban on an address, a peer id or an id prefix. Raises NobodyCalled."""
+        node = self.overview.node
+        lifted = [subject for subject in match_banned(whom, [ban.subject for ban in node.bans]) if node.lift(subject)]
+        if not lifted:
+            raise PeerLookupError(f"{whom} is not banned. Run p2p bans to list the bans.")
+        return {"whom": lifted[0]}
+
+    def invite(self, body: InvitationRequestBody) -> JsonObject:
+        """Return an invitation and the addresses in it. Raises DataDirError, ValueError."""
+        line = self.overview.node.invite(body.days)
+        addresses = read_invitation(line).addresses
+        return {"line": line, "addresses": [address_text(*address) for address in addresses]}
+
+    def reload_files(self) -> JsonObject:
+        """Reload the files and return a summary of the result; see docs/reference/http-api.md."""
+        vitals = self.overview.findings.vitals
+        before = vitals.state
+        self.reload()
+        after = vitals.state
+        access = after.access
+        return {
+            "changed": attrs.astuple(access, recurse=False) != attrs.astuple(before.access, recurse=False),
+            "keys": len(access.keys),
+            "denied": len(access.deny),
+            "allowed": None if access.allow is None else len(access.allow),
+            "ended": [
+                {"peer": peer, "nick": self.overview.nick(peer)}
+                for peer in before.neighbours
+                if peer not in after.neighbours
+            ],
+        }
+
+    async def leave(self) -> JsonObject:
+        """Stop the peer, and respond once it has left the network."""
+        left: Deferred[JsonObject] = Deferred()
+        self._leaving.append(left)
+        if len(self._leaving) == 1:
+            self.end()
+        return await left
+
+    def on_left(self) -> None:
+        """Respond to the pending leave requests, stating whether another peer has all of this peer's messages."""
+        node, leaving = self.overview.node, self._leaving
+        self._leaving = []
+        others, heard = len(node.nodes_in_network) - 1, node.shell.core.leaving.is_acknowledged
+        for left in leaving:
+            left.callback({"peer": node.peer, "nick": self.overview.nick(node.peer), "others": others, "heard": heard})
