@@ -74,7 +74,7 @@ class FakeNode:
         self.log.append(("b" * 64, 7), seq, line, 0.0)
         self.waiters.wake()
 
-    def answer_by(self, respond: Any) -> None:
+    def set_handler(self, respond: Any) -> None:
         """Ignore the handler, because a fake node receives no requests."""
 
     def on_messages(self, callback: Any) -> None:

@@ -172,7 +172,7 @@ class FaultTests(SynchronousTestCase):
             protocol.dataReceived(b"x" * 1448)
             reads += 1
         self.assertEqual(reads, LAN.hello_max // 1448 + 1)
-        self.assertLess(protocol._splitter.waiting, LAN.hello_max + 1448)
+        self.assertLess(protocol._splitter.buffered, LAN.hello_max + 1448)
 
     def test_11_stalled_peer_blocks_no_other_peer_and_catches_up(self) -> None:
         network = MemoryNetwork()

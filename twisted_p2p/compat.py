@@ -22,6 +22,7 @@ _PREFIX = "twisted_p2p."
 def install() -> None:
     """Add the import hook. It must come first, or Python would load a second copy of a module in a moved package."""
     sys.meta_path.insert(0, _Finder)
+    _add_aliases(sys.modules[_PREFIX + "supported"])  # the only module that is imported before this one
 
 
 def current_path(path: str) -> str:
@@ -357,12 +358,16 @@ RENAMED: dict[str, str] = {
     ),
     "cli.command": "Task=SubcommandHandler",
     "cli.files": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
-    "cli.formatting": "trip_text=format_rtt",
+    "cli.formatting": "trip_text=format_rtt Paint=TerminalColours event_line=nodes.eventlines:event_line",
     "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
     "cli.screen": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
     "cli.sending": "whole=read_single_message",
     "cli.streams": (
         "Unread=OutputClosed Unwritable=OutputError fill_streams=open_missing_streams abandon=redirect_to_devnull"
+    ),
+    "cli.subcommands": (
+        "DONE=EXIT_SUCCESS NO=EXIT_FAILURE NO_PEER=run.exitcodes:EXIT_NO_PEER WRONG_USE=run.exitcodes:EXIT_USAGE "
+        "WrongUse=CommandLineError"
     ),
     "cli.tryjoin": "PATIENCE=JOIN_TIMEOUT findings_of=check_steps",
     "core.actions": (
@@ -376,6 +381,7 @@ RENAMED: dict[str, str] = {
         "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
         "is_nobodys=is_unusable_address in_zone=with_zone"
     ),
+    "core.broadcast": "Flow=core.broadcast.flow:LinkFlow",
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
         "Comparison.looks=rounds Comparison.told=received GossipAntiEntropy.spread=push "
@@ -397,7 +403,7 @@ RENAMED: dict[str, str] = {
     "core.broadcast.catchup": (
         "Want=WantedStream CatchUp.spread=push CatchUp.lateness=graft_timeout CatchUp.bringers=sources "
         "CatchUp.behind=on_remote_position CatchUp.progressed=on_progress CatchUp.lost=on_link_lost "
-        "CatchUp.arrived_early=on_out_of_order"
+        "CatchUp.arrived_early=on_out_of_order Lateness=GraftTimeout"
     ),
     "core.broadcast.deliveredpolls": "DeliveredQuestions=DeliveredPolls",
     "core.broadcast.flow": (
@@ -502,7 +508,8 @@ RENAMED: dict[str, str] = {
         "Membership.is_kept=is_pinned Membership.on_twin=on_duplicate_identity Membership.standing=reachability "
         "Membership.where=live_peers Membership.is_ahead=is_far_future Membership.kept=stored_entry "
         "Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
-        "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates"
+        "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates "
+        "Fact=MembershipUpdate"
     ),
     "core.directory.metadata": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
     "core.directory.ownmetadata": "Introduction=MetadataPublisher",
@@ -563,9 +570,10 @@ RENAMED: dict[str, str] = {
         "LinkEvents.at_home=on_direct_links_needed LinkEvents.neighbour_up=on_neighbour_up "
         "LinkEvents.neighbour_down=on_neighbour_down"
     ),
+    "core.links": "IS_THERE=core.links.links:PEER_ALIVE_REASONS Links=core.links.links:LinkManager",
     "core.links.access": (
         "Access=AccessRules admission=admission_proof PeerList.names=matches AccessRules.is_listed=has_lists "
-        "AccessRules.listed_against=list_refusal AccessRules.admits_letters=admits_relayed"
+        "AccessRules.listed_against=list_refusal AccessRules.admits_letters=admits_relayed Objection=RefusalReason"
     ),
     "core.links.dials": (
         "Ration=FailedDialLimiter Dials=DialTracker FailedDialLimiter.is_sensible=is_plausible "
@@ -609,6 +617,7 @@ RENAMED: dict[str, str] = {
         "Pace=LinkThrottle LinkThrottle.read=count_lines LinkThrottle.control=count_control "
         "LinkThrottle.talk=count_direct"
     ),
+    "core.overlay": "Overlay=core.overlay.overlay:Overlay",
     "core.overlay.dialback": (
         "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
         "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
@@ -687,6 +696,7 @@ RENAMED: dict[str, str] = {
         "Turn=TurnContext TurnContext.tell=notify TurnContext.pass_on=forward TurnContext.room=payload_budget "
         "TurnContext.now_and_then=after_about"
     ),
+    "core.wire": "Admission=AdmissionProof BUNDLE=BUNDLE_PREFIX Bucket=BucketIndex Word=ReasonCode",
     "core.wire.bundles": "BUNDLE=BUNDLE_PREFIX",
     "core.wire.codec": "TALK=DIRECT_PREFIXES",
     "core.wire.depth": "DEPTH=BUNDLE_DEPTH is_deep=exceeds_depth",
@@ -770,13 +780,15 @@ RENAMED: dict[str, str] = {
         "QUESTIONS=MAX_QUEUED_REQUESTS QUESTIONS_LEAST=MIN_REQUEST_WINDOW ASKED_PATIENCE=RESPONSE_TIMEOUT "
         "IDLE=IDLE_TIMEOUT UNUSED=UNUSED_TIMEOUT OPEN_PATIENCE=OPEN_TIMEOUT PieceLink.received=on_data "
         "PieceLink.pause=on_congested PieceLink.go_on=on_drained PieceLink.lost=on_connection_lost "
-        "PieceLinks.give=dial_to_upload PieceLinks.handed=on_handover"
+        "PieceLinks.give=dial_to_upload PieceLinks.handed=on_handover Find=FindPartFunction Given=PieceResponseHeader "
+        "Question=PieceLinkRequest Read=ReadPartFunction"
     ),
     "net.portmap": (
         "NEWS_PORT=ANNOUNCEMENT_PORT SOON=MAX_RENEWAL_DELAY NONCE=NONCE_BYTES TRIES=ATTEMPT_TIMEOUTS "
         "AGAIN=RETRY_INTERVAL SHORTEST=MIN_RENEWAL_INTERVAL NotMapped=PortMappingError Silent=RouterTimeout "
         "Mapped=PortMapping OldRouter=PcpUnsupported Asker=PortMappingClient News=AnnouncementListener "
-        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram"
+        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram find_router=net.routers:find_router "
+        "router_in=net.routers:parse_linux_gateway router_said=net.routers:parse_bsd_gateway"
     ),
     "net.refusallog": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
     "net.relay": (
@@ -792,14 +804,18 @@ RENAMED: dict[str, str] = {
         "RepeatedFailures.is_last_single=is_last_unthrottled RetryLog.failed=on_failure RetryLog.joined=on_joined"
     ),
     "net.routers": "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway",
-    "net.service": "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS",
+    "net.service": (
+        "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS MEMORY_COUNT=net.storage:MAX_MEMORY_BUNDLES "
+        "RECOVER_FIRST=net.logrecovery:INITIAL_RETRY_DELAY"
+    ),
     "net.storage": (
         "MEMORY_COUNT=MAX_MEMORY_BUNDLES Kept=PeerStorage PeerStorage.say_pid=write_pid "
         "PeerStorage.forsake=close_after_fork"
     ),
     "net.tls": (
         "Credentials=TLSCredentials proven_peer=authenticated_peer WholeReads=WholeReadProtocol why_lost=loss_reason "
-        "TLSFactory.on_stranger=on_wrong_protocol"
+        "TLSFactory.on_stranger=on_wrong_protocol make_bulky=net.tlswrites:enable_bulk_mode "
+        "write_all=net.tlswrites:write_all"
     ),
     "net.tlswrites": (
         "MUCH=MAX_BUFFER_SIZE Writes=CoalescedWritesMixin make_bulky=enable_bulk_mode "
@@ -809,6 +825,7 @@ RENAMED: dict[str, str] = {
     "net.wrongprotocol": (
         "AGAIN=REPEAT_INTERVAL what_it_spoke=detect_protocol StrangerLog=WrongProtocolLog WrongProtocolLog.met=record"
     ),
+    "networks.awaiting": "Begun=PendingCall",
     "networks.control": "take_commands=open_control_socket",
     "networks.dictionaries": "Face=DictionaryT",
     "networks.exithooks": "at_end=call_at_exit",
@@ -818,6 +835,10 @@ RENAMED: dict[str, str] = {
         "Joining=PendingJoin Joins=JoinTracker PendingJoin.finds=uses_discovery JoinTracker.changed=on_change"
     ),
     "networks.loopcaller": "LOOK=LOOP_CHECK_INTERVAL PAUSE=RESUME_DELAY LoopCaller.move=adopt_current_loop",
+    "networks.network": (
+        "DELIVER_TIMEOUT=networks.nodethread:DELIVER_TIMEOUT STOP_TIMEOUT=networks.nodethread:STOP_TIMEOUT "
+        "UNACCEPTED_BYTES=networks.publishing:UNACCEPTED_BYTES UNACCEPTED_MAX=networks.publishing:UNACCEPTED_MAX"
+    ),
     "networks.nodethread": (
         "Caller=CallbackRunner NodeThread.forget_exit=unregister_exit_hook NodeThread.deliver=start_delivery "
         "NodeThread.take_commands=open_control_socket NodeThread.ask=call_async NodeThread.do=call_sync "
@@ -838,12 +859,12 @@ RENAMED: dict[str, str] = {
     ),
     "nodes.archive.database": (
         "Page=StoredPage OtherCopy=CursorMismatch Database=ArchiveDatabase ArchiveDatabase.know=store_metadata "
-        "ArchiveDatabase.held=inventory"
+        "ArchiveDatabase.held=inventory DatabaseAway=DatabaseUnavailable"
     ),
     "nodes.archive.drivers": (
         "DatabaseAway=DatabaseUnavailable Driver=DatabaseDriver DatabaseDriver.is_there=is_same_file"
     ),
-    "nodes.archive.historyreader": "LATE=MAX_ARCHIVE_LAG",
+    "nodes.archive.historyreader": "LATE=MAX_ARCHIVE_LAG Signed=SignedBundle",
     "nodes.archive.merging": "Merger=ArchiveMerger",
     "nodes.archive.pages": (
         "FILLING=nodes.wireerrors:ARCHIVE_FILLING WRONG=nodes.wireerrors:ARCHIVE_BAD_REQUEST Answer=PageBlock "
@@ -865,7 +886,10 @@ RENAMED: dict[str, str] = {
         "IDLE=IDLE_INTERVAL TOLD_AGAIN=OUTAGE_LOG_INTERVAL FILL_TOLD=PROGRESS_LOG_INTERVAL "
         "ArchiveWriter.away=outage_reason"
     ),
-    "nodes.arguments": "read_patience=read_poll_timeout read_wanted_topic=read_topic_filter",
+    "nodes.arguments": (
+        "read_patience=read_poll_timeout read_wanted_topic=read_topic_filter check_history=settings:check_history "
+        "check_network=settings:check_network read_flag=settings:read_flag read_synchronous=settings:read_synchronous"
+    ),
     "nodes.backlog": (
         "Backlog=EventBacklog Place=CursorCheckpoint Mark=QueueBarrier EventBacklog.messages=put_messages "
         "EventBacklog.direct=put_direct EventBacklog.mark=put_barrier"
@@ -879,6 +903,9 @@ RENAMED: dict[str, str] = {
     "nodes.callbacks": (
         "NOBODY=nodes.wireerrors:NO_HANDLER Callbacks=CallbackRegistry CallbackRegistry.answer_by=set_handler "
         "CallbackRegistry.answering=handler_for"
+    ),
+    "nodes.catchingup": (
+        "LINKED_WITHIN=FIRST_LINK_TIMEOUT PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=nodes.neighbourwait:POSITIONS_TIMEOUT"
     ),
     "nodes.components": (
         "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
@@ -900,7 +927,8 @@ RENAMED: dict[str, str] = {
     "nodes.dictionary.pages": "Packer=PageBuilder",
     "nodes.dictionary.persistence": "Persistence=ReplicaPersistence",
     "nodes.dictionary.registry": (
-        "Dictionaries=DictionaryRegistry PERIOD=ANTI_ENTROPY_INTERVAL DictionaryRegistry.keep=pin"
+        "Dictionaries=DictionaryRegistry PERIOD=ANTI_ENTROPY_INTERVAL DictionaryRegistry.keep=pin "
+        "Opened=LoadedDictionary"
     ),
     "nodes.dictionary.replica": (
         "Write=LocalWrite Replica.room=memory_limit Replica.learn=merge Replica.forget=remove_listener "
@@ -969,6 +997,7 @@ RENAMED: dict[str, str] = {
     ),
     "nodes.messages": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
     "nodes.neighbourwait": "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT",
+    "nodes.node": "DAYS_MAX=nodes.arguments:DAYS_MAX",
     "nodes.outbox": "WINDOW=SEND_WINDOW TURN=MAX_BYTES_PER_TURN PAUSE=BACKPRESSURE_DELAY",
     "nodes.peernames": "NobodyCalled=PeerLookupError",
     "nodes.pendingqueries": (
@@ -984,7 +1013,8 @@ RENAMED: dict[str, str] = {
     "nodes.pull.source": "Context=PullContext",
     "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
     "nodes.topology": (
-        "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source"
+        "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source "
+        "BEHIND_MAX=core.snapshot:BEHIND_MAX is_told=core.snapshot:is_synchronised"
     ),
     "nodes.usertext": (
         "LONGEST=MAX_SHOWN_CHARACTERS why_not_joined=explain_join_failure who_can_use=invitation_notice "
@@ -993,15 +1023,19 @@ RENAMED: dict[str, str] = {
     ),
     "run.archive": "FILE=DEFAULT_DATABASE_FILE",
     "run.console": (
-        "Name=NameLookup short=short_id News=MembershipReporter Style=ConsoleStyle MembershipReporter.change=on_change"
+        "Name=NameLookup short=short_id News=MembershipReporter Style=ConsoleStyle "
+        "MembershipReporter.change=on_change Lines=InputLineDecoder Source=InputSource Stdin=run.stdin:StdinReader "
+        "readable=sanitise_text why_not_joined=nodes.usertext:explain_join_failure"
     ),
     "run.datadirchoice": "VARIABLE=DATA_DIR_VARIABLE",
     "run.eventsfile": "BLOCK=BLOCK_SIZE BOOKMARK=BOOKMARK_FILE whole_size=complete_lines_size Bookmark.note=save",
-    "run.eventswriter": "Output=LineWriter",
+    "run.eventswriter": (
+        "Output=LineWriter TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS escaped=nodes.events:escaped"
+    ),
     "run.exitcodes": (
         "DONE=EXIT_SUCCESS NO=EXIT_FAILURE WRONG_USE=EXIT_USAGE NO_PEER=EXIT_NO_PEER INTERRUPTED=EXIT_INTERRUPTED"
     ),
-    "run.interrupts": "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt",
+    "run.interrupts": "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt INTERRUPTED=EXIT_INTERRUPTED",
     "run.invitationinput": "LONGEST=MAX_PASTE_SIZE",
     "run.natstatus": (
         "AtHome=NatStatusReporter interface_at_home=interface_for_port_mapping NatStatusReporter.change=on_change"
@@ -1012,10 +1046,11 @@ RENAMED: dict[str, str] = {
     "run.signals": "Signals=SignalHandlers SignalHandlers.end_once=install_shutdown_guard",
     "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
     "settings": "ALL=ALL_INTERFACES",
+    "store.accessfiles": "KEY_BYTES=store.networkkeys:MIN_KEY_BYTES",
     "store.bans": "ban_line=format_ban banned_as=match_banned",
     "store.datadir": (
         "Step=MigrationStep STEPS=MIGRATIONS ours=data_dir_errors DataDir.say_pid=write_pid "
-        "DataDir.forsake=close_after_fork DataDir.bans_in=bans_path"
+        "DataDir.forsake=close_after_fork DataDir.bans_in=bans_path holder_of=store.dirlock:lock_holder_pid"
     ),
     "store.dictionarydb": (
         "KeptEntries=DictionaryDatabase Row=DictionaryRow BATCH=READ_BATCH_SIZE DictionaryDatabase.is_over=is_closed "
@@ -1044,7 +1079,10 @@ RENAMED: dict[str, str] = {
         "ours=log_errors wait_for_disk=set_synchronous state=read_state"
     ),
     "store.log.droppedranges": "pass_front=trim_front is_any=has_ranges",
-    "store.log.expiry": "Expiry=RetentionEnforcer RetentionEnforcer.has_runs=has_dropped_ranges",
+    "store.log.expiry": (
+        "Expiry=RetentionEnforcer RetentionEnforcer.has_runs=has_dropped_ranges SLICE=MAX_DROPS_PER_TURN "
+        "SLICE_BYTES=MAX_DROP_BYTES_PER_TURN"
+    ),
     "store.log.forgotten": "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN",
     "store.log.index": "some_peers=read_recent_peers",
     "store.log.linecache": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
@@ -1066,13 +1104,15 @@ RENAMED: dict[str, str] = {
         "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
         "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
     ),
-    "store.log.salvage": "Stretch=NumberRange",
+    "store.log.salvage": "Stretch=NumberRange is_whole=is_line_intact",
     "store.log.segments": (
         "Segments=SegmentFiles SEGMENT=MAX_SEGMENT_BYTES FILES=SEGMENTS_PER_LOG place_of=make_location "
         "number_at=segment_number segments_of=list_segments SegmentFiles.name=path_of SegmentFiles.cut=truncate "
         "SegmentFiles.go_on_at=resume_at"
     ),
-    "store.log.sqlitelog": "SPARE_AN_HOUR=EXPIRY_SLACK_PER_HOUR",
+    "store.log.sqlitelog": (
+        "SPARE_AN_HOUR=EXPIRY_SLACK_PER_HOUR SLICE_BYTES=store.log.forgotten:MAX_DROP_BYTES_PER_TURN"
+    ),
     "store.log.summary": (
         "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
         "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
@@ -1172,9 +1212,10 @@ RENAMED: dict[str, str] = {
         "PeerVitals.heard=receive_rate PeerVitals.said=send_rate PeerVitals.look=measure "
         "PeerVitals.ahead=clock_offset PeerVitals.facts=to_json"
     ),
+    "web.newest": "LOOK=INITIAL_WINDOW LOOK_MAX=MAX_WINDOW",
     "web.page": (
         "CONNECTIONS_MAX=web.connections:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
-        "File=StaticFile WebPage.key=token_fragment"
+        "File=StaticFile WebPage.key=token_fragment Bounded=HttpConnectionLimiter"
     ),
     "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
     "web.registry": (

@@ -343,8 +343,8 @@ _ORDER = {
     Finished: 2,
 }
 BOUNDS = {
-    "Turn.counts": 120,
+    "TurnContext.counts": 120,
     "BucketDigest._keys": 256,
-    "Timers._heap": 5_000,
+    "TimerHeap._heap": 5_000,
 }
 """The tables that have their own limits."""

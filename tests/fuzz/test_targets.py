@@ -153,7 +153,7 @@ class TargetSensitivityTests(SynchronousTestCase):
         shell.check_tables()
         shell.core.detection.suspicions |= dict.fromkeys(map(str, range(1000)))  # type: ignore[arg-type]
         error = self.assertRaises(AssertionError, shell.check_tables)
-        self.assertIn("Detection.suspicions has 1000 entries", str(error))
+        self.assertIn("FailureDetector.suspicions has 1000 entries", str(error))
 
     def test_shell_detects_a_busy_loop(self) -> None:
         shell = CheckingShell(SMALL)

@@ -22,7 +22,7 @@ def invitation(peers, host, data_dir):
 
 
 def test_peer_on_a_foreign_lan_stays_apart_until_the_lan_is_trusted(lab, peers):
-    (in_cafe, beside_it), (usual_place,) = lab.homes
+    (in_cafe, beside_it), (usual_place,) = lab.lans
     options = "--lan", "--data-dir", str(peers.folder / "laptop")
     laptop = run(peers, usual_place, *options)
     laptop.wait_output("No other peer was found")
@@ -42,7 +42,7 @@ def test_peer_on_a_foreign_lan_stays_apart_until_the_lan_is_trusted(lab, peers):
 
 
 def test_invitation_works_after_the_inviter_has_a_new_address(lab, peers):
-    ann, bob = lab.homes[0]
+    ann, bob = lab.lans[0]
     data_dir = str(peers.folder / "ann")
     inviter = run(peers, ann, "--genesis", "--lan", "--data-dir", data_dir)
     inviter.wait_output("is up")
@@ -55,7 +55,7 @@ def test_invitation_works_after_the_inviter_has_a_new_address(lab, peers):
 
 
 def test_doctor_fails_only_if_all_addresses_of_an_invitation_fail(lab, peers):
-    ann, bob = lab.homes[0]
+    ann, bob = lab.lans[0]
     data_dir = str(peers.folder / "ann")
     inviter = run(peers, ann, "--genesis", "--lan", "--data-dir", data_dir)
     inviter.wait_output("is up")

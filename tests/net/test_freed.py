@@ -134,7 +134,7 @@ class PlaintextFreeingTests(FreedCase):
         steps = (
             ScriptedClient.hello,
             ScriptedClient.proof,
-            lambda g: g.say(befriend),
+            lambda g: g.send(befriend),
             lambda g: g.transport.write(b"x" * 100_000),
         )
         self.assert_freed(CONNECTIONS // 10, lambda: self.visit(*steps))

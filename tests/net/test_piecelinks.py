@@ -44,7 +44,7 @@ class Wire:
     def write(self, data: bytes) -> None:
         self.written += data
         if len(self.written) > CHUNK_SIZE and self.end is not None:
-            self.end.pause()
+            self.end.on_congested()
 
     def abortConnection(self) -> None:
         self.is_aborted = True

@@ -57,16 +57,16 @@ class RelayCircuitTests(SynchronousTestCase):
 
     def test_bytes_are_forwarded_in_both_directions_and_counted(self) -> None:
         self.begin()
-        self.one.handler.received(b"ask")
-        self.two.handler.received(b"answer")
+        self.one.handler.on_data(b"ask")
+        self.two.handler.on_data(b"answer")
         self.assertEqual((self.two.transport.take(), self.one.transport.take()), (b"ask", b"answer"))
         self.assertEqual(self.tally.relayed, 9)
 
     def test_congested_end_pauses_reading_from_the_other_end(self) -> None:
         self.begin()
-        self.two.handler.pause()
+        self.two.handler.on_congested()
         self.assertEqual((self.one.reads, self.two.reads), (False, True))
-        self.two.handler.go_on()
+        self.two.handler.on_drained()
         self.assertTrue(self.one.reads)
 
     def test_circuits_share_the_rate_limit_fairly_and_only_senders_are_paused(self) -> None:
@@ -78,7 +78,7 @@ class RelayCircuitTests(SynchronousTestCase):
             for link in links:
                 if link.reads:
                     carried += self.rate_limiter.read_size
-                    link.handler.received(bytes(self.rate_limiter.read_size))
+                    link.handler.on_data(bytes(self.rate_limiter.read_size))
             self.clock.advance(0.1)
             self.assertTrue(self.two.reads)
         self.assertTrue(0.95 < carried / 100 / 100_000 < 1.05, carried)
@@ -87,32 +87,32 @@ class RelayCircuitTests(SynchronousTestCase):
 
     def test_throttled_and_blocked_end_resumes_only_when_both_conditions_clear(self) -> None:
         self.begin(100_000)
-        self.one.handler.received(bytes(self.rate_limiter.read_size * 2))
-        self.two.handler.pause()
+        self.one.handler.on_data(bytes(self.rate_limiter.read_size * 2))
+        self.two.handler.on_congested()
         self.clock.advance(10)
         self.assertFalse(self.one.reads)
-        self.two.handler.go_on()
+        self.two.handler.on_drained()
         self.assertTrue(self.one.reads)
 
     def test_idle_circuit_is_closed_but_an_active_one_is_not(self) -> None:
         self.begin()
         for _ in range(5):
             self.clock.advance(CIRCUIT_IDLE_TIMEOUT - 1)
-            self.two.handler.received(b"more")
+            self.two.handler.on_data(b"more")
         self.assertFalse(self.one.has_ended)
         self.clock.pump([CIRCUIT_IDLE_TIMEOUT, CIRCUIT_IDLE_TIMEOUT])
         self.assertTrue(self.one.has_ended and self.two.has_ended)
-        self.one.handler.lost()
-        self.two.handler.lost()
+        self.one.handler.on_connection_lost()
+        self.two.handler.on_connection_lost()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
     def test_loss_of_one_end_closes_the_other_and_ignores_later_events(self) -> None:
         self.begin(100_000)
-        self.one.handler.received(bytes(self.rate_limiter.read_size * 2))
-        self.one.handler.lost()
+        self.one.handler.on_data(bytes(self.rate_limiter.read_size * 2))
+        self.one.handler.on_connection_lost()
         self.assertTrue(self.two.has_ended)
-        self.two.handler.received(b"late")
-        self.two.handler.lost()
+        self.two.handler.on_data(b"late")
+        self.two.handler.on_connection_lost()
         self.clock.advance(10)
         self.assertEqual((self.one.transport.take(), self.clock.getDelayedCalls()), (b"", []))
 

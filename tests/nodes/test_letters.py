@@ -95,8 +95,8 @@ class RelayedRequestTests(SynchronousTestCase):
         other.on_direct(lambda request: received.append(Deferred()) or received[-1])
         waiting = one.ask(other.peer, 1, timeout=None)
         self.network.advance(1)
-        [way] = [way for way in one.shell.core.relayed_messages._routes.values() if way.link.talks]
-        strike(next(node for node in self.public if node.peer == way.door.peer))
+        [way] = [way for way in one.shell.core.relayed_messages._routes.values() if way.link.pending_requests]
+        strike(next(node for node in self.public if node.peer == way.relay_link.peer))
         self.network.advance(seconds)
         received[0].callback("still there")
         self.assertEqual(self.network.result(waiting), "still there")

@@ -79,5 +79,5 @@ class TopologyReportTests(SynchronousTestCase):
         node = self.nodes[1]
         for trip, reported in ((float("inf"), -1), (0.0126, 13)):
             for link in node.shell.core.overlay.active.values():
-                link.timing.trip = trip
+                link.timing.rtt = trip
             self.assertEqual({*node.outline.answer()["trips"]}, {reported})

@@ -114,7 +114,7 @@ class Crowd(Stage):
             node.directory.update(Changed(Kind.JOINED, peer, "203.0.113.1", 5050))
         node.puller.poll = self.poll  # type: ignore[method-assign]
         node.outline = SimpleNamespace(  # type: ignore[assignment]
-            answer=lambda: self.answers[node.peer], warn_by=lambda _: None
+            answer=lambda: self.answers[node.peer], set_warning_source=lambda _: None
         )
         self.overview = known = CrowdOverview(node, time.time)
         known.crowd = self

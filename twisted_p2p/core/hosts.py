@@ -19,6 +19,7 @@ PORT_MAX = 65535
 HOST_PATTERN = r"^[0-9A-Za-z._:%-]{1,253}\Z"
 """The syntax of a host on the wire. Peers close a link that carries any other host."""
 _PEER = re.compile("[0-9A-Fa-f]{64}")
+_ADDRESS_ADVICE = "Use HOST:PORT, with a port from 1 to 65535, and put IPv6 hosts in brackets: [::1]:5050."
 _PORT = re.compile("[0-9]{1,5}")
 _LABEL = re.compile("[0-9A-Za-z_][0-9A-Za-z_-]{0,62}")
 """A host name label (RFC 1123, section 2.1). Underscores are allowed too, because container names use them."""
@@ -72,9 +73,9 @@ def read_address(text: str, port_needed: bool = True) -> tuple[str, int | None]:
     if not port_needed and (not colon or text.endswith("]")):
         host, port = text, ""
     elif not _PORT.fullmatch(port) or not 1 <= int(port) <= PORT_MAX:
-        raise BadAddress(f"{redact(text)} is not a valid address: {BadAddress()}")
+        raise BadAddress(f"{redact(text)} is not a valid address. {_ADDRESS_ADVICE}")
     if not host or (":" in host) != (host.startswith("[") and host.endswith("]")):
-        raise BadAddress(f"{redact(text)} is not a valid address: {BadAddress()}")
+        raise BadAddress(f"{redact(text)} is not a valid address. {_ADDRESS_ADVICE}")
     try:
         return _canonical_host(host), int(port) if port else None
     except ValueError as error:
@@ -134,7 +135,7 @@ def read_contacts(addresses: object) -> list[tuple[str, int]]:
     for address in addresses:
         host, port = as_address(address)
         if port is None:
-            raise BadAddress(f"{redact(address)} is not a valid address: {BadAddress()}")
+            raise BadAddress(f"{redact(address)} is not a valid address. {_ADDRESS_ADVICE}")
         contacts.append((host, port))
     return contacts
 

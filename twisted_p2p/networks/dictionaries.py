@@ -197,4 +197,4 @@ def open_dictionary(life: NodeThread, name: str, kind: type[DictionaryT]) -> Pen
         opened = await node.dictionaries.open_slowly(name)
         return opened.facade(kind, lambda: kind(life, opened))
 
-    return life.call_cancellable(lambda node: Deferred.fromCoroutine(find(node)))
+    return life.call_async(lambda node: Deferred.fromCoroutine(find(node)))

@@ -214,7 +214,7 @@ class NetworkBootstrap:
     def _probe(self, addresses: Sequence[Address]) -> None:
         """Dial discovered addresses once. A connected peer skips those that its directory has."""
         known = self._shell.core
-        fresh = [each for each in addresses if not (known.has_company and known.membership.where.at(*each))]
+        fresh = [each for each in addresses if not (known.has_company and known.membership.live_peers.at(*each))]
         if fresh:
             with contextlib.suppress(LogError):  # reported by the shell; the next round tries again
                 self._shell.run(lambda core, now: core.meet_discovered(fresh, now))

@@ -48,6 +48,8 @@ def read_token(path: str | os.PathLike[str]) -> str:
             if todo := permission_advice(file.fileno(), path):
                 raise AccessError(f"Other users can read the token in {path}: {todo}")
             lines = [line for _, line in numbered_lines(file.read()) if not line.startswith("#")]
+    except AccessError:
+        raise
     except OSError as error:
         raise AccessError(f"Cannot read the token file {path}: {error.strerror}.") from error
     except ValueError as error:

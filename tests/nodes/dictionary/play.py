@@ -85,7 +85,7 @@ class DictionaryCluster:
         for waited in range(5, limit, 5):
             self.network.advance(5)
             roots = {each.replica.entries.root() for each in replicas}
-            if len(roots) == 1 and all(each.answering.is_complete for each in replicas):
+            if len(roots) == 1 and all(each.server.is_complete for each in replicas):
                 return waited
         return None
 

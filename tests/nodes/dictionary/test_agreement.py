@@ -41,7 +41,7 @@ def apply_step(play, number, step, *details):
     elif step == "wait":
         play.network.advance(*details)
     elif step == "clock":
-        play.errors[details[0]] = details[1]
+        play.skews[details[0]] = details[1]
     elif step == "join" and len(play.nodes) < 6:
         play.add()
 

@@ -104,7 +104,7 @@ class CursorTests(DurabilityCase):
                 writer.dictionary("d")[f"{count}/{number}"] = 1
                 network.advance(0.01)
             network.kill(writer)
-            node.shell.dictionaries = kept = kept.handed_over()
+            node.shell.dictionaries = kept = kept.hand_over()
             shared = node.dictionary("d")
             network.advance(1)
             self.assertEqual(sum(key.startswith(f"{count}/") for key in shared), count)

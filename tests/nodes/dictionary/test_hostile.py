@@ -158,7 +158,7 @@ class HostileTests(SynchronousTestCase):
     def test_remote_writes_stop_at_twice_the_memory_limit(self):
         """The peer keeps working with the entries that it has."""
         first, second = self.play[0], self.play[1]
-        self.play.copy(0).replica.room = 20_000
+        self.play.copy(0).replica.memory_limit = 20_000
         for number in range(200):
             second[f"key {number:03}"] = "x" * 300
         self.play.network.settle()

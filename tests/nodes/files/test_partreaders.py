@@ -33,7 +33,7 @@ class RemotePartReaderTests(SynchronousTestCase):
     def ask(self, *_: Any) -> Deferred[Any]:
         return succeed(b"q")
 
-    def begin(self, peer: str) -> None:
+    def acquire(self, peer: str) -> None:
         """Stand in for `PieceLinkPool.acquire`."""
 
     async def open(self, peer: str, file: str, size: int | None) -> Any:

@@ -28,7 +28,7 @@ class SyncErrorTests(ReplayCase):
             raise OSError(number, os.strerror(number))
 
         patch = self.patch(disk, name, fail)
-        self.log._checkpoints._move("NORMAL")
+        self.log._checkpoints._sync_and_checkpoint("NORMAL")
         patch.restore()
 
     def record_writes(self) -> list[bytes]:
@@ -55,7 +55,7 @@ class SyncErrorTests(ReplayCase):
     def test_later_sync_proves_nothing(self) -> None:
         """After a failed fsync, a successful one does not mark the segment as being on the disk."""
         self.sync_with_error("sync", errno.EIO)
-        self.log._checkpoints._move("NORMAL")
+        self.log._checkpoints._sync_and_checkpoint("NORMAL")
         self.assertEqual(self.log._checkpoints.first_unsynced, 0)
 
     def test_error_before_closing_is_logged(self) -> None:
@@ -87,12 +87,12 @@ class SyncErrorTests(ReplayCase):
             raise sqlite3.OperationalError("disk I/O error")
 
         self.patch(Checkpointer, "_checkpoint", fail)
-        self.log._checkpoints._move("NORMAL")
+        self.log._checkpoints._sync_and_checkpoint("NORMAL")
         self.fails(self.log.commit, "Check its disk")
 
     def test_lack_of_descriptors_only_postpones_the_sync(self) -> None:
         """A peer that has no file descriptor left keeps running."""
         self.sync_with_error("open_file", errno.EMFILE)
         self.assertEqual((len(filled(self.log, A, 4, 4)), self.log._checkpoints.first_unsynced), (4, 0))
-        self.log._checkpoints._move("NORMAL")
+        self.log._checkpoints._sync_and_checkpoint("NORMAL")
         self.assertEqual(self.log._checkpoints.first_unsynced, 1)

@@ -122,7 +122,7 @@ class TopologyMapTests(SynchronousTestCase):
         return [(node.peer, str(other["peer"])) for node in self.nodes for other in node.connections]
 
     def test_json_links_index_a_peer_list_that_starts_with_the_local_peer(self) -> None:
-        facts = self.network.result(self.map.get_snapshot()).facts()
+        facts = self.network.result(self.map.get_snapshot()).to_json()
         peers = [peer["peer"] for peer in facts["peers"]]
         self.assertEqual(peers[0], self.nodes[0].peer)
         reported = {frozenset(peers[end] for end in link.ends) for link in facts["links"]}

@@ -84,7 +84,7 @@ class CatchUp:
         default=attrs.Factory(lambda catchup: GraftTimeout(catchup.turn), takes_self=True)
     )
     sources: StreamSources = attrs.field(
-        default=attrs.Factory(lambda catchup: StreamSources(catchup.turn, catchup.spread), takes_self=True)
+        default=attrs.Factory(lambda catchup: StreamSources(catchup.turn, catchup.push), takes_self=True)
     )
     grafts: GraftBatcher = attrs.field(default=attrs.Factory(lambda catchup: catchup._make_grafts(), takes_self=True))
 

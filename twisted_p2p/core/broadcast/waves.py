@@ -125,7 +125,7 @@ class Waves:
     _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(WAVE_BURST, 1 / WAVE_RATE))
     _ticking: Timer | None = None
     delivered: DeliveredPolls = attrs.field(
-        default=attrs.Factory(lambda waves: DeliveredPolls(waves.spread.log), takes_self=True)
+        default=attrs.Factory(lambda waves: DeliveredPolls(waves.push.log), takes_self=True)
     )
 
     def set_poll_handlers(
