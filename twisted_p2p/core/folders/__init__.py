@@ -1,0 +1,1 @@
+"""The wire formats of shared folders: manifests, signed versions and batches."""

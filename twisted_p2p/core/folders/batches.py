@@ -1,0 +1,59 @@
+"""Groups the small files of a folder into batches, and names each batch as a part of the manifest's file id."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+
+from twisted_p2p.core.folders.manifest import FolderEntry
+
+BATCH_PREFIX = "files:"
+MAX_BATCH_BYTES = 2**20
+"""The maximum size of a batch. A larger file is transferred in pieces, under its own id."""
+MAX_BATCH_FILES = 256
+MAX_BATCH_RANGES = 50
+"""Keeps the name of a batch within the line limit of a piece link."""
+
+_RANGE = re.compile(r"([0-9]{1,7})-([0-9]{1,7})")
+
+
+def split_into_batches(entries: Sequence[FolderEntry], indexes: Iterable[int]) -> Iterator[list[int]]:
+    """Split the ascending indexes of small files into batches."""
+    batch, size, ranges = list[int](), 0, 0
+    for index in indexes:
+        is_full = len(batch) == MAX_BATCH_FILES or ranges == MAX_BATCH_RANGES
+        if batch and (is_full or size + entries[index].size > MAX_BATCH_BYTES):
+            yield batch
+            batch, size, ranges = [], 0, 0
+        ranges += not batch or batch[-1] != index - 1
+        size += entries[index].size
+        batch.append(index)
+    if batch:
+        yield batch
+
+
+def batch_name(indexes: Iterable[int]) -> str:
+    """Return the part name for ascending entry indexes, such as "files:0-2,7-7"."""
+    ranges = list[list[int]]()
+    for index in indexes:
+        if ranges and ranges[-1][1] == index - 1:
+            ranges[-1][1] = index
+        else:
+            ranges.append([index, index])
+    return BATCH_PREFIX + ",".join(f"{first}-{last}" for first, last in ranges)
+
+
+def parse_batch(entries: Sequence[FolderEntry], name: str) -> list[FolderEntry] | None:
+    """Return the entries that an untrusted part name selects, or None if it is invalid or exceeds a limit."""
+    if not name.startswith(BATCH_PREFIX):
+        return None
+    selected = list[FolderEntry]()
+    for text in name.removeprefix(BATCH_PREFIX).split(",", MAX_BATCH_RANGES - 1):
+        match = _RANGE.fullmatch(text)
+        if match is None:
+            return None
+        first, last = int(match[1]), int(match[2])
+        if not first <= last < min(len(entries), first + MAX_BATCH_FILES - len(selected)):
+            return None
+        selected += entries[first : last + 1]
+    return selected if sum(entry.size for entry in selected) <= MAX_BATCH_BYTES else None

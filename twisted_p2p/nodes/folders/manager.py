@@ -1,0 +1,180 @@
+"""Implements a node's `share`, `unshare` and `fetch` for folders, and passes files on to the file manager."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from twisted_p2p.errors import FileError, NotRunning
+from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.files.files import FileManager
+from twisted_p2p.nodes.files.progress import Progress
+from twisted_p2p.nodes.folders.fetching import FolderFetch, FolderFetchOptions
+from twisted_p2p.nodes.folders.names import FolderNames
+from twisted_p2p.nodes.folders.offers import FolderOffers
+from twisted_p2p.nodes.folders.publishing import FolderPublisher, describe_folder
+from twisted_p2p.nodes.folders.references import FolderReference, check_folder_name, parse_folder_reference
+from twisted_p2p.nodes.waiters import Waiters
+from twisted_p2p.store.folders.changes import FolderResult
+from twisted_p2p.store.folders.heldfolders import HeldFolder, HeldFolderStore
+from twisted_p2p.store.paths import AnyPath, BadPath, full_path
+
+
+class FolderManager:
+    """The folders that one node publishes and fetches.
+
+    Args:
+        date: Returns the Unix time.
+        data_dir: The peer's data directory, if it has one.
+    """
+
+    def __init__(self, files: FileManager, date: Callable[[], float], data_dir: AnyPath | None) -> None:
+        self._files, self._disks = files, files.serving.disks
+        store = None if data_dir is None else HeldFolderStore(Path(data_dir, "folders"))
+        files.serving.folders = self._offers = FolderOffers(self._disks, store)
+        self._names = FolderNames(files.shell, files.puller, self._offers)
+        self._publisher = FolderPublisher(files.shell, self._offers, date)
+        self._restoring: Waiters | None = None
+
+    def restore(self) -> None:
+        """Serve and watch the folders that were held before the last restart."""
+
+        async def restore() -> None:
+            waiters = self._restoring = Waiters()
+            try:
+                await self._offers.restore()
+                for held in self._offers.current.values():
+                    self._publisher.start_watching(held)
+            finally:
+                self._restoring = None
+                waiters.wake()
+
+        self._files.start_operation(restore()).addErrback(lambda failure: failure.trap(NotRunning))
+
+    async def when_restored(self) -> None:
+        """Wait until the folders from before the last restart are known."""
+        if self._restoring is not None:
+            await self._restoring.wait()
+
+    def end(self) -> None:
+        """Stop watching. The file manager cancels the running operations."""
+        self._publisher.stop()
+
+    async def answer(self, direct: Direct) -> Any:
+        """Handle a name look-up. Raises AskError."""
+        await self.when_restored()
+        return self._names.answer(direct)
+
+    @property
+    def shared(self) -> list[dict[str, Any]]:
+        """The descriptors of the held folders, with their local paths. Safe to read from any thread."""
+        return [
+            describe_folder(held) | {"path": held.root, "watch": held.source is not None and held.source.watch}
+            for held in self._offers.current.copy().values()
+        ]
+
+    def share(
+        self, file: AnyPath | bytes, name: str | None, exclude: Iterable[str], watch: bool
+    ) -> Deferred[dict[str, Any]]:
+        """Share a folder, a file or bytes. Raises TypeError or ValueError for invalid patterns."""
+        patterns = [exclude] if isinstance(exclude, str) else [*exclude]
+        if not all(isinstance(pattern, str) for pattern in patterns):
+            raise TypeError(f"exclude must be a list of patterns such as '*.tmp', not {exclude!r}.")
+        if not all(pattern.strip("/") and pattern.isprintable() for pattern in patterns):
+            raise ValueError(f"Invalid exclude patterns {patterns!r}: each must be printable, and not empty.")
+        return self._files.start_operation(self._share(file, name, patterns, watch))
+
+    async def _share(self, file: AnyPath | bytes, name: str | None, exclude: list[str], watch: bool) -> dict[str, Any]:
+        if not isinstance(file, bytes | bytearray | memoryview):
+            root = await self._resolve(file, "share")
+            await self.when_restored()
+            is_folder = await self._disks.submit(f"{root}\0", lambda: os.path.isdir(root))
+            # A published folder that is missing gets the error for folders, which mentions unmounted disks.
+            is_lost = (root, True) in self._offers.current and not await self._disks.submit(
+                f"{root}\0", lambda: os.path.lexists(root)
+            )
+            if is_folder or is_lost:
+                checked_name = None if name is None else check_folder_name(name)
+                return await self._publisher.share(root, checked_name, exclude, watch)
+        if exclude or watch:
+            what = "bytes" if isinstance(file, bytes | bytearray | memoryview) else os.fsdecode(file)
+            raise FileError(f"Cannot share {what}: it is not a folder, and exclude and watch apply only to folders.")
+        return await self._files.share(file, name)
+
+    async def _resolve(self, path: AnyPath, verb: str) -> str:
+        """Return the absolute path without links, so that each folder has one identity. Raises FileError."""
+        try:
+            full = full_path(path)
+        except BadPath as error:
+            raise FileError(f"Cannot {verb} the {'file' if verb == 'share' else 'folder'}: {error}") from None
+        return await self._disks.submit(f"{full}\0", lambda: os.path.realpath(full))
+
+    def unshare(self, file: Any) -> bool:
+        """Stop offering a folder or a file, and return whether it was offered."""
+        matches = self._held_at(file)
+        if not matches:
+            wanted = parse_folder_reference(file)
+            if wanted is None:
+                return self._files.unshare(file)
+            matches = [held for held in self._offers.current.values() if _is_referred_to(held, wanted)]
+        for held in matches:
+            if held.source is not None:
+                self._publisher.stop_watching(held.root)
+            self._offers.remove(held.key)
+        return bool(matches)
+
+    def _held_at(self, path: Any) -> list[HeldFolder]:
+        root = path.get("path") if isinstance(path, dict) and "file" not in path else path
+        with contextlib.suppress(BadPath, TypeError):
+            return [held for held in self._offers.current.values() if held.root == full_path(root)]
+        return []
+
+    def fetch(
+        self,
+        file: Any,
+        path: AnyPath | None,
+        progress: Callable[[Progress], object] | None,
+        overwrite: bool,
+        options: FolderFetchOptions,
+    ) -> Deferred[Any]:
+        """Fetch a folder or a file. Raises TypeError or ValueError for arguments that do not apply to it."""
+        wanted = parse_folder_reference(file)
+        if wanted is None:
+            if options != FolderFetchOptions(options.timeout):
+                raise ValueError("delete, dry_run and newer_than apply only to folders. Give a folder name as 'NAME/'.")
+            return self._files.fetch(file, path, options.timeout, progress, overwrite)
+        if path is None:
+            raise ValueError("A folder cannot be fetched into memory. Give the path of the target folder.")
+        if overwrite:
+            raise ValueError("overwrite does not apply to folders: local edits are always kept as conflict copies.")
+        if options.newer_than is not None and type(options.newer_than) is not int:
+            raise TypeError(f"newer_than must be a version number, such as result.version, not {options.newer_than!r}.")
+        if options.newer_than is not None and not wanted.name:
+            raise ValueError("A folder id has no newer versions. Give the folder's name or descriptor.")
+        return self._files.start_operation(self._fetch(wanted, path, progress, options))
+
+    async def _fetch(
+        self,
+        wanted: FolderReference,
+        path: AnyPath,
+        progress: Callable[[Progress], object] | None,
+        options: FolderFetchOptions,
+    ) -> FolderResult:
+        def report(current: Progress) -> None:
+            if progress is not None:
+                self._files.call(progress, current)
+
+        root = await self._resolve(path, "fetch")
+        await self.when_restored()
+        return await FolderFetch(self._files, self._offers, self._names, root, options, report).run(wanted)
+
+
+def _is_referred_to(held: HeldFolder, wanted: FolderReference) -> bool:
+    if wanted.name:
+        return held.version is not None and wanted.matches(held.version)
+    return held.offer.manifest.id == wanted.file

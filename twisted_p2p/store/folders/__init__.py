@@ -1,0 +1,1 @@
+"""Shared folders on disk: scanning a source, and applying a manifest to a target."""

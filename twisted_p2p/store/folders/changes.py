@@ -1,0 +1,39 @@
+"""The report of what a fetch has changed in its target."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class FolderResult(msgspec.Struct):
+    """What the fetch of a folder has done, or with `dry_run` would do. Paths are relative, and separated by "/".
+
+    Attributes:
+        path: The absolute path of the target.
+        folder: The id of the version that was fetched.
+        name, publisher, version: The folder's name, its publisher's peer id, and its version number. They are "" and 0
+            for a fetch by id.
+        written: The files that were created or replaced.
+        deleted: The files that were deleted.
+        conflicts: For each local edit that was in the way, the path of the conflict copy that now holds it.
+        failed: The reason for each file or directory that could not be fetched.
+        unchanged: The number of files that already had the right content.
+        transferred: The bytes of file content that were downloaded.
+    """
+
+    path: str
+    folder: str = ""
+    name: str = ""
+    publisher: str = ""
+    version: int = 0
+    written: list[str] = []
+    deleted: list[str] = []
+    conflicts: dict[str, str] = {}
+    failed: dict[str, str] = {}
+    unchanged: int = 0
+    transferred: int = 0
+
+    def __str__(self) -> str:
+        counts = {"deleted": len(self.deleted), "in conflict": len(self.conflicts), "failed": len(self.failed)}
+        others = "".join(f", {number:,} {what}" for what, number in counts.items() if number)
+        return f"{len(self.written):,} written, {self.unchanged:,} unchanged{others}"

@@ -1,0 +1,169 @@
+"""Hashes and reads the files of a folder, and records what is known about each."""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import stat
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager, suppress
+from typing import NamedTuple, TypeVar
+
+import attrs
+import msgspec
+
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, Manifest, piece_size
+from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
+from twisted_p2p.store.sharedfiles import hash_range
+from twisted_p2p.system import disk
+
+T = TypeVar("T")
+Steps = Generator[None, None, T]
+"""A blocking operation that yields wherever it may be cancelled."""
+
+_JUNCTION_TAG = 0xA0000003
+"""IO_REPARSE_TAG_MOUNT_POINT. On Windows, `lstat` reports a junction as a directory with this tag."""
+
+
+class FileStamp(NamedTuple):
+    """The metadata that changes with a file's content. The fields are those of `FileStat`."""
+
+    size: int
+    modified: int
+    inode: int
+    changed: int
+
+    @classmethod
+    def of(cls, file: int | str, found: os.stat_result) -> FileStamp:
+        """Return the stamp of a descriptor or path, given a fresh `stat` result for it."""
+        return cls(found.st_size, found.st_mtime_ns, found.st_ino, disk.change_time(file, found))
+
+    def matches(self, found: os.stat_result) -> bool:
+        """Return whether `found` describes the same file, with the same size and mtime."""
+        return self[:3] == (found.st_size, found.st_mtime_ns, found.st_ino)
+
+
+class HashedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The id that a file had when it had `stamp`. `hashes` is its piece list, if it is too large for a batch."""
+
+    file: str
+    stamp: FileStamp
+    hashes: bytes = b""
+
+    @classmethod
+    def of(cls, manifest: Manifest, stamp: FileStamp) -> HashedFile:
+        """Record a file whose piece list is known."""
+        return cls(manifest.id, stamp, manifest.hashes if manifest.size > MAX_BATCH_BYTES else b"")
+
+
+@attrs.frozen(eq=False)
+class LargeFolderFile:
+    """The `Offer` of a file that is too large for a batch."""
+
+    place: str
+    stamp: FileStamp
+    manifest: Manifest
+
+    @property
+    def held(self) -> int:
+        """A bitmap with all pieces set."""
+        return self.manifest.all
+
+    def read(self, offset: int, length: int) -> bytes | None:
+        """Read a byte range. Return None if the file has changed or is unreadable."""
+        with suppress(OSError), opened_file(self.place) as (opened, found):
+            data = disk.read_at(opened, length, offset)
+            return data if len(data) == length and self.stamp.matches(found) else None
+        return None
+
+
+def manifest_of(data: bytes | memoryview) -> Manifest:
+    """Return the piece list and id of the content of a small file."""
+    pieces = range(0, len(data), MIN_PIECE_SIZE)
+    return Manifest(len(data), b"".join([hashlib.sha256(data[at : at + MIN_PIECE_SIZE]).digest() for at in pieces]))
+
+
+@contextmanager
+def opened_file(path: str) -> Iterator[tuple[int, os.stat_result]]:
+    """Open a regular file that is not a link, and yield its descriptor and metadata. Raises OSError."""
+    opened = disk.open_file(path, os.O_RDONLY | disk.NO_LINK | disk.NO_WAIT)
+    try:
+        found = os.fstat(opened)
+        if not stat.S_ISREG(found.st_mode):
+            raise OSError(errno.EINVAL, "Not a regular file")
+        yield opened, found
+    finally:
+        os.close(opened)
+
+
+def hash_path(path: str) -> Steps[HashedFile | None]:
+    """Hash a regular file. Return None if it changed meanwhile. Raises OSError."""
+    with opened_file(path) as (opened, found):
+        stamp, size = FileStamp.of(opened, found), found.st_size
+        if size <= MAX_BATCH_BYTES:
+            manifest = manifest_of(disk.read_at(opened, size, 0))
+        else:
+            hashes, step = bytearray(), piece_size(size)
+            for offset in range(0, size, step):
+                hashes += yield from hash_range(opened, offset, min(step, size - offset))
+            manifest = Manifest(size, bytes(hashes))
+        is_stable = manifest.size == size and FileStamp.of(opened, os.fstat(opened)) == stamp
+        return HashedFile.of(manifest, stamp) if is_stable else None
+
+
+def read_small_file(path: str, known: HashedFile) -> bytes | None:
+    """Return the content of a file, or None if it no longer has the known content."""
+    with suppress(OSError), opened_file(path) as (opened, found):
+        data = disk.read_at(opened, known.stamp.size, 0)
+        # The hash keeps a peer from reading another file, after a directory in the path was replaced by a link.
+        if len(data) == known.stamp.size and (known.stamp.matches(found) or manifest_of(data).id == known.file):
+            return data
+    return None
+
+
+def write_all(opened: int, data: bytes | memoryview) -> None:
+    """Write all of `data` at a descriptor's position. Raises OSError."""
+    view = memoryview(data)
+    while view:
+        view = view[os.write(opened, view) :]
+
+
+def replace_file(path: str, data: bytes, is_durable: bool) -> None:
+    """Replace a private file atomically; with `is_durable`, fsync the new content first. Raises OSError."""
+    opened = disk.open_file(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC | disk.NO_LINK, 0o600)
+    try:
+        write_all(opened, data)
+        if is_durable:
+            disk.sync(opened)
+    finally:
+        os.close(opened)
+    disk.replace(f"{path}.new", path)
+
+
+def join(root: str, path: str) -> str:
+    """Return the local path of a validated manifest path."""
+    return f"{root.rstrip(os.sep)}{os.sep}{path.replace('/', os.sep)}"
+
+
+def is_real_directory(found: os.stat_result) -> bool:
+    """Return whether an `lstat` result describes a directory, and not a link to one."""
+    return stat.S_ISDIR(found.st_mode) and getattr(found, "st_reparse_tag", 0) != _JUNCTION_TAG
+
+
+def is_data_directory(path: str) -> bool:
+    """Return whether a directory holds the key of a peer, which need not be the local one."""
+
+    def has(name: str) -> bool:
+        return os.path.isfile(os.path.join(path, name))
+
+    return has("key") and has("version") and (has("lock") or has("messages.sqlite"))
+
+
+def enclosing_data_directory(path: str) -> str | None:
+    """Return the data directory that is or contains an absolute path, if there is one."""
+    while not is_data_directory(path):
+        if path == os.path.dirname(path):
+            return None
+        path = os.path.dirname(path)
+    return path

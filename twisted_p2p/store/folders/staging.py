@@ -1,0 +1,62 @@
+"""Assembles verified content in the staging directory of a target, under its file id."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+
+import attrs
+
+from twisted_p2p.store.folders.localfiles import HashedFile, Steps, hash_path, opened_file, write_all
+from twisted_p2p.system import disk
+
+_COPY_CHUNK_BYTES = 2**20
+
+
+@attrs.frozen
+class StagingArea:
+    """The staging directory. Every method blocks on the disk, and may raise OSError."""
+
+    directory: str
+
+    def path(self, name: str) -> str:
+        """Return the path of a staged file."""
+        return f"{self.directory}{os.sep}{name}"
+
+    def write(self, name: str, data: bytes | memoryview) -> None:
+        """Stage the content of a small file."""
+        with self._create(name) as opened:
+            write_all(opened, data)
+
+    def copy(self, name: str, source: str) -> Steps[None]:
+        """Stage a copy of a local file."""
+        with opened_file(source) as (original, found), self._create(name) as opened:
+            for offset in range(0, found.st_size, _COPY_CHUNK_BYTES):
+                if offset:
+                    yield
+                write_all(opened, disk.read_at(original, _COPY_CHUNK_BYTES, offset))
+
+    def verify(self, file: str) -> Steps[HashedFile | None]:
+        """Check the content that is staged under a file id, and delete it if it is wrong."""
+        path = self.path(file)
+        # After a crash during a rename, the file may also be linked into the target, where the user can edit it.
+        hashed = (yield from hash_path(path)) if os.lstat(path).st_nlink <= 1 else None
+        if hashed is not None and hashed.file == file:
+            return hashed
+        os.unlink(path)
+        return None
+
+    @contextlib.contextmanager
+    def _create(self, name: str) -> Iterator[int]:
+        path, flags = self.path(name), os.O_WRONLY | os.O_CREAT | os.O_EXCL
+        try:
+            opened = disk.open_file(path, flags, 0o666)
+        except FileExistsError:
+            # Truncating it instead could destroy a file of the target that is a hard link to it.
+            os.unlink(path)
+            opened = disk.open_file(path, flags, 0o666)
+        try:
+            yield opened
+        finally:
+            os.close(opened)
