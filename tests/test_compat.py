@@ -33,8 +33,9 @@ ROOT = Path(twisted_p2p.__file__).parent
 
 
 def member_names(cls: type) -> set[str]:
-    """Return the class's attributes, and the instance attributes that its module declares or assigns."""
-    source = inspect.getsource(sys.modules[cls.__module__])
+    """Return the class's attributes, and the instance attributes in its module and those of its bases."""
+    modules = {each.__module__ for each in cls.__mro__ if each.__module__.startswith("twisted_p2p")}
+    source = "".join(inspect.getsource(sys.modules[name]) for name in modules)
     return {*dir(cls), *re.findall(r"(?:self\.|^    )(\w+)", source, re.MULTILINE)}
 
 

@@ -141,6 +141,8 @@ MOVED_MODULES: dict[str, str] = {
     "core.antientropy": "core.broadcast.antientropy",
     "core.arrivals": "core.links.inboundlimits",
     "core.belonging": "core.joinstate",
+    "core.broadcast.bundleevents": "core.broadcast.events",
+    "core.linkevents": "core.eventrouter",
     "core.broadcast.bringers": "core.broadcast.sources",
     "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
     "core.broadcast.early": "core.broadcast.reorderbuffer",
@@ -381,20 +383,20 @@ RENAMED: dict[str, str] = {
         "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
         "is_nobodys=is_unusable_address in_zone=with_zone"
     ),
-    "core.broadcast": "Flow=core.broadcast.flow:LinkFlow",
+    "core.broadcast": "Flow=core.broadcast.linkflow:LinkFlow",
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
         "Comparison.looks=rounds Comparison.told=received GossipAntiEntropy.spread=push "
-        "GossipAntiEntropy.on_split=on_partition GossipAntiEntropy.lost=on_link_lost "
+        "GossipAntiEntropy.lost=on_link_lost "
         "GossipAntiEntropy.neighbour_up=on_neighbour_up"
     ),
     "core.broadcast.baseline": (
         "TOGETHER=SIMULTANEOUS_START_WINDOW facts=membership_frame Phase=BaselinePhase Baseline.spread=push "
-        "Baseline.on_there=on_ready Baseline.is_there=is_ready Baseline.be_alone=start_alone "
+        "Baseline.is_there=is_ready Baseline.be_alone=start_alone "
         "Baseline.be_equal=start_as_founder Baseline.met=mark_shared Baseline.give_up=discard "
         "Baseline.lost=on_link_lost Baseline.ask=request_from Baseline.take_page=apply_page"
     ),
-    "core.broadcast.bundleevents": (
+    "core.broadcast.events": (
         "BundleEvents.log_loaded=on_log_loaded BundleEvents.published=on_published BundleEvents.accepted=on_accepted "
         "BundleEvents.arrived_early=on_out_of_order BundleEvents.came_again=on_duplicate "
         "BundleEvents.not_pushed=on_not_pushed BundleEvents.forgotten=on_stream_forgotten "
@@ -464,18 +466,17 @@ RENAMED: dict[str, str] = {
     "core.broadcast.waves": (
         "TICK=ECHO_INTERVAL SHARE=CHILD_TIMEOUT_FRACTION BURST=WAVE_BURST RATE=WAVE_RATE KEPT=MAX_WAVES "
         "HELD=MAX_BUFFERED_BYTES ANSWERS=MAX_RESPONSE_BYTES SPARE=SPARE_SHORT_IDS short=short_id "
-        "Carried=CarriedRequest Waves.spread=push Waves.carry_questions=set_poll_handlers Waves.gone=on_link_lost"
+        "Carried=CarriedRequest Waves.spread=push Waves.gone=on_link_lost"
     ),
     "core.direct.relayed": (
         "Letters=RelayedMessaging RelayedMessaging.outlets=send_queues "
-        "RelayedMessaging.on_doubt=on_delivery_uncertain RelayedMessaging.on_no_way=on_no_route "
         "RelayedMessaging.refuse_old_questions=refuse_old_requests RelayedMessaging.way_to=relayed_link_to "
         "RelayedMessaging.lost=on_link_lost RelayedMessaging.put=seal"
     ),
     "core.direct.requestclient": (
         "UNDER_WAY=MAX_IN_FLIGHT Question=OutgoingRequest Talk=RequestChannel Asking=RequestClient "
         "OutgoingRequest.again_at=resend_at RequestChannel.door=relay RequestChannel.vain=failed_relays "
-        "RequestClient.outlets=send_queues RequestClient.way_to=relayed_link_to RequestClient.talks=channels "
+        "RequestClient.outlets=send_queues RequestClient.talks=channels "
         "RequestClient.opened=on_link_opened RequestClient.failed=on_dial_failed "
         "RequestClient.returned=on_relay_failed RequestClient.lost=on_link_lost"
     ),
@@ -486,13 +487,13 @@ RENAMED: dict[str, str] = {
     ),
     "core.direct.sendqueues": (
         "KEPT=LINK_LINGER KINDLY=GRACEFUL_REASONS Outgoing=QueuedFrame Outlets=SendQueues "
-        "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel SendQueues.put=seal "
+        "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel "
         "SendQueues.say=send SendQueues.pass_on=forward SendQueues.drained=flush SendQueues.lost=on_link_lost"
     ),
     "core.direct.throttle": "SHORT_LETTER=SHORT_MESSAGE_BYTES LetterThrottle=RelayedMessageThrottle",
     "core.direct.transfers": (
         "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
-        "TransferLinks.on_over=on_dedicated TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened "
+        "TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened "
         "TransferLinks.lost=on_link_lost TransferLinks.failed=on_dial_failed"
     ),
     "core.directory.entry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
@@ -505,7 +506,7 @@ RENAMED: dict[str, str] = {
         "LivePeerIndex.mixed=draw_mixed LivePeerIndex.last=choose_eviction"
     ),
     "core.directory.membership": (
-        "Membership.is_kept=is_pinned Membership.on_twin=on_duplicate_identity Membership.standing=reachability "
+        "Membership.standing=reachability "
         "Membership.where=live_peers Membership.is_ahead=is_far_future Membership.kept=stored_entry "
         "Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
         "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates "
@@ -530,12 +531,21 @@ RENAMED: dict[str, str] = {
         "PUNCHES=PUNCH_LEVEL OPEN=REACHABLE door_name=relay_name hidden=behind_nat standing_of=parse_reachability "
         "more_of=encode_reachability Reachability.doors=relays Reachability.at=public_ip Reachability.names=has_relay"
     ),
-    "core.dispatch": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line FrameDispatcher.frame=dispatch_frame",
+    "core.dispatch": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line",
     "core.downtime": (
         "Absence=DowntimeEstimator DowntimeEstimator.is_believed=is_confirmed DowntimeEstimator.has_begun=has_started "
         "DowntimeEstimator.has_met=has_linked DowntimeEstimator.begin=start "
         "DowntimeEstimator.stands_still=seconds_since_heartbeat DowntimeEstimator.believe=confirm "
         "DowntimeEstimator.note_up=write_heartbeat"
+    ),
+    "core.eventrouter": (
+        "LinkEvents=EventRouter "
+        "EventRouter.opened=on_opened EventRouter.lost=on_lost EventRouter.hushed=on_messaging_ended "
+        "EventRouter.handed_over=on_handed_over EventRouter.way_lost=on_path_lost "
+        "EventRouter.letter_read=on_relayed_frame EventRouter.dial_failed=on_dial_failed "
+        "EventRouter.late=on_pong_overdue EventRouter.split=on_partition EventRouter.not_met=on_traversal_failed "
+        "EventRouter.at_home=on_direct_links_needed EventRouter.neighbour_up=on_neighbour_up "
+        "EventRouter.neighbour_down=on_neighbour_down"
     ),
     "core.files.manifest": (
         "PIECE=MIN_PIECE_SIZE PIECES=TARGET_PIECE_COUNT PIECE_MAX=MAX_PIECE_SIZE PIECES_MAX=MAX_PIECE_COUNT "
@@ -555,20 +565,12 @@ RENAMED: dict[str, str] = {
     "core.interfaces": "Saved=SavedState",
     "core.invitation": "Invitation.check_day=check_expiry",
     "core.joinstate": (
-        "Belonging=JoinState JoinState.be_alone=create_network JoinState.baseline_there=on_baseline_available "
+        "Belonging=JoinState JoinState.be_alone=create_network "
         "JoinState.met=on_merged JoinState.baseline_adopted=on_baseline_adopted JoinState.live=on_synchronised"
     ),
     "core.leaving": (
         "Leaving=GracefulLeave GracefulLeave.has_begun=has_started GracefulLeave.is_over=is_finished "
         "GracefulLeave.is_heard=is_acknowledged GracefulLeave.begin=start GracefulLeave.lost=on_link_lost"
-    ),
-    "core.linkevents": (
-        "LinkEvents.opened=on_opened LinkEvents.lost=on_lost LinkEvents.hushed=on_messaging_ended "
-        "LinkEvents.handed_over=on_handed_over LinkEvents.way_lost=on_path_lost "
-        "LinkEvents.letter_read=on_relayed_frame LinkEvents.dial_failed=on_dial_failed "
-        "LinkEvents.late=on_pong_overdue LinkEvents.split=on_partition LinkEvents.not_met=on_traversal_failed "
-        "LinkEvents.at_home=on_direct_links_needed LinkEvents.neighbour_up=on_neighbour_up "
-        "LinkEvents.neighbour_down=on_neighbour_down"
     ),
     "core.links": "IS_THERE=core.links.links:PEER_ALIVE_REASONS Links=core.links.links:LinkManager",
     "core.links.access": (
@@ -637,7 +639,7 @@ RENAMED: dict[str, str] = {
     ),
     "core.overlay.flood": "Flood=MembershipFlood MembershipFlood.pass_on=forward",
     "core.overlay.holepunch": (
-        "Punching=HolePuncher HolePuncher.on_vain=on_failed HolePuncher.is_able=is_supported "
+        "Punching=HolePuncher HolePuncher.is_able=is_supported "
         "HolePuncher.may_meet=can_reach HolePuncher.may_dial=may_punch HolePuncher.meet=connect "
         "HolePuncher.opened=on_relay_link_opened HolePuncher.lost=on_relay_link_lost "
         "HolePuncher.answered=on_relay_response HolePuncher.met=on_connected HolePuncher.not_met=on_connect_failed "
@@ -659,7 +661,7 @@ RENAMED: dict[str, str] = {
     "core.overlay.relayserver": (
         "PATIENCE=PUNCH_TIMEOUT CALLS=MAX_RENDEZVOUS ASKED_BURST=PUNCH_REQUEST_BURST "
         "ASKED_INTERVAL=PUNCH_REQUEST_INTERVAL RELAYS=MAX_CIRCUITS RELAYS_OF=MAX_CIRCUITS_PER_PEER "
-        "Doorkeeper=RelayServer RelayServer.on_over=on_dedicated RelayServer.is_able=is_supported "
+        "Doorkeeper=RelayServer RelayServer.is_able=is_supported "
         "RelayServer.relays=circuit_count RelayServer.asked=on_punch_request RelayServer.declined=on_declined "
         "RelayServer.lost=on_link_lost"
     ),

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.components import CoreComponents
 from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.links.link import Link, LinkPurpose
-
-if TYPE_CHECKING:
-    from twisted_p2p.core.peer import PeerCore
 
 
 class FrameDispatcher:
     """Maps each frame type to the component that handles it."""
 
-    def __init__(self, core: PeerCore) -> None:
+    def __init__(self, core: CoreComponents) -> None:
         self._core, self._turn, self._links = core, core.turn, core.links
         self._membership, self._spread = core.membership, core.eager_push
         self.by_kind: dict[type, Callable[[Link, Any], None]] = {
@@ -85,10 +83,6 @@ class FrameDispatcher:
             self.by_kind[type(frame)](link, frame)
         else:
             self._links.hang_up(link, Reason.BAD_FRAME)
-
-    def dispatch_frame(self, link: Link, frame: wire.Frame) -> None:
-        """Dispatch a decoded frame. For a relayed message, `link` represents the route through the relay."""
-        self.by_kind[type(frame)](link, frame)
 
     def _merge_record(self, link: Link, frame: wire.JoinedInNetwork | wire.Disconnect) -> bool:
         return self._membership.merge([frame.record], source=link.peer)

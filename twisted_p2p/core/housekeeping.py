@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
+from twisted_p2p.core.components import CoreComponents
 from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
-
-if TYPE_CHECKING:
-    from twisted_p2p.core.peer import PeerCore
-    from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.timers import Timer
 
 _EXPIRE_PAUSE = 0.05
 
@@ -16,7 +12,7 @@ _EXPIRE_PAUSE = 0.05
 class Housekeeping:
     """Runs the expiry of each component of the core."""
 
-    def __init__(self, core: PeerCore) -> None:
+    def __init__(self, core: CoreComponents) -> None:
         self._core = core
         self._expiring: Timer | None = None
         """The timer for the next batch of log expiry; None if no batch is pending."""

@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from twisted_p2p.core.actions import Changed, Kind, ReplaceCore
+from twisted_p2p.core.components import CoreComponents
 from twisted_p2p.core.links.link import Address
-
-if TYPE_CHECKING:
-    from twisted_p2p.core.peer import PeerCore
 
 
 class JoinState:
     """Starts the join procedure, and notifies the application when the peer has become a member."""
 
-    def __init__(self, core: PeerCore) -> None:
+    def __init__(self, core: CoreComponents) -> None:
         self._core = core
         self.member_since: float | None = None
         """When this peer joined, or started as a genesis. The delivery guarantee holds from then on."""
@@ -80,14 +77,6 @@ class JoinState:
                 self._become_ready()
 
     # --- join progress
-
-    def has_baseline(self) -> bool:
-        """Return whether this peer can provide the directory and all stream positions to a joining peer."""
-        return self._core.baseline.is_ready
-
-    def on_baseline_available(self) -> None:
-        """Start anti-entropy, now that this peer has created or adopted a baseline."""
-        self._core.antientropy.compare_all()
 
     def on_merged(self) -> None:
         """Report READY for a member that was asked to join another network and has reached it, or has neighbours."""

@@ -17,7 +17,7 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, WriteLines
-from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.core.directory.reachability import behind_nat
 from twisted_p2p.core.interfaces import Stream

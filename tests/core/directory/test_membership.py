@@ -43,6 +43,22 @@ def claim(accuser: Puppet, peer: str, incarnation: int, time: float = BEGINNING)
     return Claim(peer, incarnation, accuser.peer, ms, sig)
 
 
+class DirectoryListener:
+    """`DirectoryEvents` for a directory without neighbours."""
+
+    def __init__(self) -> None:
+        self.duplicates = 0
+
+    def is_pinned(self, peer: str) -> bool:
+        return False
+
+    def on_duplicate_identity(self) -> None:
+        self.duplicates += 1
+
+    def on_diverse(self) -> None:
+        pass
+
+
 class Directory:
     """One peer's directory, with access to the events that it reports."""
 
@@ -50,7 +66,8 @@ class Directory:
         self.verifier = CountingVerifier()
         self.turn = TurnContext(config, random.Random(1))
         self.turn.timers.advance(BEGINNING, config.stall)
-        self.members = Membership(self.turn, NETWORK, CheapSigner(peer_id(number)), self.verifier)
+        self.listener = DirectoryListener()
+        self.members = Membership(self.turn, NETWORK, CheapSigner(peer_id(number)), self.verifier, self.listener)
         self.members.sign_own_record("10.0.0.1", 5050)
         self.members.enter()
         self.take_updates()
@@ -563,13 +580,13 @@ class OwnRecordTests(SynchronousTestCase):
         A record that has left or failed is refuted regardless of the limit.
         """
         directory, duplicate = Directory(), Puppet(0x80)
-        met: list[None] = []
-        directory.members.on_duplicate_identity = lambda: met.append(None)
         directory.merge(record(ALICE, NOW_MS))
         for _ in range(10):
             directory.merge(record(duplicate, directory.members.own.incarnation + 1))
         counts = directory.turn.counts
-        self.assertEqual((counts["refuted"], counts["own_records_over_rate"], len(met)), (3, 7, 10))
+        self.assertEqual(
+            (counts["refuted"], counts["own_records_over_rate"], directory.listener.duplicates), (3, 7, 10)
+        )
         directory.pass_time(60)
         directory.merge(record(duplicate, directory.members.own.incarnation + 1))
         self.assertEqual(counts["refuted"], 4)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -20,6 +21,11 @@ CONFIG = attrs.evolve(
 VICTIM = "198.51.100.7"
 
 
+def directory_at(host):
+    """Return a stand-in for the `Membership` of a peer at `host`."""
+    return SimpleNamespace(own=SimpleNamespace(ip_addr=host))
+
+
 class FailedDialLimiterTests(SynchronousTestCase):
     """The rate limits on failed dials."""
 
@@ -27,7 +33,7 @@ class FailedDialLimiterTests(SynchronousTestCase):
         """Create a limiter for a peer that is alone in its range."""
         self.turn = TurnContext(CONFIG, random.Random(1))
         self.turn.timers.advance(BEGINNING, 1e9)
-        self.dials = FailedDialLimiter(self.turn, lambda: "192.0.2.1")
+        self.dials = FailedDialLimiter(self.turn, directory_at("192.0.2.1"))
 
     def dial_all(self, *hosts: str) -> int:
         """Charge a failed dial to each host that is allowed, and return their number."""
@@ -92,7 +98,7 @@ class PlausibleAddressTests(SynchronousTestCase):
 
     def plausible(self, own: str, *hosts: str) -> list[bool]:
         """Return, for each host, whether a peer at `own` considers it plausible."""
-        dials = FailedDialLimiter(TurnContext(LAN, random.Random(1)), lambda: own)
+        dials = FailedDialLimiter(TurnContext(LAN, random.Random(1)), directory_at(own))
         return [dials.is_plausible(host) for host in hosts]
 
     def test_unusable_addresses_are_never_dialled(self) -> None:

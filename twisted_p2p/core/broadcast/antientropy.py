@@ -11,8 +11,6 @@ two peers are not neighbours, it requests a neighbour link.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 import msgspec
 
@@ -20,7 +18,8 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.broadcast.baseline import Baseline, membership_frame
 from twisted_p2p.core.broadcast.catchup import CatchUp
-from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.events import BundleEvents
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.digest import BUCKETS, differing
@@ -87,10 +86,7 @@ class GossipAntiEntropy:
     push: EagerPush
     catchup: CatchUp
     baseline: Baseline
-    on_partition: Callable[[Link], None]
-    """Called with a link to a non-neighbour that is on the other side of a network partition."""
-    on_live: Callable[[], None]
-    """Called when a neighbour link has finished its initial sync and can carry bundles."""
+    events: BundleEvents
     _syncs: dict[int, InitialSync] = attrs.field(factory=dict)
     _comparisons: dict[int, Comparison] = attrs.field(factory=dict)
 
@@ -189,7 +185,7 @@ class GossipAntiEntropy:
             # Each end of a hole-punched link decides independently whether it starts lazy. See `BundleSender.open`.
             self.catchup.grafts.request_eager(link)
         self.push.mark_distributed()
-        self.on_live()
+        self.events.on_synchronised()
 
     def _prove_own_stream(self, sync: InitialSync, reported: dict[Stream, int]) -> None:
         """Use the first neighbour's position to detect a stale log that lacks bundles of our own stream."""
@@ -364,7 +360,7 @@ class GossipAntiEntropy:
         else:
             del self._comparisons[link.id]
             self.turn.counts["splits"] += 1
-            self.on_partition(link)
+            self.events.on_partition(link)
 
     def _compared_equal(self, link: Link) -> None:
         del self._comparisons[link.id]

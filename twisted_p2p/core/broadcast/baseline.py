@@ -13,10 +13,11 @@ broadcast before it finds the rest.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 
 import attrs
 
+from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.digest import BUCKETS, bucket_of
@@ -77,10 +78,7 @@ class Baseline:
     links: LinkManager
     positions: StreamPositions
     push: EagerPush
-    on_adopted: Callable[[], None]
-    """Called after adopting the baseline of a network."""
-    on_ready: Callable[[], None]
-    """Called once there is a baseline, so that positions can be compared."""
+    events: BundleEvents
     phase: BaselinePhase = BaselinePhase.JOINING
     wanted: History | None = None
 
@@ -148,7 +146,7 @@ class Baseline:
     def _enter_phase(self, phase: BaselinePhase) -> None:
         self.phase = phase
         self._source, self._candidates, self._after = None, [], ""
-        self.on_ready()
+        self.events.on_baseline_available()
 
     # --- links
 
@@ -268,7 +266,7 @@ class Baseline:
     def _adopt(self) -> None:
         self._started_streams, self._completed_sources, self._gather_deadline = {}, 0, None
         self.phase = BaselinePhase.MEMBER
-        self.on_adopted()
+        self.events.on_baseline_adopted()
         self._enter_phase(BaselinePhase.MEMBER)
 
     # --- serving a baseline

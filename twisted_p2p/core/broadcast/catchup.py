@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 import attrs
 
-from twisted_p2p.core.broadcast.bundleevents import BundleEvents
-from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.grafts import GraftBatcher
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush

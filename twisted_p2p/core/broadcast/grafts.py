@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.broadcast.flow import LinkFlow
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.interfaces import Stream

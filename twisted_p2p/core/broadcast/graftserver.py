@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.interfaces import Stream

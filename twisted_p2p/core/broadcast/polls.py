@@ -14,7 +14,8 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
-from twisted_p2p.core.broadcast.waves import CarriedRequest, Waves
+from twisted_p2p.core.broadcast.events import CarriedRequest
+from twisted_p2p.core.broadcast.waves import Waves
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.tokenbuckets import TokenBuckets
@@ -105,11 +106,6 @@ class Polls:
     _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(FORWARDED_POLL_BURST, POLL_INTERVAL))
     _own_rate: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(POLL_BURST, POLL_INTERVAL))
 
-    def __attrs_post_init__(self) -> None:
-        self.waves.set_poll_handlers(
-            self._on_request, self._on_responses, self._on_cut, self._on_wave_done, self._on_wave_expired
-        )
-
     def start(self) -> None:
         """Record the start time, to recognise polls from before a restart."""
         self._started_at = self.turn.now
@@ -117,7 +113,7 @@ class Polls:
     # --- outgoing polls
 
     def ask(self, caller: int, topic: str, value: bytes, timeout: float, is_streamed: bool = False) -> None:
-        """Poll all peers. A final `PollUpdate` action carries the responses once all have arrived or the timeout expires.
+        """Poll all peers. A final `PollUpdate` carries the responses once all have arrived or the timeout expires.
 
         The timeout starts now, even if the poll has to wait in the queue.
         """
@@ -173,7 +169,7 @@ class Polls:
             for name, poll in self._polls.items()
         ]
 
-    def _on_responses(self, name: str, wave: str, answers: Sequence[wire.Reply]) -> None:
+    def on_responses(self, name: str, wave: str, answers: Sequence[wire.Reply]) -> None:
         """Collect responses to our poll. Verify each signature, because a forwarding peer may have forged responses."""
         poll = self._polls.get(name)
         if poll is None:
@@ -186,7 +182,7 @@ class Polls:
         if new and poll.is_streamed:
             self.turn.notify(PollUpdate(poll.caller, new, PollState.RUNNING))
 
-    def _on_cut(self, name: str) -> None:
+    def on_cut(self, name: str) -> None:
         """Repeat a poll after the loss of a link with outstanding responses. Peers that have responded do so again."""
         poll = self._polls.get(name)
         if poll is None:
@@ -206,7 +202,7 @@ class Polls:
         elif poll is not None:
             self._finish(name)
 
-    def _on_wave_done(self, name: str, wave: str) -> None:
+    def on_wave_done(self, name: str, wave: str) -> None:
         """Finish the poll if this was its last wave."""
         poll = self._polls.get(name)
         if poll is not None:
@@ -223,7 +219,7 @@ class Polls:
 
     # --- incoming polls
 
-    def _on_request(self, wave: str, request: CarriedRequest, source: str) -> bool:
+    def on_request(self, wave: str, request: CarriedRequest, source: str) -> bool:
         """Deliver a wave's request to the application if it is new. Return whether to forward the wave."""
         name, inquiry = request.name, request.inquiry
         incoming = self._incoming.get(name)
@@ -294,7 +290,7 @@ class Polls:
         for wave in incoming.waves:
             self.waves.reply(wave, incoming.reply)
 
-    def _on_wave_expired(self, name: str, wave: str) -> None:
+    def on_wave_expired(self, name: str, wave: str) -> None:
         """Handle the expiry of a wave. After the last wave, withdraw the request if it is still unanswered."""
         incoming = self._incoming.get(name)
         if incoming is None:

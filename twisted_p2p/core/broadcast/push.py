@@ -12,8 +12,9 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Bundle, Fork, Gap, Reason
-from twisted_p2p.core.broadcast.bundleevents import BundleEvents
-from twisted_p2p.core.broadcast.flow import BundleSender, LinkFlow
+from twisted_p2p.core.broadcast.events import BundleEvents
+from twisted_p2p.core.broadcast.flow import BundleSender
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.refusals import RefusedBundles
 from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer

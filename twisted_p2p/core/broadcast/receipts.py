@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Receipt, ReceiptUpdate
+from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.broadcast.sentindex import SentMessages
 from twisted_p2p.core.broadcast.waves import ECHO_INTERVAL, WAVE_BURST, WAVE_RATE, Waves, short_id
@@ -64,8 +65,7 @@ class Receipts:
     membership: Membership
     push: EagerPush
     log: IMessageLog
-    seek: Callable[[str], None]
-    """Dials this peer, or another non-neighbour."""
+    events: BundleEvents
     waves: Waves = attrs.field(init=False)
     sent: SentMessages = attrs.field(init=False)
     _queries: dict[wire.BundleRef, _ReceiptQuery] = attrs.field(factory=dict)
@@ -74,7 +74,7 @@ class Receipts:
     _ticking: Timer | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.waves = Waves(self.turn, self.membership, self.push, self._on_echo)
+        self.waves = Waves(self.turn, self.membership, self.push, self.events)
         self.sent = SentMessages(self.log)
 
     @property
@@ -113,7 +113,7 @@ class Receipts:
         """Return a final result for each caller. This core is stopping, and the next one will not know our messages."""
         return [ReceiptUpdate(caller, None) for query in self._queries.values() for caller in query.callers]
 
-    def _on_echo(self, place: wire.BundleRef, has: str, lost: str) -> None:
+    def on_echo(self, place: wire.BundleRef, has: str, lost: str) -> None:
         """Record the peers that have a bundle, and the peers that will never have it."""
         query = self._queries.get(place)
         if query is None:
@@ -174,7 +174,7 @@ class Receipts:
         near = {flow.link.peer for flow in self.push.flows.values()}
         far = [peer for peer in missing if peer not in near]
         if far:
-            self.seek(self.turn.rng.choice(far))
+            self.events.on_receipt_overdue(self.turn.rng.choice(far))
 
     def on_link_opened(self, link: Link) -> None:
         """Query the peer on a new link directly if it has not responded. It may be reachable only through older

@@ -14,7 +14,7 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.catchup import CatchUp
-from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link

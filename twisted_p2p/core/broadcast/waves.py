@@ -8,13 +8,13 @@ the initiator, which sends a new wave under another name.
 from __future__ import annotations
 
 from base64 import urlsafe_b64encode
-from collections.abc import Callable, Sequence
 
 import attrs
 import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.deliveredpolls import DeliveredPolls
+from twisted_p2p.core.broadcast.events import BundleEvents, CarriedRequest
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
@@ -55,20 +55,6 @@ def short_id(peer: str) -> str:
     return urlsafe_b64encode(bytes.fromhex(peer[:12])).decode()
 
 
-@attrs.frozen
-class CarriedRequest:
-    """A poll request that a wave carries.
-
-    Attributes:
-        name: The name of the first wave that carried the request, which identifies it at every peer.
-        age: The seconds since the original request, if this wave is a repeat.
-    """
-
-    name: str
-    inquiry: wire.Inquiry
-    age: float = 0.0
-
-
 @attrs.define(eq=False, repr=False)
 class _WaveState:
     """The state of a wave that the local peer has started or received."""
@@ -105,20 +91,7 @@ class Waves:
     turn: TurnContext
     membership: Membership
     push: EagerPush
-    on_names: Callable[[wire.BundleRef, str, str], None]
-    """Called with the results of our own wave: the peers that have the bundle, and the peers that never will."""
-    _on_request: Callable[[str, CarriedRequest, str], bool] = lambda wave, question, source: False
-    """Called with a wave's name, its request and the forwarding peer. Returns whether the local peer takes part, in
-    which case `reply` must be called.
-    """
-    _on_responses: Callable[[str, str, Sequence[wire.Reply]], None] = lambda question, wave, answers: None
-    """Called when a wave returns responses to our poll."""
-    _on_cut: Callable[[str], None] = lambda question: None
-    """Called when a link was lost, so that some peers may have missed our poll."""
-    _on_done: Callable[[str, str], None] = lambda question, wave: None
-    """Called when a wave will return no more responses to our poll."""
-    _on_expired: Callable[[str, str], None] = lambda question, wave: None
-    """Called when a wave that carried another peer's poll expires."""
+    events: BundleEvents
     _waves: dict[str, _WaveState] = attrs.field(factory=dict)
     _buffered_bytes: int = 0
     """The bytes of short ids and responses buffered for all waves."""
@@ -127,18 +100,6 @@ class Waves:
     delivered: DeliveredPolls = attrs.field(
         default=attrs.Factory(lambda waves: DeliveredPolls(waves.push.log), takes_self=True)
     )
-
-    def set_poll_handlers(
-        self,
-        on_request: Callable[[str, CarriedRequest, str], bool],
-        on_responses: Callable[[str, str, Sequence[wire.Reply]], None],
-        on_cut: Callable[[str], None],
-        on_done: Callable[[str, str], None],
-        on_expired: Callable[[str, str], None],
-    ) -> None:
-        """Register the callbacks that handle polls and their results."""
-        self._on_request, self._on_responses, self._on_expired = on_request, on_responses, on_expired
-        self._on_cut, self._on_done = on_cut, on_done
 
     def begin(self, place: wire.BundleRef, wait: float, is_all: bool) -> None:
         """Ask all peers whether they have one of our bundles.
@@ -211,7 +172,7 @@ class Waves:
             return False
         if frame.has is not None:
             return True
-        return question is not None and self._on_request(frame.wave, question, link.peer)
+        return question is not None and self.events.on_poll_request(frame.wave, question, link.peer)
 
     def _add(
         self, name: str, place: wire.BundleRef | None, question: CarriedRequest | None, source: Link | None, wait: float
@@ -320,7 +281,7 @@ class Waves:
             if wave.request is not None:
                 self._report_to_poll(wave, wave.request.name, is_done)
             elif wave.place is not None and (wave.has or wave.lost):
-                self.on_names(wave.place, wave.has, wave.lost)
+                self.events.on_receipts(wave.place, wave.has, wave.lost)
         elif not (is_done or (is_late and self._has_results(wave))) or wave.source.congested:
             return
         else:
@@ -339,11 +300,11 @@ class Waves:
     def _report_to_poll(self, wave: _WaveState, question: str, is_done: bool) -> None:
         """Report the progress of our own poll."""
         if wave.responses:
-            self._on_responses(question, wave.name, wave.responses)
+            self.events.on_poll_responses(question, wave.name, wave.responses)
         if wave.is_cut:
-            self._on_cut(question)
+            self.events.on_poll_cut(question)
         if is_done:
-            self._on_done(question, wave.name)
+            self.events.on_poll_wave_done(question, wave.name)
 
     def _tick(self) -> None:
         self._ticking = None
@@ -365,7 +326,7 @@ class Waves:
         self._send_results(wave, is_late=True)
         self._clear(wave)
         if wave.request is not None and wave.source is not None:
-            self._on_expired(wave.request.name, wave.name)
+            self.events.on_poll_wave_expired(wave.request.name, wave.name)
 
     def expire(self) -> None:
         """Drop the rate-limit state of peers that have not sent a wave recently."""

@@ -7,13 +7,15 @@ the request client and server, a route through a relay looks like any other link
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Container
+from collections.abc import Container
 from itertools import count
 
 import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.direct.events import MessagingEvents
+from twisted_p2p.core.direct.requestclient import RequestClient
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
@@ -55,14 +57,8 @@ class RelayedMessaging:
     links: LinkManager
     send_queues: SendQueues
     signer: ISigner
-    link_with: Callable[[str], Link | None]
-    """Returns an open link to a peer, or None."""
-    on_frame: Callable[[Link, Ask | Answer | Cancel], None]
-    on_lost: Callable[[Link, Reason], None]
-    on_delivery_uncertain: Callable[[Link, Reason], None]
-    """Called when the requests sent on a route may not have arrived."""
-    on_no_route: Callable[[Link, str], None]
-    """Called with a route and its relay if the relay cannot forward messages to the peer."""
+    requester: RequestClient
+    events: MessagingEvents
     throttle: RelayedMessageThrottle = attrs.field(init=False)
     _routes: dict[int, _RelayRoute] = attrs.field(factory=dict)
     _route_ids: dict[tuple[str, int], int] = attrs.field(factory=dict)
@@ -76,7 +72,7 @@ class RelayedMessaging:
     """For each link id, the links with which it has exchanged forwarded messages, most recently used last."""
 
     def __attrs_post_init__(self) -> None:
-        self.throttle = RelayedMessageThrottle(self.turn, self._forward)
+        self.throttle = RelayedMessageThrottle(self.turn, self.send_queues)
 
     def start(self) -> None:
         """Start accepting messages, but only those addressed to this run."""
@@ -98,7 +94,7 @@ class RelayedMessaging:
         if entry is None or not self.membership.is_alive(peer):
             return None
         for relay in self.membership.live_peers.relays_of(parse_reachability(entry.record.more)):
-            link = None if relay.peer in exclude else self.link_with(relay.peer)
+            link = None if relay.peer in exclude else self.requester.link_with(relay.peer)
             if link is not None and link.record is not None and level_of(link.record.more) > 1:
                 route = self._get_route(peer, link, entry.record.incarnation)
                 route.link.record = entry.record
@@ -127,7 +123,7 @@ class RelayedMessaging:
     def _end(self, route: _RelayRoute, reason: Reason) -> None:
         self._drop(route)
         route.link.end = reason
-        self.on_lost(route.link, reason)
+        self.events.on_path_lost(route.link, reason)
 
     def on_link_lost(self, link: Link, reason: Reason) -> None:
         """Close the routes that used this link, and notify the peers whose messages we forwarded on it."""
@@ -176,7 +172,7 @@ class RelayedMessaging:
             # The request predates our restart. Reply with an error, because the sender may have no timeout.
             self.send_queues.send(route, Answer(frame.n, error=_RESTARTED))
         else:
-            self.on_frame(route, frame)
+            self.events.on_relayed_frame(route, frame)
 
     def _admits(self, peer: str) -> bool:
         """Return whether we would accept a link from `peer`. The same rules apply to relayed messages."""
@@ -192,7 +188,7 @@ class RelayedMessaging:
         if message.origin != link.peer:
             self.links.count_needless_frame(link)
             return
-        other = self._return_link(link, message.to) or self.link_with(message.to)
+        other = self._return_link(link, message.to) or self.requester.link_with(message.to)
         may = message.to != link.peer and other is not None and (other.is_neighbour or link.is_neighbour)
         if (
             other is None
@@ -207,10 +203,6 @@ class RelayedMessaging:
             self._pair(end, far)
         if not self.throttle.forward(other, link, wire.encode(message)):
             self.links.send(link, Returned(message.to))
-
-    def _forward(self, link: Link, line: bytes) -> None:
-        link.keep_open(self.turn.now + LINK_LINGER)
-        self.send_queues.forward(link, line)
 
     def _return_link(self, link: Link, peer: str) -> Link | None:
         """Return the link on which `peer` last exchanged messages with the peer on `link`.
@@ -238,10 +230,10 @@ class RelayedMessaging:
         if route is None:
             return
         if frame.reason is None:
-            self.on_no_route(route.link, link.peer)
+            self.requester.on_relay_failed(route.link, link.peer)
         elif (reason := Reason.of(frame.reason)) in GRACEFUL_REASONS:
             # The peer has not restarted. It may already have resent its requests on its next link to the relay, so keep
             # the route. Our own requests may be lost.
-            self.on_delivery_uncertain(route.link, reason)
+            self.requester.on_link_lost(route.link, reason)
         else:
             self._end(route, reason)

@@ -7,12 +7,12 @@ on the next link. The receiver deduplicates them by number.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container
 
 import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Reason, RequestFault, RequestOutcome
+from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import level_of, parse_reachability
@@ -94,8 +94,7 @@ class RequestClient:
     links: LinkManager
     overlay: Overlay
     send_queues: SendQueues
-    relayed_link_to: Callable[[str, Container[str]], Link | None] = attrs.field(init=False)
-    """Returns a relayed link to a NATed peer through a connected relay, excluding the given relays."""
+    events: MessagingEvents
     channels: dict[str, RequestChannel] = attrs.field(factory=dict)
     _requests: dict[int, tuple[RequestChannel, OutgoingRequest]] = attrs.field(factory=dict)
     """All open requests by key, each with its `RequestChannel`."""
@@ -177,7 +176,7 @@ class RequestClient:
         """Return whether a link to the peer is available. If not, dial one or fail all its requests."""
         link = self.link_with(channel.peer)
         if link is None and self.links.access.admits_relayed(channel.peer):
-            link = self.relayed_link_to(channel.peer, channel.failed_relays)
+            link = self.events.relayed_link_to(channel.peer, channel.failed_relays)
         if link is None:
             self._dial(channel)
             return False

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from itertools import islice
 
 import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Reason, RequestCancelled, RequestReceived
+from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, QueuedFrame, SendQueues
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
@@ -87,8 +87,7 @@ class RequestServer:
     turn: TurnContext
     links: LinkManager
     send_queues: SendQueues
-    on_forgotten: Callable[[], None] = lambda: None
-    """Called after old request numbers have been forgotten, which would let a relay replay those requests."""
+    events: MessagingEvents
     open: dict[str, dict[int, IncomingRequest]] = attrs.field(factory=dict)
     """The open requests, by requester and number."""
     _count: int = 0
@@ -140,7 +139,7 @@ class RequestServer:
         if len(self._packed) > _MAX_PACKED_REQUESTERS:
             for oldest in [*islice(self._packed, _MAX_PACKED_REQUESTERS // 2)]:
                 del self._packed[oldest]
-            self.on_forgotten()
+            self.events.on_requests_forgotten()
 
     def _hold(self, peer: str, number: int, request: IncomingRequest) -> None:
         self.open.setdefault(peer, {})[number] = request

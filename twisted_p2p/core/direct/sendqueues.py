@@ -9,6 +9,7 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.timers import Timer
@@ -61,8 +62,7 @@ class SendQueues:
 
     turn: TurnContext
     links: LinkManager
-    seal: Callable[[Link, bytes], tuple[Link, bytes] | None] = attrs.field(init=False)
-    """Wraps a line for a relayed link in an encrypted message, and returns it with the link to the relay."""
+    events: MessagingEvents
     _queues: dict[int, _LinkSendQueue] = attrs.field(factory=dict)
     _next: Timer | None = None
 
@@ -71,7 +71,7 @@ class SendQueues:
     ) -> QueuedFrame:
         """Queue a frame. `on_written` is called when it has been written, or never will be."""
         written = link, wire.encode(frame)
-        sealed = written if link.id >= 0 else self.seal(*written)
+        sealed = written if link.id >= 0 else self.events.seal(*written)
         if sealed is not None and sealed[0].end is None:
             return self._write(*sealed, on_written, is_remote_triggered=isinstance(frame, Answer))
         on_written()
@@ -79,6 +79,7 @@ class SendQueues:
 
     def forward(self, link: Link, line: bytes) -> None:
         """Queue a relayed message between two other peers."""
+        link.keep_open(self.turn.now + LINK_LINGER)
         self._write(link, line, lambda: None, is_remote_triggered=True)
 
     def has_room(self, link: Link) -> bool:

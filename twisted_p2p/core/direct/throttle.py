@@ -8,6 +8,7 @@ from collections.abc import Callable
 import attrs
 
 from twisted_p2p.core.actions import PauseReading
+from twisted_p2p.core.direct.sendqueues import SendQueues
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
@@ -39,13 +40,12 @@ class RelayedMessageThrottle:
     Pausing a sender's link also delays its pings and broadcasts, so that is done only when the queue fills up.
 
     Attributes:
-        write: Writes a message to a link.
         charge: Counts forwarded bytes, and returns the seconds to wait. A shell that also runs relay circuits replaces
             it, so that both share one rate limit.
     """
 
     turn: TurnContext
-    write: Callable[[Link, bytes], None]
+    send_queues: SendQueues
     charge: Callable[[int], float] = attrs.field(init=False)
     _queues: dict[int, _ThrottledQueue] = attrs.field(factory=dict)
 
@@ -58,7 +58,7 @@ class RelayedMessageThrottle:
         """Write a message now or later, after the sender's earlier ones. Return False if the link's queue is full."""
         queue, sender = self._queues.get(link.id), source.peer
         if len(line) <= SHORT_MESSAGE_BYTES and (queue is None or sender not in queue.senders):
-            self.write(link, line)
+            self.send_queues.forward(link, line)
             return True
         queue = self._queues.setdefault(link.id, _ThrottledQueue())
         if len(queue.messages) >= MAX_QUEUED or queue.size >= MAX_QUEUED_BYTES:
@@ -91,7 +91,7 @@ class RelayedMessageThrottle:
                 del queue.senders[sender]
             if len(line) > SHORT_MESSAGE_BYTES:
                 wait = self.charge(len(line))
-            self.write(link, line)
+            self.send_queues.forward(link, line)
         if wait and link.end is None:
             queue.timer = self.turn.timers.after(wait, lambda: self._release(link, queue))
         else:

@@ -6,11 +6,10 @@ A transfer link starts like any other, so access control, bans and link limits a
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from twisted_p2p.core.actions import HandOver, Reason
+from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of, parse_reachability
 from twisted_p2p.core.files.frames import Pieces
@@ -39,8 +38,7 @@ class TransferLinks:
     turn: TurnContext
     membership: Membership
     links: LinkManager
-    on_dedicated: Callable[[Link], None]
-    """Called with a link that becomes a transfer link. Requests that were using it need another link."""
+    events: MessagingEvents
     punching: HolePuncher
     is_supported: bool = False
     _open: dict[int, Link] = attrs.field(factory=dict)
@@ -115,7 +113,7 @@ class TransferLinks:
             give = not frame.give
             self.links.send(link, Pieces())
         self._open[link.id] = link
-        self.on_dedicated(link)
+        self.events.on_handed_over(link)
         self.links.pings.forget(link)
         link.begin_request()
         self.turn.connect(HandOver(link.id, link.peer, give, is_ours=is_ours))

@@ -7,7 +7,7 @@ raise its incarnation, which is how it refutes a claim (SWIM, DSN 2002, section 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 import attrs
 import msgspec
@@ -17,6 +17,7 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressgroups import is_public, is_this_machine
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, PeerEntry, claim_order, record_order
+from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.directory.livepeers import LivePeerIndex
 from twisted_p2p.core.directory.ratelimits import DirectoryRateLimits
 from twisted_p2p.core.directory.reachability import REACHABLE, Reachability, encode_reachability, parse_reachability
@@ -37,12 +38,7 @@ class Membership:
     network: str
     signer: ISigner
     verifier: IVerifier
-    is_pinned: Callable[[str], bool] = lambda peer: False
-    """Returns whether a peer must stay in a sample, as neighbours must."""
-    on_duplicate_identity: Callable[[], None] = lambda: None
-    """Called for a record of ours that we did not create, which means that another process uses our key."""
-    on_diverse: Callable[[], None] = lambda: None
-    """Called when the known peers start to span more than one address range."""
+    events: DirectoryEvents
     entries: dict[str, PeerEntry] = attrs.field(factory=dict)
     changed: dict[str, None] = attrs.field(factory=dict)
     """Peers whose entries have changed and must be written to the log."""
@@ -335,7 +331,7 @@ class Membership:
         """Refute a verified update about us if necessary. Refuting a duplicate identity's records is rate-limited."""
         is_from_duplicate = record_order(record) > record_order(self.own)
         if is_from_duplicate:
-            self.on_duplicate_identity()
+            self.events.on_duplicate_identity()
         elif claim is None:
             return
         if claim is None and record.state != LEFT and not self._rate_limits.may_refute_duplicate():
@@ -382,7 +378,7 @@ class Membership:
         # No member learns of a departure this late, so the reporter's clock was wrong.
         is_behind = said < now - config.departed_keep - 2 * config.retention_age
         new.since = now if is_ahead or is_behind else said
-        if self.is_sample and parse_reachability(record.more).is_hidden and not self.is_pinned(record.peer):
+        if self.is_sample and parse_reachability(record.more).is_hidden and not self.events.is_pinned(record.peer):
             # A sample serves to find neighbours, and this peer cannot be dialled.
             self.turn.counts["hidden_left_out"] += 1
             if entry is not None:
@@ -403,7 +399,7 @@ class Membership:
         self._store(new)
         self._notify_change(entry, new)
         if self.live_peers.ranges.is_diverse and not was_diverse:
-            self.on_diverse()
+            self.events.on_diverse()
         return True
 
     def _make_room(self, entry: PeerEntry) -> bool:
@@ -428,10 +424,10 @@ class Membership:
         config, rng, where = self.turn.config, self.turn.rng, self.live_peers
         anybody = (record.peer for record in where.draw_all())
         if not (config.active_drawn and where.ranges.is_diverse):
-            return next((peer for peer in anybody if not self.is_pinned(peer)), None)
+            return next((peer for peer in anybody if not self.events.is_pinned(peer)), None)
         crowd = where.ranges.oversized_group(config.max_known // 2)
         pool = rng.sample(crowd, len(crowd)) if crowd else anybody
-        spare = [peer for peer in pool if not self.is_pinned(peer)]
+        spare = [peer for peer in pool if not self.events.is_pinned(peer)]
         is_full = len(where.tried) > config.max_known // 4
         new = spare if is_full else [peer for peer in spare if peer not in where.tried]
         return next(iter(new or spare), None)

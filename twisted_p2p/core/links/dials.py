@@ -6,11 +6,10 @@ and in total, bound the traffic that can be directed at a third party, regardles
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine, is_unusable_address
+from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.links.link import Address, DialAttempt
 from twisted_p2p.core.tokenbuckets import TokenBuckets
@@ -26,7 +25,7 @@ class FailedDialLimiter:
     """
 
     turn: TurnContext
-    own_host: Callable[[], str]
+    membership: Membership
     _per_range: TokenBuckets = attrs.field(init=False)
     _total: TokenBuckets = attrs.field(init=False)
 
@@ -40,7 +39,7 @@ class FailedDialLimiter:
 
         This prevents other peers from making us scan the network behind our firewall.
         """
-        is_within = is_address(host) and not is_public(host) and is_public(self.own_host())
+        is_within = is_address(host) and not is_public(host) and is_public(self.membership.own.ip_addr)
         return not (is_unusable_address(host) or is_within)
 
     def allows_any(self) -> bool:
@@ -69,7 +68,7 @@ class FailedDialLimiter:
         self._per_range.expire(self.turn.now)
 
     def _is_exempt(self, host: str) -> bool:
-        return is_this_machine(host) or range_of(host) == range_of(self.own_host())
+        return is_this_machine(host) or range_of(host) == range_of(self.membership.own.ip_addr)
 
 
 @attrs.frozen

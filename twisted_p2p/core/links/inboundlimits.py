@@ -13,6 +13,7 @@ from itertools import chain
 import attrs
 
 from twisted_p2p.core.addressgroups import group_of
+from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
@@ -45,11 +46,10 @@ class _LinkGroups:
 
 @attrs.define(eq=False, repr=False)
 class InboundLimiter:
-    """Tracks inbound connections, and selects those to evict."""
+    """Tracks inbound connections, and selects those to evict. Local hosts have no individual limit."""
 
     turn: TurnContext
-    is_local: Callable[[str], bool]
-    """Returns whether a host is this machine or shares our public address. Such hosts have no individual limit."""
+    membership: Membership
     _hosts: _LinkGroups = attrs.field(factory=lambda: _LinkGroups(str))
     _groups: _LinkGroups = attrs.field(factory=lambda: _LinkGroups(group_of))
     _handshake_groups: _LinkGroups = attrs.field(factory=lambda: _LinkGroups(group_of))
@@ -65,7 +65,7 @@ class InboundLimiter:
 
     def exceeds_rate(self, host: str) -> bool:
         """Count a connection, and return whether the host exceeds its rate limit. Local hosts are exempt."""
-        return not (self.is_local(host) or self._rate.try_take(host, self.turn.now))
+        return not (self.membership.is_local(host) or self._rate.try_take(host, self.turn.now))
 
     def register(self, link: Link) -> Link | None:
         """Register a new connection. Return the link to evict, which may be the new link, or None."""
@@ -73,7 +73,7 @@ class InboundLimiter:
         self._links[link.id] = self._handshakes[link.id] = link
         host, group = self._hosts.add(link), self._groups.add(link)
         self._handshake_groups.add(link)
-        is_ours = self.is_local(link.host)
+        is_ours = self.membership.is_local(link.host)
         if len(host) > config.max_links_host and not is_ours:
             return _least_valuable(link, host.values())
         if len(group) > config.max_links_group and not is_ours:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import count
 
 import attrs
@@ -15,6 +15,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules, Role, admission_proof
 from twisted_p2p.core.links.dials import DialTracker, FailedDialLimiter
+from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.inboundlimits import InboundLimiter
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.penalties import PenaltyTracker
@@ -46,14 +47,9 @@ class LinkManager:
     verifier: IVerifier
     inbound: InboundLimiter
     penalties: PenaltyTracker
-    has_baseline: Callable[[], bool]
-    on_open: Callable[[Link], None]
-    on_lost: Callable[[Link, Reason], None]
-    on_dial_failed: Callable[[DialAttempt, Reason], None]
-    on_late: Callable[[Link], None]
+    events: ConnectionEvents
     access: AccessRules
     screening: Screening = attrs.field(factory=Screening)
-    is_known: Callable[[str], bool] = lambda peer: False
     by_id: dict[int, Link] = attrs.field(factory=dict)
     seeds: SeedTracker = attrs.field(factory=SeedTracker)
     dials: DialTracker = attrs.field(init=False)
@@ -68,8 +64,8 @@ class LinkManager:
     """The zone (interface) of the last link-local address that the user gave."""
 
     def __attrs_post_init__(self) -> None:
-        self.dials = DialTracker(self.turn, FailedDialLimiter(self.turn, lambda: self.membership.own.ip_addr))
-        self.pings = PingMonitor(self.turn, self.send, self.hang_up, self.on_late)
+        self.dials = DialTracker(self.turn, FailedDialLimiter(self.turn, self.membership))
+        self.pings = PingMonitor(self.turn, self, self.events)
 
     # --- connecting
 
@@ -85,7 +81,7 @@ class LinkManager:
     def dial(
         self, purpose: LinkPurpose, address: Address, peer: str = "", call: str = "", source: int | None = None
     ) -> None:
-        """Connect to `address`. The outcome is reported through `on_open`, `on_lost` or `on_dial_failed`.
+        """Connect to `address`. The outcome is reported through `on_opened`, `on_lost` or `on_dial_failed`.
 
         Args:
             peer: The expected peer; "" for an address given by the user.
@@ -93,7 +89,7 @@ class LinkManager:
         """
         attempt = DialAttempt(purpose, address, peer, self.turn.now, call=call, source=source)
         if not (peer or self.access.may_connect("", address[0])):
-            self.on_dial_failed(attempt, Reason.NOT_ADMITTED)
+            self.events.on_dial_failed(attempt, Reason.NOT_ADMITTED)
             return
         if not peer:
             self._connect(attempt, self.seeds.excluded_hosts(attempt))
@@ -163,7 +159,7 @@ class LinkManager:
     def _not_reached(self, attempt: DialAttempt, reason: Reason) -> None:
         if attempt.peer:
             self.dials.end(attempt, found=reason in LOCAL_FAILURE_REASONS)
-        self.on_dial_failed(attempt, reason)
+        self.events.on_dial_failed(attempt, reason)
 
     def up(self, number: int, dial: int | None, host: str, proves: bool, ports: tuple[int, int] = (0, 0)) -> None:
         """Register the shell's new connection `number`, whose remote address is `host`."""
@@ -300,7 +296,7 @@ class LinkManager:
         for timer in (link.handshake.deadline, link.linger):
             if timer is not None:
                 timer.cancel()
-        self.on_lost(link, reason)
+        self.events.on_lost(link, reason)
         if link.attempt.tries_next_host:
             link.attempt.tries_next_host = False
             self._connect(link.attempt, self.seeds.excluded_hosts(link.attempt))
@@ -312,7 +308,7 @@ class LinkManager:
         is_sample = self.membership.is_sample
         proof = self._admission_proof(link) if link.proven else ""
         # The target of a dial-back may have abandoned its join, so this link must not make it a member.
-        baseline = self.has_baseline() and link.purpose is not LinkPurpose.BACK
+        baseline = self.events.has_baseline() and link.purpose is not LinkPurpose.BACK
         nonce = link.handshake.nonce
         hello = Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host)
         if not (self.access.keys or is_this_machine(link.host)) and self.screening.is_intended(link):
@@ -395,7 +391,7 @@ class LinkManager:
 
     def _passes_screening(self, link: Link, peer: str, is_wanted: bool = False) -> bool:
         """Return whether the peer is known or `Screening` accepts it. Otherwise end the link."""
-        if peer == self.signer.peer or self.is_known(peer):
+        if peer == self.signer.peer or self.events.is_known(peer):
             return True
         reason = self.screening.refusal(link, peer, self._key_for(link), is_wanted)
         if reason is not None:
@@ -463,7 +459,7 @@ class LinkManager:
             self.membership.merge([link.record])
         self.pings.watch(link)
         link.linger = self.turn.timers.after(self.turn.config.linger, lambda: self._end_idle(link))
-        self.on_open(link)
+        self.events.on_opened(link)
 
     def _end_idle(self, link: Link) -> None:
         """Close an unused link. It stays open while requests are pending, and for a few seconds afterwards."""

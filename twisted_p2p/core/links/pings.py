@@ -8,10 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import ceil
 from operator import attrgetter
+from typing import Protocol
 
 import attrs
 
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
@@ -63,15 +65,23 @@ class _PingState:
     was_congested: bool = False
 
 
+class LinkControl(Protocol):
+    """The part of `LinkManager` that its `PingMonitor` uses."""
+
+    def send(self, link: Link, frame: Frame) -> None:
+        """Write a frame to a link."""
+
+    def hang_up(self, link: Link, reason: Reason) -> None:
+        """Close a link."""
+
+
 @attrs.define(eq=False, repr=False)
 class PingMonitor:
     """Monitors all open links with one shared timer, so that an idle peer rarely wakes up."""
 
     turn: TurnContext
-    send: Callable[[Link, Frame], None]
-    hang_up: Callable[[Link, Reason], None]
-    on_late: Callable[[Link], None]
-    """Called when a PONG takes longer than `probe_timeout` and no other data has arrived."""
+    links: LinkControl
+    events: ConnectionEvents
     _watches: dict[int, _PingState] = attrs.field(factory=dict)
     _timer: Timer | None = None
 
@@ -133,7 +143,7 @@ class PingMonitor:
         is_ours = health.has_stalled_since(watch.sent_at) or watch.link.paused_until > watch.sent_at
         if not (watch.is_late or is_busy or is_ours) and now - watch.sent_at > timeout:
             watch.is_late = True
-            self.on_late(watch.link)
+            self.events.on_pong_overdue(watch.link)
 
     def ping(self, link: Link, then: Callable[[], None] | None = None) -> None:
         """Send a PING. `then` is called once the remote end has processed everything written before it."""
@@ -149,7 +159,7 @@ class PingMonitor:
 
     def _send_next(self, link: Link, watch: _PingState) -> None:
         watch.sent, watch.sent_at = watch.sent + 1, self.turn.now
-        self.send(link, Ping(watch.sent))
+        self.links.send(link, Ping(watch.sent))
 
     def _await_pong(self, link: Link, watch: _PingState, waited: float) -> None:
         def on_timeout() -> None:
@@ -164,7 +174,7 @@ class PingMonitor:
                 self._send_next(link, watch)
                 self._await_pong(link, watch, waited + self.turn.config.ping_timeout)
             else:
-                self.hang_up(link, Reason.STUCK if is_busy else Reason.PING_TIMEOUT)
+                self.links.hang_up(link, Reason.STUCK if is_busy else Reason.PING_TIMEOUT)
 
         watch.deadline = self.turn.timers.after(self.turn.config.ping_timeout, on_timeout, detects_failure=True)
 
@@ -202,7 +212,7 @@ class PingMonitor:
 
     def on_ping(self, link: Link, frame: Ping) -> None:
         """Answer a PING. It also serves as a keepalive, so only one end of an idle link needs to ping."""
-        self.send(
+        self.links.send(
             link, Pong(frame.n, max(0, int(self.turn.date * 1000)) if frame.n % _PONGS_PER_TIMESTAMP == 1 else None)
         )
         watch, now = self._watches.get(link.id), self.turn.now

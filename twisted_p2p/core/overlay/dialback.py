@@ -7,7 +7,6 @@ reservation for another.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
 
 import attrs
@@ -19,6 +18,7 @@ from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.directory.reachability import MAX_NAMED_RELAYS, REACHABLE, behind_nat, relay_name
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import LOCAL_FAILURE_REASONS, LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
@@ -54,8 +54,7 @@ class ReachabilityMonitor:
     membership: Membership
     links: LinkManager
     overlay: Overlay
-    on_hidden: Callable[[], None]
-    """Called when the peer turns out to be unreachable, and at start-up if the previous run found that."""
+    events: OverlayEvents
     failed_diallers: dict[str, None] = attrs.field(factory=dict)
     """Some of the neighbours that have failed to dial us since the last successful inbound connection."""
     _listen_address: Address = ("", 0)
@@ -83,7 +82,7 @@ class ReachabilityMonitor:
         self._listen_address = address
         if self.membership.reachability.is_hidden:
             self._report_soon()
-            self.on_hidden()
+            self.events.on_direct_links_needed()
         self._run_dial_backs()
 
     # --- local reachability
@@ -160,7 +159,7 @@ class ReachabilityMonitor:
         if not self.membership.reachability.is_hidden:
             self._publish_unreachable()
             self._report_soon()
-            self.on_hidden()
+            self.events.on_direct_links_needed()
 
     def _mark_reachable(self, link: Link) -> None:
         """Publish that we are reachable, at our known address or that of our router."""

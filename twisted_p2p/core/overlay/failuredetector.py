@@ -7,7 +7,7 @@ suspicion immediately. Suspicions are not gossiped, because a peer is cleared as
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import chain
 
 import attrs
@@ -17,6 +17,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import PEER_ALIVE_REASONS, LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
@@ -67,8 +68,7 @@ class FailureDetector:
     membership: Membership
     links: LinkManager
     overlay: Overlay
-    on_reached: Callable[[Link], None]
-    """Called with the link of a successful probe, to run anti-entropy with its peer."""
+    events: OverlayEvents
     genesis: list[Address] = attrs.field(factory=list)
     suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
     _requesters: dict[str, list[tuple[Link, int]]] = attrs.field(factory=dict)
@@ -255,7 +255,7 @@ class FailureDetector:
         if link.purpose is LinkPurpose.PROBE:
             self.turn.health.improve()
             self._probed[link.peer] = link
-            self.on_reached(link)
+            self.events.on_probe_succeeded(link)
             if link.baseline and self.membership.has_failed(link.peer):
                 # The two peers had lost contact, so the overlay may be partitioned.
                 self.overlay.bridge(link)

@@ -11,8 +11,6 @@ traffic. libp2p's DCUtR works similarly, but here the relay itself supplies the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from twisted_p2p.core.actions import Reason
@@ -20,6 +18,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import PUNCH_LEVEL, level_of, parse_reachability
 from twisted_p2p.core.links.link import PIECE_PURPOSES, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.relayserver import PUNCH_REQUEST_BURST, PUNCH_REQUEST_INTERVAL, PUNCH_TIMEOUT
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
@@ -62,16 +61,13 @@ class HolePuncher:
     """Runs the NAT traversal attempts in which the local peer is an endpoint.
 
     Attributes:
-        on_failed: Called with the peer that could not be reached, and the purpose.
-        wants: Returns whether to accept a direct link that a peer has requested.
         is_supported: Whether the shell can dial several addresses from one local port.
     """
 
     turn: TurnContext
     membership: Membership
     links: LinkManager
-    on_failed: Callable[[str, LinkPurpose], None]
-    wants: Callable[[str], bool] = lambda peer: False
+    events: OverlayEvents
     is_supported: bool = False
     _attempts: dict[str, _PunchAttempt] = attrs.field(factory=dict)
     _relay_rate_limit: TokenBuckets = attrs.field(
@@ -120,10 +116,10 @@ class HolePuncher:
         return self.is_supported and is_elsewhere and is_due and self.links.may_connect(record)
 
     def connect(self, peer: str, purpose: LinkPurpose) -> None:
-        """Connect to `peer` through one of its relays. The result is an open link or a call to `on_failed`."""
+        """Connect to `peer` through one of its relays. The result is an open link or `on_traversal_failed`."""
         record = self.membership.entries[peer].record if self.can_reach(peer) else None
         if record is None:
-            self.on_failed(peer, purpose)
+            self.events.on_traversal_failed(peer, purpose)
             return
         n, relay_record = f"{self.turn.rng.getrandbits(128):032x}", self.turn.rng.choice(self._usable_relays(record))
         relay = purpose in PIECE_PURPOSES and (self._failures >= _MAX_PUNCH_FAILURES or not self.may_punch(record))
@@ -161,7 +157,7 @@ class HolePuncher:
         if punch is not None:
             self.turn.counts["punched_in_vain"] += 1
             self._end(punch)
-            self.on_failed(punch.peer, punch.purpose)
+            self.events.on_traversal_failed(punch.peer, punch.purpose)
 
     def on_relay_link_opened(self, link: Link) -> None:
         """Send the PUNCH request on a newly opened link to the relay."""
@@ -235,7 +231,7 @@ class HolePuncher:
         if punch is not None:
             self._on_punch_failed(punch)
         elif not attempt.address[0]:
-            self.on_failed(attempt.peer, attempt.purpose)
+            self.events.on_traversal_failed(attempt.peer, attempt.purpose)
 
     def _on_punch_failed(self, punch: _PunchAttempt) -> None:
         """Handle a failed hole punch, which raises no suspicion. The initiator may fall back to a relay circuit."""
@@ -260,7 +256,7 @@ class HolePuncher:
         """Handle a relay's notice that a peer wants to connect to us."""
         entry = self.membership.entries.get(link.peer)
         is_welcome = self.links.access.admits_relayed(frame.peer) and not self.links.penalties.is_banned(frame.peer)
-        is_wanted = (self.is_supported and self.wants(frame.peer)) if frame.neighbour else True
+        is_wanted = (self.is_supported and self.events.wants_direct_link(frame.peer)) if frame.neighbour else True
         if entry is None or frame.n in self._attempts or not self.membership.reachability.is_hidden:
             return
         if is_welcome and is_wanted and self._relay_rate_limit.try_take(link.peer, self.turn.now):

@@ -12,14 +12,13 @@ docs/internals/protocol/core.md has a diagram.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.interfaces import IVerifier
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
@@ -41,11 +40,7 @@ class JoinProcedure:
     verifier: IVerifier
     links: LinkManager
     overlay: Overlay
-    on_alone: Callable[[bool], None]
-    """Called when there is no network to join, so that this peer creates one. The argument is True if that is intended.
-    """
-    on_done: Callable[[Link], None]
-    """Called after the join with the link to the genesis, if the genesis did not become a neighbour."""
+    events: OverlayEvents
     joining: bool = False
     _addresses: list[Address] = attrs.field(factory=list)
     _untried: list[Address] = attrs.field(factory=list)
@@ -87,7 +82,7 @@ class JoinProcedure:
             self._timer.cancel()
         genesis, self._genesis = self._genesis, None
         if genesis is not None and not genesis.is_neighbour:
-            self.on_done(genesis)
+            self.events.on_genesis_link_spare(genesis)
 
     @property
     def is_being_admitted(self) -> bool:
@@ -115,9 +110,9 @@ class JoinProcedure:
             return
         self._only_us &= reason == Reason.OWN_ADDRESS.value
         if self._only_us and not self._untried:
-            self.on_alone(False)
+            self.events.on_no_network(False)
         if self._creates_network and not (self._untried or self.is_being_admitted):
-            self.on_alone(True)
+            self.events.on_no_network(True)
             return
         delay = 0.0
         if not self._untried:

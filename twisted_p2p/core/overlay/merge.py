@@ -5,13 +5,12 @@ The address is only a seed. If no suitable peer is there, being in any network i
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
@@ -24,7 +23,7 @@ class NetworkMerge:
     turn: TurnContext
     links: LinkManager
     overlay: Overlay
-    on_done: Callable[[], None]
+    events: OverlayEvents
     _addresses: list[Address] = attrs.field(factory=list)
     """The addresses to dial, or an empty list if no merge is in progress."""
     _pending: dict[Address, None] = attrs.field(factory=dict)
@@ -33,7 +32,7 @@ class NetworkMerge:
     _timer: Timer | None = None
 
     def start(self, addresses: list[Address]) -> None:
-        """Dial `addresses`, and call `on_done` when finished. Without addresses, call it immediately."""
+        """Dial `addresses`, and report `on_merged` when finished, or immediately if there are none."""
         self._addresses, self._rounds = addresses, 0
         if addresses:
             self._dial()
@@ -51,7 +50,7 @@ class NetworkMerge:
     def finish(self) -> None:
         """End the merge, because a seed responded or the peer has neighbours."""
         self._stop()
-        self.on_done()
+        self.events.on_merged()
 
     def on_neighbour_up(self) -> None:
         """End the merge on gaining any neighbour, unless a new network key is still unverified."""

@@ -8,7 +8,7 @@ five steps of `join`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from math import ceil, log10
 
@@ -19,6 +19,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.links.link import Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.relayslots import RelaySlots
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import TokenBuckets
@@ -69,8 +70,7 @@ class Overlay:
     own: str
     membership: Membership
     links: LinkManager
-    on_up: Callable[[Link], None]
-    on_down: Callable[[Link, Reason], None]
+    events: OverlayEvents
     active: dict[str, Link] = attrs.field(factory=dict)
     """The links to all neighbours, by peer. `view` lists the dialable neighbours, and `nat_neighbours` the rest."""
     leaving: bool = False
@@ -467,13 +467,13 @@ class Overlay:
         link.is_neighbour = True
         if old is not None:
             old.is_neighbour = False
-            self.on_down(old, Reason.REPLACED)
+            self.events.on_neighbour_down(old, Reason.REPLACED)
             self.links.hang_up(old, Reason.REPLACED)
         elif (moving := self._moving.pop(link.peer, None)) is not None:
             moving.cancel()
         else:
             self.turn.notify(Changed(Kind.LINK_UP, link.peer))
-        self.on_up(link)
+        self.events.on_neighbour_up(link)
 
     def _make_room(self, newcomer: Link) -> None:
         """Evict a neighbour for `newcomer` if all slots of its kind (dialable or NATed) are taken."""
@@ -503,7 +503,7 @@ class Overlay:
         link.is_neighbour = False
         self._refusals = 0
         del self.active[link.peer]
-        self.on_down(link, reason)
+        self.events.on_neighbour_down(link, reason)
         if reason is Reason.REPLACED:
             self._await_replacement(link.peer)
         else:

@@ -8,8 +8,6 @@ Unlike there, no reservation is needed, because a client already has a link to i
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 import attrs
 
 from twisted_p2p.core.actions import JoinCircuit, Reason
@@ -17,6 +15,7 @@ from twisted_p2p.core.directory.reachability import PUNCH_LEVEL, level_of
 from twisted_p2p.core.links.inboundlimits import oldest_of_largest_group
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
@@ -59,8 +58,7 @@ class RelayServer:
     turn: TurnContext
     links: LinkManager
     overlay: Overlay
-    on_dedicated: Callable[[Link], None]
-    """Called with a link that is now dedicated to an attempt. Requests that were using it need another link."""
+    events: OverlayEvents
     is_supported: bool = False
     _rendezvous: dict[str, _Rendezvous] = attrs.field(factory=dict)
     """The attempts in progress, by the id that the initiator chose."""
@@ -77,7 +75,7 @@ class RelayServer:
 
     def on_punch_request(self, link: Link, frame: Punch) -> None:
         """Handle a PUNCH from a peer that dialled us, as either the initiator or the target of an attempt."""
-        self.on_dedicated(link)
+        self.events.on_handed_over(link)
         self.links.pings.forget(link)
         link.keep_open(self.turn.now + PUNCH_TIMEOUT)
         rendezvous = self._rendezvous.get(frame.n)

@@ -1,0 +1,91 @@
+"""The upward interface of `core.broadcast`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol
+
+import attrs
+
+from twisted_p2p.core import wire
+from twisted_p2p.core.broadcast.linkflow import LinkFlow
+from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.links.link import Link
+
+
+@attrs.frozen
+class CarriedRequest:
+    """A poll request that a wave carries.
+
+    Attributes:
+        name: The name of the first wave that carried the request, which identifies it at every peer.
+        age: The seconds since the original request, if this wave is a repeat.
+    """
+
+    name: str
+    inquiry: wire.Inquiry
+    age: float = 0.0
+
+
+class BundleEvents(Protocol):
+    """The notifications and queries from broadcast to the rest of the core. `EventRouter` implements them."""
+
+    def on_log_loaded(self, values: Mapping[str, int]) -> None:
+        """Handle the values that were read from the log at start-up."""
+
+    def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
+        """Handle a bundle that the local peer has built from these message groups."""
+
+    def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
+        """Handle the next bundle of a stream. `link` is None if the bundle is our own or was buffered."""
+
+    def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
+        """Handle a bundle that arrived out of order."""
+
+    def ends_gap(self, stream: Stream, seq: int) -> bool:
+        """Return whether to accept a bundle that follows a gap. If so, `EagerPush.skip_to` has been called."""
+
+    def on_duplicate(self, flow: LinkFlow, stream: Stream, seq: int) -> None:
+        """Handle a duplicate bundle from a neighbour."""
+
+    def on_not_pushed(self, flow: LinkFlow, stream: Stream) -> None:
+        """Handle a new bundle that was not sent on a link because the link is lazy."""
+
+    def on_stream_forgotten(self, stream: Stream) -> None:
+        """Handle the removal of a stream's position."""
+
+    def on_unavailable(self, origin: str) -> None:
+        """Handle missing bundles of `origin` that no neighbour holds."""
+
+    def on_partition(self, link: Link) -> None:
+        """Handle a suspected partition: a non-neighbour has data that no neighbour supplies."""
+
+    def on_synchronised(self) -> None:
+        """Handle a neighbour link that has finished its initial sync and can carry bundles."""
+
+    def on_baseline_adopted(self) -> None:
+        """Handle the adoption of a network's baseline."""
+
+    def on_baseline_available(self) -> None:
+        """Handle a created or adopted baseline, from which positions can be compared."""
+
+    def on_receipts(self, place: wire.BundleRef, has: str, lost: str) -> None:
+        """Handle the results of our own wave: the peers that have the bundle, and the peers that never will."""
+
+    def on_receipt_overdue(self, peer: str) -> None:
+        """Handle a non-neighbour that our waves do not reach."""
+
+    def on_poll_request(self, wave: str, request: CarriedRequest, source: str) -> bool:
+        """Handle a poll forwarded by `source`. Return whether this peer takes part; if so, `Waves.reply` follows."""
+
+    def on_poll_responses(self, poll: str, wave: str, responses: Sequence[wire.Reply]) -> None:
+        """Handle the responses that a wave returns to our poll."""
+
+    def on_poll_cut(self, poll: str) -> None:
+        """Handle a lost link, because of which some peers may have missed our poll."""
+
+    def on_poll_wave_done(self, poll: str, wave: str) -> None:
+        """Handle a wave that will return no more responses to our poll."""
+
+    def on_poll_wave_expired(self, poll: str, wave: str) -> None:
+        """Handle the expiry of a wave that carried another peer's poll."""

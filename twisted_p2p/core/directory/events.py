@@ -1,0 +1,18 @@
+"""The upward interface of `core.directory`."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+
+class DirectoryEvents(Protocol):
+    """The notifications and queries from the peer directory to the rest of the core. `EventRouter` implements them."""
+
+    def is_pinned(self, peer: str) -> bool:
+        """Return whether a peer must stay in a sample, as neighbours must."""
+
+    def on_duplicate_identity(self) -> None:
+        """Handle a record of ours that we did not create, which means that another process uses our key."""
+
+    def on_diverse(self) -> None:
+        """Handle the known peers starting to span more than one address range."""

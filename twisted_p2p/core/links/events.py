@@ -1,0 +1,30 @@
+"""The upward interface of `core.links`."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.links.link import DialAttempt, Link
+
+
+class ConnectionEvents(Protocol):
+    """The notifications and queries from links and dials to the rest of the core. `EventRouter` implements them."""
+
+    def has_baseline(self) -> bool:
+        """Return whether this peer can provide the directory and all stream positions to a joining peer."""
+
+    def is_known(self, peer: str) -> bool:
+        """Return whether a peer is in the directory or is an anchor, and so needs no screening."""
+
+    def on_opened(self, link: Link) -> None:
+        """Handle a link whose handshake has authenticated both ends."""
+
+    def on_lost(self, link: Link, reason: Reason) -> None:
+        """Handle the end of a link, whether or not its handshake had completed."""
+
+    def on_dial_failed(self, attempt: DialAttempt, reason: Reason) -> None:
+        """Handle a failed connection attempt."""
+
+    def on_pong_overdue(self, link: Link) -> None:
+        """Handle a #PONG that takes longer than `probe_timeout` while no other data arrives."""

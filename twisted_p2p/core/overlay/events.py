@@ -1,0 +1,42 @@
+"""The upward interface of `core.overlay`."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.links.link import Link, LinkPurpose
+
+
+class OverlayEvents(Protocol):
+    """The notifications and queries from the overlay to the rest of the core. `EventRouter` implements them."""
+
+    def on_neighbour_up(self, link: Link) -> None:
+        """Handle a new neighbour."""
+
+    def on_neighbour_down(self, link: Link, reason: Reason) -> None:
+        """Handle the loss of a neighbour. The link itself may stay open."""
+
+    def on_direct_links_needed(self) -> None:
+        """Handle a need for direct links to peers behind NAT: this peer is unreachable, or has lost a neighbour."""
+
+    def on_traversal_failed(self, peer: str, purpose: LinkPurpose) -> None:
+        """Handle the failure of all relays to connect us to `peer` for `purpose`."""
+
+    def on_handed_over(self, link: Link) -> None:
+        """Handle a link that is now dedicated to file pieces or a relay circuit. Its requests need another link."""
+
+    def wants_direct_link(self, peer: str) -> bool:
+        """Return whether to accept a direct link that a peer behind NAT has requested."""
+
+    def on_probe_succeeded(self, link: Link) -> None:
+        """Handle a link that a probe has opened, on which anti-entropy can run."""
+
+    def on_no_network(self, is_intended: bool) -> None:
+        """Handle a join that found no network, so that this peer creates one."""
+
+    def on_genesis_link_spare(self, link: Link) -> None:
+        """Handle the link to the genesis after the join, if the genesis did not become a neighbour."""
+
+    def on_merged(self) -> None:
+        """Handle the end of a merge with another network."""
