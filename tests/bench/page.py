@@ -87,7 +87,7 @@ def main() -> None:
                 for peer in others:
                     peer.wait("ready")
             threading.Thread(target=publish, args=[others, is_over], daemon=True).start()
-            address = genesis.wait_output("See the network at ").partition("See the network at ")[2].split()[0]
+            address = genesis.wait_output("The web page is at ").partition("The web page is at ")[2].split()[0]
             own, *rest = shares([genesis, *others], options.seconds)
             print(
                 f"without a browser: {own:.1f} % of a core; peers without the web UI: {sum(rest) / len(rest):.1f} %",

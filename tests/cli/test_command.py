@@ -57,10 +57,10 @@ class MemoryControlClient:
     def _end(self) -> None:
         self._overview.node.stopService().addCallback(lambda _: self._owner.on_left())
 
-    def request(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
+    def request(self, method: str, path: str, value: Any = None, server_timeout: float = 0.0) -> Any:
         connection = connect(make_root(self._overview, self._owner))
         connection.send(method, path, b"null" if value is None and method == "PUT" else value)
-        self._network.advance(min(takes, 60.0) + 1.0)
+        self._network.advance(min(server_timeout, 60.0) + 1.0)
         answer = connection.answer
         if answer.status >= 400:
             raise (RequestTooLarge if answer.status == 413 else RequestRejected)(answer.json["error"])
@@ -113,8 +113,8 @@ class InviteTests(CommandCase):
         self.assertEqual(self.run_p2p("invite"), EXIT_SUCCESS)
         (line,) = self.printed().splitlines()
         self.assertEqual(read_invitation(line).addresses, [self.ann.address])
-        self.assertIn("Whoever sees this line can join", self.err.getvalue())
-        self.assertIn("It is for your local network", self.err.getvalue())
+        self.assertIn("Anyone who has this invitation can join", self.err.getvalue())
+        self.assertIn("It works only on your local network", self.err.getvalue())
         self.assertEqual(self.run_p2p("invite", "--json", "--days", "0"), EXIT_SUCCESS)
         self.assertEqual(read_invitation(json.loads(self.printed())["line"]).last_day, 0)
         self.assertRaises(RequestRejected, self.run_p2p, "invite", "--days", "-1")
@@ -304,11 +304,11 @@ class SendAndAskTests(CommandCase):
 
             asked = 0
 
-            def ask(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
+            def request(self, method: str, path: str, value: Any = None, server_timeout: float = 0.0) -> Any:
                 self.asked += 1
                 if self.asked % 3:
                     raise PeerStopped("No peer runs there.")
-                return super().ask(method, path, value, takes)
+                return super().request(method, path, value, server_timeout)
 
             def pause(self) -> None:
                 """Return without sleeping."""
@@ -341,11 +341,11 @@ class SendAndAskTests(CommandCase):
 
             looks = 0
 
-            def ask(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
+            def request(self, method: str, path: str, value: Any = None, server_timeout: float = 0.0) -> Any:
                 self.looks += 1
                 if self.looks % 4:
                     raise PeerStalled("The disk is full.")
-                return super().ask(method, path, value, takes)
+                return super().request(method, path, value, server_timeout)
 
             def pause(self) -> None:
                 """Return without sleeping."""
@@ -400,10 +400,12 @@ class SendAndAskTests(CommandCase):
         typed = "Hallo\nGrüße\nalle\n".encode("latin-1")
         self.assertEqual(self.run_p2p("send", "--lines", typed=typed), EXIT_FAILURE)
         self.assertEqual(self.received, ["Hallo", "alle"])
-        self.assertIn("Not sent: line 2 is not text in UTF-8. Convert", self.err.getvalue())
-        self.assertRaisesRegex(CommandLineError, "line 2 is not text in UTF-8", self.run_p2p, "send", typed=typed)
+        self.assertIn("Not sent: line 2 is not valid UTF-8. Convert", self.err.getvalue())
+        self.assertRaisesRegex(CommandLineError, "line 2 is not valid UTF-8", self.run_p2p, "send", typed=typed)
         self.assertEqual(self.run_p2p("send", "--lines", typed="a\nb\n".encode("utf-16-le")), EXIT_FAILURE)
-        self.assertRaisesRegex(CommandLineError, "in UTF-16", self.run_p2p, "send", typed="a\nb\n".encode("utf-16-le"))
+        self.assertRaisesRegex(
+            CommandLineError, "probably UTF-16", self.run_p2p, "send", typed="a\nb\n".encode("utf-16-le")
+        )
         self.assertEqual(self.received, ["Hallo", "alle"])
 
     def test_stdin_is_read_as_one_json_value_or_one_per_line(self) -> None:
@@ -580,7 +582,7 @@ class UsageErrorTests(SynchronousTestCase):
         err = io.StringIO()
         self.patch(sys, "stderr", err)
         self.assertEqual(self.assertRaises(SystemExit, main, ["doctor", "--join", "127.0.0.1:x"]).code, EXIT_USAGE)
-        self.assertRegex(err.getvalue(), r"\Ap2p: '127.0.0.1:x' is no address[^\n]+\n\Z")
+        self.assertRegex(err.getvalue(), r"\Ap2p: '127.0.0.1:x' is not a valid address\. Use HOST:PORT[^\n]+\n\Z")
 
 
 class StoredBansTests(CommandCase):

@@ -89,7 +89,7 @@ class FileCommandTests(CommandCase):
         self.assertEqual(
             [line.split(" (")[0] for line in self.printed().splitlines()[::2]], ["Sharing a film.mkv", "Sharing b"]
         )
-        self.assertIn(f"{self.copies} can't be shared: it is no file.", self.err.getvalue())
+        self.assertIn(f"Cannot share {self.copies}: it is not a regular file.", self.err.getvalue())
         self.assertEqual(self.run_p2p("share", *words[:2], "--json"), EXIT_SUCCESS)
         self.assertEqual([json.loads(line)["name"] for line in self.printed().splitlines()], ["a film.mkv", "b"])
 
@@ -153,7 +153,7 @@ class FileCommandTests(CommandCase):
         (self.copies / "b").write_text("mine")
         self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(self.copies)), EXIT_FAILURE)
         self.assertEqual(self.printed().splitlines(), [str(self.copies / "a film.mkv"), str(self.copies / "c")])
-        self.assertIn("b is there already", self.err.getvalue())
+        self.assertIn("b already exists", self.err.getvalue())
         self.assertRaisesRegex(
             RequestRejected, "no file announcements on the topic photos", self.run_p2p, "fetch", "--topic", "photos"
         )
@@ -242,9 +242,9 @@ class FileCommandTests(CommandCase):
 
     def test_failed_share_or_fetch_explains_the_cause(self) -> None:
         for words, why in (
-            (("share", "/nowhere"), "nowhere can't be shared: "),
+            (("share", "/nowhere"), "Cannot share /nowhere: "),
             (("fetch", "film.mkv"), "does not know the file film.mkv. Give its full id"),
-            (("fetch", "0" * 64, str(self.film)), "is there already, and stays as it is: choose another name, or say"),
+            (("fetch", "0" * 64, str(self.film)), "already exists, and was left unchanged. Choose another name, or"),
             (("fetch", "0" * 64, str(self.film)), "--overwrite"),
         ):
             self.assertIn(why, str(self.assertRaises(RequestRejected, self.run_p2p, *words)))

@@ -206,7 +206,8 @@ def delivery_violations(members: Iterable[Member], log: Log) -> list[str]:
             if delivered.get(stream, []) != wanted:
                 received = delivered.get(stream, [])
                 found.append(
-                    f"{member.name} received {len(received)} ({len(set(received))} distinct) of {len(wanted)} from {stream}"
+                    f"{member.name} received {len(received)} ({len(set(received))} distinct) "
+                    f"of {len(wanted)} from {stream}"
                 )
         found += [f"{member.name} reported {event}" for kind in ("gap", "fork") for event in member.find(kind)]
         if delivered.keys() - streams.keys():

@@ -83,9 +83,9 @@ class NetworkKeyTests(AccessCase):
     def test_mismatched_or_missing_key_is_refused_and_both_ends_log_the_reason(self) -> None:
         for plaintext in (False, True):
             for keys, others, why in (
-                ([OLD], [NEW], "its network key is none of ours"),
-                ([OLD], [], "it has no network key, and this peer has one"),
-                ([], [OLD], "it has a network key, and this peer has none"),
+                ([OLD], [NEW], "its network key does not match any of this peer's keys"),
+                ([OLD], [], "it has no network key, but this peer requires one"),
+                ([], [OLD], "it uses a network key, but this peer has none"),
             ):
                 self.net = Net()
                 self.logged.clear()
@@ -165,7 +165,9 @@ class NetworkKeyTests(AccessCase):
         one, two = self.service(5050, OLD), self.service(5051, OLD)
         self.assertTrue(self.join(one, two))
         self.write(Path(str(one.settings.network_key_file)), OLD + NEW)
-        self.assertIn("line 1: it has a key that was valid until now", str(self.assertRaises(AccessError, one.reload)))
+        self.assertIn(
+            "line 1: a previously valid key is joined to other text", str(self.assertRaises(AccessError, one.reload))
+        )
         self.net.run(5)
         self.assertEqual([*one.core.overlay.active], [two.peer])
         self.assert_no_key_logged()

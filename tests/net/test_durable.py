@@ -219,7 +219,7 @@ class RestartTests(DurableCase):
         """All of its stored signatures would be invalid there."""
         self.crash(self.one)
         error = self.assertRaises(LogError, self.net.service(5060, data_dir=self.folder, network="other").start)
-        self.assertIn("of the network p2p, not of other", str(error))
+        self.assertIn("belongs to the network p2p, not to other", str(error))
         again = self.net.service(5060, data_dir=self.folder)
         again.start()
         self.crash(again)
@@ -485,7 +485,7 @@ class DiskFailureTests(DurableCase):
         self.assertEqual(self.net.delivered(third), [b"[%b]" % encoded(text) for text in "ac"])
         self.assertEqual(third.bans(), [])
         self.assertEqual(len(lines), 1)
-        self.assertIn("is damaged: what can be read of it is kept", lines[0])
+        self.assertIn("is damaged. Its readable entries are kept", lines[0])
         self.assertIsNone(self.one.failure)
         self.broadcast(self.one, "after")
         self.assertEqual(self.net.delivered(third)[-1], b"[%b]" % encoded("after"))

@@ -188,7 +188,7 @@ class NetworkTests(NetworkCase):
             )
         for error in results[:-3]:
             self.assertIsInstance(error, NotRunning)
-            self.assertIn("start a peer here", str(error))
+            self.assertIn("Start a new peer after the fork", str(error))
         self.assertEqual(results[-3:], [None, None, []])
         # The parent is unaffected.
         self.assertEqual(len([*self.peer.messages(0, timeout=0)]), 2)

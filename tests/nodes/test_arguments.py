@@ -29,7 +29,7 @@ class ArgumentTests(SynchronousTestCase):
             self.assertIs(read_flag("plaintext", value), False)
         for value in ("maybe", "none", 2, [], ["no"], {}, object()):
             error = self.assertRaises((TypeError, ValueError), read_flag, "plaintext", value)
-            self.assertIn("plaintext is True or False", str(error))
+            self.assertRegex(str(error), r"\Aplaintext must be True(,| or) False")
 
     def test_non_callables_and_unawaited_coroutine_functions_are_rejected(self) -> None:
         check_callback("on_message", print)

@@ -246,7 +246,7 @@ class InvitationTests(SearchCase):
         self.successResultOf(joined)
         self.assertTrue(one.has_company)
         old = Invitation([one.address], last_day=1).line()
-        self.assertIn("too old", str(self.assertRaises(BadAddress, two.join_network, old)))
+        self.assertIn("has expired", str(self.assertRaises(BadAddress, two.join_network, old)))
 
 
 class RestartedPeerTests(SearchCase):

@@ -108,7 +108,7 @@ class RelayedRequestTests(SynchronousTestCase):
             self.network.kill(node)
         self.network.advance(1)
         error = self.assertRaises(PeerAway, self.ask, one, other)
-        self.assertIn("router", str(error))
+        self.assertIn("behind NAT", str(error))
 
     def test_largest_request_fits_and_100_concurrent_requests_keep_their_order(self) -> None:
         one, other, _ = self.nat_peers

@@ -85,7 +85,7 @@ class LifecycleTests(NodeCase):
         )
         for error in results:
             self.assertIsInstance(error, NotRunning)
-            self.assertIn("start a peer here", str(error))
+            self.assertIn("Start a new peer after the fork", str(error))
         self.assertTrue(stopped)
         self.assertEqual(len(one.nodes_in_network), 2)
 

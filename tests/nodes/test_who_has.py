@@ -66,7 +66,7 @@ class WhoHasTests(SynchronousTestCase):
         network = MemoryNetwork()
         alone = network.node()
         receipt = network.result(alone.broadcast("hello").addCallback(alone.who_has))
-        self.assertEqual((str(receipt), receipt.complete), ("nobody else was there", True))
+        self.assertEqual((str(receipt), receipt.complete), ("no other peers were running", True))
 
     def test_foreign_unknown_or_malformed_message_id_is_rejected(self) -> None:
         sent = self.network.result(self.others[0].broadcast("hello"))

@@ -22,6 +22,13 @@ from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
+_RENAMED_FIELDS = {
+    "Write": {"passed_on": "forwarded"},
+    "Dial": {"besides": "excluded", "answers": "as_server"},
+    "Within": {"answers": "as_server"},
+}
+"""The fields of actions that were renamed after a release. `compat` covers only module-level names."""
+
 
 @cache
 def released_package(release: Path) -> str:
@@ -50,6 +57,14 @@ def add_released(world: World, release: Path, **options: Any) -> SimPeer:
 
     class ReleasedCore(module.PeerCore):  # type: ignore[misc,name-defined]
         """Adapts the core of a release to the signatures that the current shell uses."""
+
+        @property
+        def eager_push(self) -> Any:
+            return self.spread
+
+        @property
+        def penalties(self) -> Any:
+            return self.conduct
 
         def link_up(self, number: int, dial: int | None, now: float, host: str = "", **_: Any) -> Any:
             return super().link_up(number, dial, now, host)
@@ -85,7 +100,17 @@ class _Access(AccessRules):
         """Forward to the current name."""
         return self.may_connect(peer, host)
 
+    is_listed = AccessRules.has_lists
+    listed_against = AccessRules.list_refusal
+    admits_letters = AccessRules.admits_relayed
+
 
 def _to_current_actions(requested: Sequence[Any]) -> actions.Actions:
     """Convert the actions of a release to the current classes."""
-    return [getattr(actions, type(each).__name__)(**attrs.asdict(each, recurse=False)) for each in requested]
+    converted = []
+    for action in requested:
+        name = type(action).__name__
+        renamed = _RENAMED_FIELDS.get(name, {})
+        fields = {renamed.get(key, key): value for key, value in attrs.asdict(action, recurse=False).items()}
+        converted.append(getattr(actions, name)(**fields))
+    return converted

@@ -85,7 +85,7 @@ class UnavailableDatabaseTests(SynchronousTestCase):
         network.advance(15)
         [warning] = overview.status()["warnings"]
         self.assertEqual(warning["code"], "archive-stuck")
-        self.assertIn(f"is unavailable: there is no folder {folder}.", warning["text"])
+        self.assertIn(f"is unavailable: the folder {folder} does not exist.", warning["text"])
         wrong = [check["check"] for check in run_checks(overview.findings) if not check["ok"]]
         self.assertEqual(wrong, ["disk"])
         folder.mkdir()

@@ -91,9 +91,12 @@ class ConsoleStyleTests(SynchronousTestCase):
 
     def test_notices_gaps_and_forks_are_marked_with_dashes(self) -> None:
         self.assertEqual(ConsoleStyle().render(NOON, "x joined"), b"12:00:00 -- x joined\n")
-        self.assertIn(b" -- messages of a1b2c3d4 are lost for this peer", ConsoleStyle().render(0.0, Gap(A, 1, 2, 5)))
         self.assertIn(
-            b" -- two processes have the key of a1b2c3d4", ConsoleStyle().render(0.0, Fork(A, 1, 2, b"", b""))
+            b" -- messages from a1b2c3d4 were lost before this peer received them",
+            ConsoleStyle().render(0.0, Gap(A, 1, 2, 5)),
+        )
+        self.assertIn(
+            b" -- two processes are using the key of a1b2c3d4", ConsoleStyle().render(0.0, Fork(A, 1, 2, b"", b""))
         )
 
     def test_senders_get_different_colours(self) -> None:
@@ -298,7 +301,7 @@ class ConsoleTests(SynchronousTestCase):
         self.assertEqual(self.node.broadcasts, [["one", "two"]])
         first, second = self.shown()
         self.assertIn("-- Not broadcast: line 3 is longer than 100 bytes", first)
-        self.assertIn("-- Not broadcast: The message takes 60 bytes", second)
+        self.assertIn("-- Not broadcast: The message is 60 bytes", second)
 
     def test_line_that_the_terminal_may_have_truncated_is_not_broadcast(self) -> None:
         self.source.line_max = 20
@@ -329,7 +332,7 @@ class ConsoleTests(SynchronousTestCase):
         self.source.chunk("Grüße\nHallo\nfür\n".encode("cp1252"))
         self.assertEqual(self.node.broadcasts, [["Hallo"]])
         (notice,) = self.shown()
-        self.assertIn("-- Not broadcast: line 1 and 1 more are not text in UTF-8", notice)
+        self.assertIn("-- Not broadcast: line 1 and 1 more are not valid UTF-8", notice)
 
     def test_lines_after_the_node_stopped_are_counted_in_the_log(self) -> None:
         self.start()
@@ -351,7 +354,7 @@ class ConsoleTests(SynchronousTestCase):
                 "-- a1b2c3d4 joined (10.0.0.1:7)",
                 "a1b2c3d4 hi",
                 "a1b2c3d4 there",
-                "-- messages of a1b2c3d4 are lost for this peer",
+                "-- messages from a1b2c3d4 were lost before this peer received them",
                 "-- a1b2c3d4 left (10.0.0.1:7)",
             ],
         )

@@ -369,7 +369,7 @@ class ResumeTests(ReaderCase):
         self.broadcast("a")
         self.write("b")
         self.assertEqual(self.written_messages(), ["a", "b"])
-        self.assertEqual(len([text for text in texts(self.log) if "beyond this peer's log" in text]), 1)
+        self.assertEqual(len([text for text in texts(self.log) if "beyond the end of this peer's log" in text]), 1)
 
     def test_slow_output_pauses_reading_and_drops_nothing(self) -> None:
         writer = self.open()

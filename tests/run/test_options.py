@@ -161,17 +161,17 @@ class OptionsTests(SynchronousTestCase):
 
     def test_invalid_value_gives_a_one_line_error_that_names_the_option(self) -> None:
         for arguments, words in (
-            (["--port", "x"], "--port: 'x' is no port: a port is a number from 0 to 65535"),
-            (["--port", "65536"], "--port: '65536' is no port"),
-            (["--port", "9" * 5000], "9' is no port"),
+            (["--port", "x"], "--port: 'x' is not a valid port: use a number from 0 to 65535"),
+            (["--port", "65536"], "--port: '65536' is not a valid port"),
+            (["--port", "9" * 5000], "9' is not a valid port"),
             (["--max-known", "9" * 5000], "9' is neither 0 nor a number"),
-            (["--join", f"host:{'9' * 5000}"], "9' is no address"),
-            (["--port", "-1"], "no port"),
-            (["--port", "٣"], "no port"),
-            (["--join", "host"], "--join: 'host' is no address"),
-            (["--advertise", "a b"], "--advertise: 'a b' is no address"),
+            (["--join", f"host:{'9' * 5000}"], "9' is not a valid address"),
+            (["--port", "-1"], "not a valid port"),
+            (["--port", "٣"], "not a valid port"),
+            (["--join", "host"], "--join: 'host' is not a valid address"),
+            (["--advertise", "a b"], "--advertise: 'a b' is not a valid address"),
             (["--network", ""], "--network"),
-            (["--network", "a b"], "no spaces"),
+            (["--network", "a b"], "without spaces"),
             (["--network", "é"], "ASCII"),
             (["--network", "x" * 65], "64"),
             (["--max-known", "15"], "neither 0 nor a number from 16 to 20000"),
@@ -179,16 +179,31 @@ class OptionsTests(SynchronousTestCase):
             (["--max-known", "x"], "'x' is neither"),
             (["--interface", ""], "--interface"),
             (["--interface", "::"], "Give a reachable address with --advertise"),
-            (["--interface", "::0"], "--interface: :: is no address at which others reach this peer. Give a reachable"),
-            (["--interface", "localhost:5050"], "--interface: 'localhost:5050' is no host"),
-            (["--advertise", "0.0.0.0:1"], "--advertise: 0.0.0.0 is no address at which others reach this peer"),
-            (["--advertise", "000.000.000.000"], "--advertise: '000.000.000.000' is no address: an IPv4 address"),
-            (["--advertise", "Ann's-PC"], "is no address: a name has letters, digits, hyphens and underscores"),
-            (["--advertise", "müller.local"], "--advertise: 'müller.local' is no address: a name in .local"),
+            (
+                ["--interface", "::0"],
+                "--interface: :: is not an address at which other peers can reach this peer. Give a",
+            ),
+            (["--interface", "localhost:5050"], "--interface: 'localhost:5050' is not a valid host"),
+            (
+                ["--advertise", "0.0.0.0:1"],
+                "--advertise: 0.0.0.0 is not an address at which other peers can reach this peer",
+            ),
+            (
+                ["--advertise", "000.000.000.000"],
+                "--advertise: '000.000.000.000' is not a valid address: an IPv4 address",
+            ),
+            (
+                ["--advertise", "Ann's-PC"],
+                "is not a valid address: a host name must consist of labels of letters, digits, hyphens and underscores",
+            ),
+            (
+                ["--advertise", "müller.local"],
+                "--advertise: 'müller.local' is not a valid address: not every peer can resolve",
+            ),
             (["--data-dir", ""], "--data-dir"),
-            (["--network-key-file", ""], "--network-key-file: the name of a file"),
-            (["--allow", ""], "--allow: the name of a file"),
-            (["--deny", ""], "--deny: the name of a file"),
+            (["--network-key-file", ""], "--network-key-file: the path is empty; give the name of a file"),
+            (["--allow", ""], "--allow: the path is empty; give the name of a file"),
+            (["--deny", ""], "--deny: the path is empty; give the name of a file"),
             (["--data-dir", "x", "--ephemeral"], "mutually exclusive"),
             (["--synchronous", "maybe"], "--synchronous: 'maybe' is not one of"),
             (["--history", "1y"], "--history: '1y' is not an age"),
@@ -212,7 +227,7 @@ class OptionsTests(SynchronousTestCase):
         for parent in (twistd(), {"logFile": None}):
             error = self.assertRaises(SystemExit, parsed, "--port", "x", parent=parent)
             # Python prints a string exit code to standard error, and exits with 1.
-            self.assertIn("p2p: --port: 'x' is no port", str(error.code))
+            self.assertIn("p2p: --port: 'x' is not a valid port", str(error.code))
 
     def test_version_prints_the_version_of_twisted_p2p(self) -> None:
         stdout, sys.stdout = sys.stdout, io.StringIO()

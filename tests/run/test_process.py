@@ -262,10 +262,10 @@ class MakeServiceTests(SynchronousTestCase):
         deny = Path(self.mktemp()).absolute()
         deny.write_text("peer.example\n")
         error = self.assertRaises(SystemExit, makeService, parsed("--deny", str(deny)))
-        self.assertTrue(str(error.code).startswith(f"p2p: {deny}, line 1: 'peer.example' is no peer's id"))
+        self.assertTrue(str(error.code).startswith(f"p2p: {deny}, line 1: 'peer.example' is not a peer id"))
         # A second service cannot use the same data directory.
         error = self.assertRaises(SystemExit, makeService, parsed(*options))
-        self.assertIn("is in use by another peer of this very program", str(error.code))
+        self.assertIn("is in use by another peer in this process", str(error.code))
 
     @posix_only("Windows stores the locations of user folders in its registry")
     def test_second_genesis_exits_with_the_command_for_joining_the_first(self) -> None:

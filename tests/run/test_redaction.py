@@ -90,7 +90,7 @@ class InvitationTests(SynchronousTestCase):
     def test_unrelated_error_is_shown(self) -> None:
         """An invitation after --join does not hide other mistakes, and a host may be named p2p."""
         self.assertIn("Did you mean --port?", run_error(["--join", LINE, "--prot", "1"]))
-        self.assertIn("'x' is no port", run_error(["--join", LINE, "--port", "x"]))
+        self.assertIn("'x' is not a valid port", run_error(["--join", LINE, "--port", "x"]))
         self.assertIn("Unexpected argument 'p2p:5050'", run_error(["p2p:5050"]))
         self.assertIn("Windows line endings", run_error(["--join", f"{LINE}\r"]))
         self.assertEqual(run_error(["--join", "p2p:5050", "--data-dir", "p2p-old"]), "")

@@ -136,7 +136,7 @@ class BansCommandTests(FileCase):
         with contextlib.closing(DataDir.open(self.folder)):
             code, out, _ = self.run_command("--lift", PEER)
         self.assertEqual(
-            (code, out), (0, f"The peer is running: it takes this in at once by: kill -HUP {os.getpid()}\n")
+            (code, out), (0, f"The peer is running. To apply the change now, run: kill -HUP {os.getpid()}\n")
         )
 
     def test_damaged_file_and_missing_data_directory_give_one_line_errors(self) -> None:
@@ -145,4 +145,4 @@ class BansCommandTests(FileCase):
         self.assertEqual((code, err), (1, f"Line 1 of {self.file.path} is not a valid ban. Remove or correct it.\n"))
         self.folder = Path(self.mktemp()).absolute()
         code, _, err = self.run_command()
-        self.assertEqual((code, err), (1, f"{self.folder} is no data directory: give that of a peer.\n"))
+        self.assertEqual((code, err), (1, f"{self.folder} is not a peer's data directory. Check the path.\n"))

@@ -64,4 +64,4 @@ class AccessListTests(SynchronousTestCase):
         text = (folder / "key").read_bytes()
         (folder / "key").unlink()
         write_secret(folder / "key", text, 0o644)
-        self.assertIn("Others can read the key", str(self.assertRaises(DataDirError, DataDir.open, folder)))
+        self.assertIn("Other users can read the key", str(self.assertRaises(DataDirError, DataDir.open, folder)))

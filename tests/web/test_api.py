@@ -121,7 +121,7 @@ class MessageRouteTests(ApiCase):
     def test_unknown_recipient_gets_404_with_a_suggestion(self) -> None:
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "bop"})
         self.assertEqual(answer.status, 404)
-        self.assertEqual(answer.json["error"], 'Nobody is called "bop". Do you mean bob?')
+        self.assertEqual(answer.json["error"], 'No peer is named "bop". Did you mean bob?')
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "O"})
         self.assertEqual(answer.json["error"], 'Nobody is called "O". Do you mean bob?')
 

@@ -17,6 +17,7 @@ from tests.systems import write_secret
 from tests.web.client import connect
 from tests.web.test_api import ApiCase
 from twisted_p2p.errors import AccessError, CannotListen
+from twisted_p2p.store.permissions import permission_advice
 from twisted_p2p.system import machine
 from twisted_p2p.web import newest
 from twisted_p2p.web import page as web
@@ -273,6 +274,10 @@ class TokenFileTests(SynchronousTestCase):
             error = self.assertRaises(AccessError, read_token, self.file(text))
             self.assertIn(machine.MAKE_KEY_COMMAND, str(error))
             self.assertNotIn("guess", str(error))
-        error = self.assertRaises(AccessError, read_token, self.file("0123456789abcdef", 0o644))
-        self.assertIn("make it yours alone, by: ", str(error))
+        path = self.file("0123456789abcdef", 0o644)
+        error = self.assertRaises(AccessError, read_token, path)
+        with path.open("rb") as file:
+            advice = permission_advice(file.fileno(), path)
+        self.assertEqual(str(error), f"Other users can read the token in {path}: {advice}")
+        self.assertRegex(str(advice), r"\Amake it private with: ")
         self.assertRaises(AccessError, read_token, "/nowhere")

@@ -168,8 +168,8 @@ class ControlClient:
             return connection.getresponse()
         except TimeoutError:
             raise PeerUnavailable(
-                f"The peer{_describe_process(connection.sock)} did not respond within {self._timeout + server_timeout:g} s. It is "
-                "suspended or overloaded."
+                f"The peer{_describe_process(connection.sock)} did not respond within "
+                f"{self._timeout + server_timeout:g} s. It is suspended or overloaded."
             ) from None
         except (OSError, http.client.HTTPException):
             raise PeerStopped(_PEER_STOPPED_MESSAGE) from None

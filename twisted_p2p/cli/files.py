@@ -59,7 +59,8 @@ def share(peer: ControlClient, screen: Screen, options: Namespace) -> int:
         else:
             screen.print(
                 [
-                    f"Sharing {sanitise_text(file_info['name'])} ({size_text(file_info['size'])}). To download it on another peer:",
+                    f"Sharing {sanitise_text(file_info['name'])} ({size_text(file_info['size'])}). "
+                    "To download it on another peer:",
                     f"p2p fetch {file_info['file']} {_quoted(file_info['name'])}",
                 ]
             )

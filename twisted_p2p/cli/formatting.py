@@ -103,7 +103,8 @@ def rate_text(rate: float) -> str:
 
 def warning_line(warning: Mapping[str, Any], paint: TerminalColours) -> str:
     """Format a warning and its advice."""
-    return f"{paint('!', 31)} {paint(warning['code'], 31)}  {sanitise_text(warning['text'])} {sanitise_text(warning['do'])}".rstrip()
+    text, advice = sanitise_text(warning["text"]), sanitise_text(warning["do"])
+    return f"{paint('!', 31)} {paint(warning['code'], 31)}  {text} {advice}".rstrip()
 
 
 # --- peers

@@ -94,7 +94,10 @@ def _advice(error: CannotListenError) -> str:
     """Return advice for a port that cannot be opened."""
     if error.socketError.errno == errno.EADDRINUSE:
         if is_listening(error.interface, error.port):
-            return f"This process already uses that port. Stop its peer first ({FIND_RUNNING_ADVICE}), or choose another port."
+            return (
+                f"This process already uses that port. Stop its peer first ({FIND_RUNNING_ADVICE}), "
+                "or choose another port."
+            )
         return "Choose another port (0 selects a free one), or stop the program that uses it."
     if error.socketError.errno == errno.EACCES:
         return machine.PORT_DENIED_HINT

@@ -67,7 +67,8 @@ _JOIN_FAILURES = {
     "unreachable": "No peer is reachable at {address}; is the genesis running?",
     "unknown-host": "Cannot resolve the host name in {address}; check the spelling.",
     "no-name-server": "Cannot resolve the host name in {address}: no DNS server responds; is the network up?",
-    "no-resources": f"Cannot connect to {{address}}: this process has too many open connections{machine.FILES_LIMIT_HINT}.",
+    "no-resources": f"Cannot connect to {{address}}: this process has too many open connections"
+    f"{machine.FILES_LIMIT_HINT}.",
     "wrong-network": "The peer at {address} is not in the network {network}, but in a different one; check the network "
     "name.",
     "wrong-version": "The peer at {address} uses another version of the protocol; update the older peer.",

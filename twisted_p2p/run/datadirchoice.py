@@ -50,8 +50,8 @@ def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str],
         return default
     if holder := lock_holder_pid(Path(named)):
         raise UsageError(
-            f"{DATA_DIR_VARIABLE} is set to {named}, which process {holder} is using. To start another peer, give --data-dir "
-            "DIR or --ephemeral, or unset the variable."
+            f"{DATA_DIR_VARIABLE} is set to {named}, which process {holder} is using. To start another peer, "
+            "give --data-dir DIR or --ephemeral, or unset the variable."
         )
     return named
 

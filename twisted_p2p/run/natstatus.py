@@ -65,7 +65,8 @@ class NatStatusReporter:
         elif changed.kind is Kind.HIDDEN:
             relay_count = len(self._node.connections)
             self._report(
-                f"This peer is not publicly reachable; it participates through {relay_count} relay{'s' * (relay_count != 1)}."
+                f"This peer is not publicly reachable; "
+                f"it participates through {relay_count} relay{'s' * (relay_count != 1)}."
             )
             self._advise(changed.ip_addr)
 

@@ -115,8 +115,8 @@ def read_list(path: Path) -> PeerList:
         except ValueError:
             shown = ascii(text[:_MAX_QUOTED_CHARS])
             raise AccessError(
-                f"{_file_and_line(path, number)}: {shown} is not a peer id (64 hex digits), an IP address or an address range "
-                "(such as 192.0.2.0/24, with no host bits set)."
+                f"{_file_and_line(path, number)}: {shown} is not a peer id (64 hex digits), an IP address "
+                "or an address range (such as 192.0.2.0/24, with no host bits set)."
             ) from None
     if not (peers or ranges):
         _log.warn("{path} lists no peers or addresses: it is empty or contains only comments.", path=os.fspath(path))

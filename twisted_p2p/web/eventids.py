@@ -43,7 +43,8 @@ class EventId:
         return cls(int(rest[_DATE_DIGITS:]), int(log), int(rest[:_DATE_DIGITS]), text[0] == "2")
 
     def __str__(self) -> str:
-        return f"{2 if self.is_live else 1}{self.log:0{_LOG_DIGITS}}{self.date:0{_DATE_DIGITS}}{self.cursor:0{_CURSOR_DIGITS}}"
+        kind = 2 if self.is_live else 1
+        return f"{kind}{self.log:0{_LOG_DIGITS}}{self.date:0{_DATE_DIGITS}}{self.cursor:0{_CURSOR_DIGITS}}"
 
 
 def log_number(node: Node) -> int:

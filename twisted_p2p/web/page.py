@@ -57,7 +57,8 @@ def read_token(path: str | os.PathLike[str]) -> str:
     token = lines[0] if lines else ""
     if len(token) < MIN_TOKEN_LENGTH or not (token.isascii() and token.isprintable()) or " " in token:
         raise AccessError(
-            f"{path} does not contain a token of at least {MIN_TOKEN_LENGTH} ASCII characters without spaces; {_TOKEN_ADVICE}"
+            f"{path} does not contain a token of at least {MIN_TOKEN_LENGTH} ASCII characters without spaces; "
+            f"{_TOKEN_ADVICE}"
         )
     return token
 

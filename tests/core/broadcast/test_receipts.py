@@ -19,7 +19,7 @@ class ReceiptTextTests(SynchronousTestCase):
 
     def test_text_lists_every_non_empty_category(self) -> None:
         for receipt, words in (
-            (Receipt(), "nobody else was there"),
+            (Receipt(), "no other peers were running"),
             (Receipt(("a",)), "1 of 1 has it"),
             (Receipt(("a", "b"), gone=("c",)), "2 of 3 have it, 1 gone"),
             (

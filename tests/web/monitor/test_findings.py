@@ -91,7 +91,7 @@ class WarningTests(FindingsCase):
         self.network.advance(10.0)
         (warning,) = self.get("/api/status").json["warnings"]
         self.assertEqual(warning["code"], "not-joined")
-        self.assertIn("Nobody answers at ", warning["do"])
+        self.assertIn("No peer is reachable at ", warning["do"])
         self.assertEqual(self.get("/readyz").status, 503)
 
     def test_partitioned_peer_warns_until_the_partition_heals(self) -> None:

@@ -155,7 +155,8 @@ def reliability(network: PaperNetwork, progress: Callable[[str], None]) -> tuple
             ("failed %", "paper", "ours"),
             healing,
             (
-                f"The first of {MAX_HEALING_CYCLES} cycles after which a flood reached as many peers as after any of them.",
+                f"The first of {MAX_HEALING_CYCLES} cycles after which a flood reached "
+                "as many peers as after any of them.",
             ),
         ),
     )
