@@ -1,6 +1,6 @@
 # Alert rules for Prometheus, for any number of networks and jobs:
 #   rule_files: [alerts.yml]
-# Networks with the same name need a job of their own each.
+# If two networks have the same name, scrape them in separate jobs.
 groups:
   - name: p2p
     rules:
@@ -10,31 +10,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.code }}"
-          description: "p2p doctor, run there, says what it is and what to do."
+          description: "Run p2p doctor on that machine for details and advice."
 
       - alert: P2PDown
-        # Whatever has been a peer within the last week.
+        # Matches any target that was a peer within the last week.
         expr: up == 0 and on (job, instance) last_over_time(p2p_info[1w])
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is not responding"
 
       - alert: P2PNotReady
         expr: p2p_ready == 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is not in its network"
-          description: "Its disk may be full, or nobody lets it in: p2p doctor, run there, says why."
+          summary: "{{ $labels.instance }} has not joined its network"
+          description: "Its disk may be full, or other peers may be refusing it. Run p2p doctor on that machine."
 
       - alert: P2PAlone
-        # Such a peer is still ready: for itself it is the network.
+        # A disconnected peer still counts as ready, so P2PNotReady does not cover it.
         expr: max by (job, instance) (p2p_warning{code="alone"}) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has lost the connection to all other peers"
+          summary: "{{ $labels.instance }} is disconnected from all other peers"
 
       - alert: P2PSplit
         expr: |
@@ -43,17 +43,17 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The network {{ $labels.network }} is split: some peers know far fewer others than the rest"
+          summary: "The network {{ $labels.network }} is partitioned: some peers see far fewer members than others do"
 
       - alert: P2PBehind
         expr: p2p_behind_seconds > 60
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} lacks messages that others have"
+          summary: "{{ $labels.instance }} is missing messages that other peers have"
 
       - alert: P2PMessagesLost
-        # A peer that was away for long may have lost messages before it is asked for the first time.
-        # So a count is new unless the same process reported it earlier; a restart resets the CPU time. A plain
+        # A peer that was offline for a long time may report a gap before its first scrape. A count is therefore new
+        # unless the same process reported it earlier; a drop in CPU time reveals a restart. A plain
         # `offset` would find no earlier sample after a single failed scrape.
         expr: |
           increase(p2p_gaps_total[10m]) > 0
@@ -65,7 +65,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost messages"
-          description: "It was away for longer than others keep them."
+          description: "It was offline for longer than other peers retain messages."
 
       - alert: P2PTwoProcessesOneKey
         expr: |
@@ -77,29 +77,29 @@ groups:
             ))
         labels: {severity: critical}
         annotations:
-          summary: "A data directory, or a copy of it, runs in two processes"
+          summary: "Two processes are using the same data directory, or copies of it"
 
       - alert: P2PCannotSend
         expr: p2p_waiting_messages > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} says more than the network takes"
+          summary: "{{ $labels.instance }} is under backpressure: it broadcasts faster than the network accepts"
 
       - alert: P2PLinksEnd
         expr: sum by (job, instance) (rate(p2p_links_ended_total[10m])) > 1 or sum by (job, instance) (rate(p2p_refused_total[10m])) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Links of {{ $labels.instance }} end all the time"
+          summary: "Connections of {{ $labels.instance }} are frequently closed or refused"
 
       - alert: P2PKeepsTooLittle
         expr: p2p_log_span_seconds < 3600 and p2p_log_bytes > 200e6
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} keeps messages for less than an hour"
-          description: "A peer that is away for longer misses some: see retention in docs/reference/configuration.md."
+          summary: "{{ $labels.instance }} retains messages for less than an hour"
+          description: "A peer that is offline for longer will lose messages. See the retention settings in docs/reference/configuration.md."
 
       - alert: P2PDiskFull
         expr: predict_linear(p2p_disk_free_bytes[6h], 86400) < 0
@@ -113,25 +113,25 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has too little of a processor"
+          summary: "{{ $labels.instance }} has an event loop lag above 1 s, and needs more CPU time"
 
       - alert: P2PClock
         expr: abs(p2p_clock_offset_seconds) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} is wrong"
+          summary: "The clock of {{ $labels.instance }} is off by more than 5 s"
 
       - alert: P2PDescriptors
         expr: process_open_fds > 0.8 * process_max_fds and on (job, instance) p2p_info
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has almost as many connections as it may have: see LimitNOFILE"
+          summary: "{{ $labels.instance }} is close to its open file limit; raise LimitNOFILE"
 
       - alert: P2PTwoVersions
         expr: count by (job, network) (count by (job, network, version) (p2p_info)) > 1
         for: 1d
         labels: {severity: info}
         annotations:
-          summary: "Two versions have run side by side in the network {{ $labels.network }} for a day"
+          summary: "The network {{ $labels.network }} has run mixed versions for a day"

@@ -1,7 +1,7 @@
-# A network of four peers. In this folder:
+# A network of four peers. Run these commands in this directory:
 #   docker compose up -d
 #   docker compose exec ann p2p peers
-#   docker compose exec ann p2p status      # shows the page's token: open http://127.0.0.1:8080/#TOKEN
+#   docker compose exec ann p2p status      # prints the web UI's token; open http://127.0.0.1:8080/#TOKEN
 name: p2p
 
 x-peer: &peer

@@ -1,16 +1,16 @@
-# Six peers behind one name. The key of the network first:
+# Six peers behind a headless service. Create the network key, then deploy them:
 #   openssl rand -hex 32 > network.key
 #   kubectl create secret generic p2p-key --from-file=network.key
 #   kubectl apply -f kubernetes.yaml
 #   kubectl exec p2p-0 -- p2p peers
-#   kubectl port-forward p2p-0 8080      # the page: http://127.0.0.1:8080/#TOKEN, with the token that p2p status shows
+#   kubectl port-forward p2p-0 8080      # web UI: http://127.0.0.1:8080/#TOKEN, with the token from p2p status
 apiVersion: v1
 kind: Service
 metadata:
   name: p2p
   labels: {app: p2p}
 spec:
-  # The name stands for all peers, those that are not ready, too: else none would find the first one.
+  # The name must also resolve to pods that are not ready, or the first peers could not find each other.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: p2p}
@@ -26,7 +26,7 @@ metadata:
 spec:
   serviceName: p2p
   replicas: 6
-  # At first, and after an outage, all start at once; an update still takes one after another.
+  # Start all pods at once, initially and after an outage. A rolling update still replaces one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: p2p}
@@ -47,7 +47,7 @@ spec:
         - name: p2p
           image: twisted-p2p:latest
           imagePullPolicy: IfNotPresent
-          # Any of them may be the first: each is a genesis, and joins the others.
+          # Any pod may start first, so each is a genesis and also joins the others.
           args: ["--genesis", "--join=p2p:5050", "--advertise=$(POD_IP)", "--about=nick=$(POD_NAME)", "--network-key-file=/key/network.key", "--web=0.0.0.0:8080"]
           env:
             - name: POD_IP

@@ -17,7 +17,7 @@ tests:
         eval_time: 20m
         exp_alerts:
           - exp_labels: {severity: critical, job: a, network: shop}
-            exp_annotations: {summary: "The network shop is split: some peers know far fewer others than the rest"}
+            exp_annotations: {summary: "The network shop is partitioned: some peers see far fewer members than others do"}
       - {alertname: P2PTwoVersions, eval_time: 30m, exp_alerts: []}
 
   - name: a peer that is cut off from all others, one that was so for a moment, and one with another warning
@@ -34,7 +34,7 @@ tests:
         eval_time: 13m
         exp_alerts:
           - exp_labels: {severity: critical, job: p, instance: cut}
-            exp_annotations: {summary: "cut has lost the connection to all other peers"}
+            exp_annotations: {summary: "cut is disconnected from all other peers"}
 
   - name: messages lost while a peer was away, known before it is asked for the first time, and one lost later
     interval: 1m
@@ -50,11 +50,11 @@ tests:
           - exp_labels: {severity: critical, job: p, instance: away}
             exp_annotations:
               summary: "away has lost messages"
-              description: "It was away for longer than others keep them."
+              description: "It was offline for longer than other peers retain messages."
           - exp_labels: {severity: critical, job: p, instance: later}
             exp_annotations:
               summary: "later has lost messages"
-              description: "It was away for longer than others keep them."
+              description: "It was offline for longer than other peers retain messages."
       - {alertname: P2PMessagesLost, eval_time: 60m, exp_alerts: []}
 
   - name: a peer of any job that is down, and another program that is down
@@ -73,13 +73,13 @@ tests:
         eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: critical, job: shop, instance: a1}
-            exp_annotations: {summary: "a1 does not answer"}
+            exp_annotations: {summary: "a1 is not responding"}
       - alertname: P2PDescriptors
         eval_time: 8m
         exp_alerts:
           - exp_labels: {severity: warning, job: shop, instance: a1}
             exp_annotations:
-              summary: "a1 has almost as many connections as it may have: see LimitNOFILE"
+              summary: "a1 is close to its open file limit; raise LimitNOFILE"
 
   - name: failed scrapes do not revive an old gap or fork
     interval: 1m
@@ -103,5 +103,5 @@ tests:
           - exp_labels: {severity: critical, job: p, instance: back}
             exp_annotations:
               summary: "back has lost messages"
-              description: "It was away for longer than others keep them."
+              description: "It was offline for longer than other peers retain messages."
       - {alertname: P2PMessagesLost, eval_time: 60m, exp_alerts: []}
