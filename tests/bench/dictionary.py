@@ -1,9 +1,9 @@
-"""What a dictionary costs that peers share, beside plain broadcasts of the same values, in one run.
+"""Benchmark a shared dictionary against plain broadcasts of the same values.
 
     python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/reference/performance.md:dictionary]
 
-One process writes, and then a second one joins and gets everything: the dictionary from the first one's, and the
-broadcasts as history. Each round has new processes and new data directories. Linux only.
+One process writes the values. A second process then joins and receives them all, by dictionary synchronisation or as
+broadcast history. Each round uses new processes and data directories. Linux only.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.bench.meters import cpu_seconds, machine
 from tests.bench.report import write
-from tests.bench.workers import Worker, say
+from tests.bench.workers import Worker, respond
 
 VALUE = "x" * 23
 """25 bytes as JSON."""
 ROWS = {
-    "write": "to write them, s",
-    "newcomer": "until a newcomer has all, s",
-    "cpu": "CPU of the peer that gives them, s",
-    "memory": "memory of that peer, MiB more than before",
-    "open": "to open them after a restart, s",
+    "write": "write all keys, s",
+    "newcomer": "synchronise a new peer, s",
+    "cpu": "CPU of the serving peer, s",
+    "memory": "memory growth of the serving peer, MiB",
+    "open": "open after a restart, s",
     "copy": "`dict(…)`, s",
 }
-Found = dict[str, float]
+Measurements = dict[str, float]
 
 
 def work(kind: str, folder: str, port: int) -> None:
-    """One of the two processes: it obeys commands, and says how long each took."""
+    """Run a worker process, which executes commands and reports their durations."""
     from twisted_p2p import History, Network
 
     is_shared = kind == "dictionary"
@@ -63,52 +63,52 @@ def work(kind: str, folder: str, port: int) -> None:
             else:
                 peer.when_caught_up(None)
 
-        orders: dict[str, Callable[[int], object]] = {
+        handlers: dict[str, Callable[[int], object]] = {
             "write": fill,
             "newcomer": join,
             "open": lambda _: peer.dictionary("scores"),
             "copy": lambda _: dict(peer.dictionary("scores")),
         }
-        say(port=peer.port)
+        respond(port=peer.port)
         for line in sys.stdin:
             command = json.loads(line)
             began = time.perf_counter()
-            orders[command["do"]](command["count"])
-            say(**{command["do"]: time.perf_counter() - began})
+            handlers[command["do"]](command["count"])
+            respond(**{command["do"]: time.perf_counter() - began})
 
 
-def play(kind: str, count: int) -> Found:
-    """One round."""
-    found: Found = {}
+def play(kind: str, count: int) -> Measurements:
+    """Run one round."""
+    found: Measurements = {}
 
     def ask(worker: Worker, what: str) -> None:
         found[what] = worker.ask(do=what, count=count)[what]
 
     with tempfile.TemporaryDirectory() as folder:
-        giver = Worker(__file__, "--work", kind, f"{folder}/giver", 0)
-        port = giver.hear("port")["port"]
-        before = giver.memory()["pss_mib"]
-        ask(giver, "write")
-        time.sleep(1)  # the writes of its turns are done
-        found["memory"] = giver.memory()["pss_mib"] - before
+        server = Worker(__file__, "--work", kind, f"{folder}/giver", 0)
+        port = server.receive("port")["port"]
+        before = server.memory()["pss_mib"]
+        ask(server, "write")
+        time.sleep(1)  # let the pending writes finish
+        found["memory"] = server.memory()["pss_mib"] - before
         newcomer = Worker(__file__, "--work", kind, f"{folder}/newcomer", port)
-        newcomer.hear("port")
-        cpu = cpu_seconds(giver.process.pid)
+        newcomer.receive("port")
+        cpu = cpu_seconds(server.process.pid)
         ask(newcomer, "newcomer")
-        found["cpu"] = cpu_seconds(giver.process.pid) - cpu
+        found["cpu"] = cpu_seconds(server.process.pid) - cpu
         newcomer.end()
-        giver.end()
+        server.end()
         if kind == "dictionary":
             again = Worker(__file__, "--work", kind, f"{folder}/giver", 0)
-            again.hear("port")
+            again.receive("port")
             ask(again, "open")
             ask(again, "copy")
             again.end()
     return found
 
 
-def table(rounds: dict[str, list[Found]]) -> str:
-    """Medians of the rounds."""
+def table(rounds: dict[str, list[Measurements]]) -> str:
+    """Return a Markdown table of the medians."""
     lines = ["| | dictionary | broadcasts |", "|---|---|---|"]
     for name, text in ROWS.items():
         cells = [
@@ -120,13 +120,13 @@ def table(rounds: dict[str, list[Found]]) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Measure, and print or write the table."""
+    """Run the benchmark, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the table between these marks of a document")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options: Any = parser.parse_args(arguments)
-    rounds: dict[str, list[Found]] = {"dictionary": [], "broadcasts": []}
+    rounds: dict[str, list[Measurements]] = {"dictionary": [], "broadcasts": []}
     for _ in range(options.rounds):
         for kind, found in rounds.items():
             found.append(play(kind, options.keys))

@@ -1,9 +1,9 @@
-"""How long a file takes from a peer that is far away, beside one bare TLS connection over the same way.
+"""Benchmark a file transfer over a high-latency path, against one plain TLS connection.
 
     python -m tests.bench.faraway [--size 40] [--trips 20 150] [--rounds 3]
 
-Between the two ends there is a proxy that delays all bytes, so what shows is how well the way is filled with requests,
-and not how TCP finds its speed. All runs on this machine, so trust the ratios alone.
+A proxy between the two ends delays all bytes, so this measures request pipelining and not TCP congestion control.
+Everything runs on one machine, so rely only on the ratios.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from tests.live.network import certificate
 from twisted_p2p.store.identity import Ed25519Signer
 
 CHUNK = 2**18
-UNDER_WAY = 200
-"""Chunks that the way holds."""
+MAX_CHUNKS_IN_FLIGHT = 200
+"""The maximum number of chunks in flight in the proxy."""
 
 
-def carry(source: socket.socket, target: socket.socket, delay: float) -> None:
-    """Pass on what comes, each chunk after the delay, until the source ends."""
-    chunks: queue.Queue[tuple[float, bytes]] = queue.Queue(UNDER_WAY)
+def forward_with_delay(source: socket.socket, target: socket.socket, delay: float) -> None:
+    """Forward each chunk after `delay` seconds, until the source closes."""
+    chunks: queue.Queue[tuple[float, bytes]] = queue.Queue(MAX_CHUNKS_IN_FLIGHT)
 
     def write() -> None:
         with contextlib.suppress(OSError):
@@ -57,18 +57,18 @@ def carry(source: socket.socket, target: socket.socket, delay: float) -> None:
         chunks.put((time.monotonic() + delay, data))
 
 
-def serve_far(server: socket.socket, find: Callable[[], int], trip: float) -> None:
-    """Pass on all connections to another port, from which it takes so many seconds there and back."""
+def serve_delay_proxy(server: socket.socket, find: Callable[[], int], rtt: float) -> None:
+    """Proxy all connections to another port, adding an RTT of `rtt` seconds."""
     while True:
         near, _ = server.accept()
         there = socket.create_connection(("127.0.0.1", find()))
         for one, other in ((near, there), (there, near)):
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=carry, args=(one, other, trip / 2), daemon=True).start()
+            threading.Thread(target=forward_with_delay, args=(one, other, rtt / 2), daemon=True).start()
 
 
 def serve_file(server: socket.socket, file: Path) -> None:
-    """Give everybody this file by TLS."""
+    """Send the file over TLS to each client."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with tempfile.NamedTemporaryFile() as pem:
         pem.write(certificate(Ed25519Signer()))
@@ -82,7 +82,7 @@ def serve_file(server: socket.socket, file: Path) -> None:
 
 
 def fetch_bare(port: int, target: Path) -> float:
-    """The seconds that it takes to get the file from there, and to write and hash it."""
+    """Return the seconds needed to download, write and hash the file over plain TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     began, found = time.perf_counter(), hashlib.sha256()
@@ -96,29 +96,29 @@ def fetch_bare(port: int, target: Path) -> float:
     return time.perf_counter() - began
 
 
-def compare(folder: Path, file: Path, trip: float, rounds: int) -> list[tuple[float, float]]:
-    """The seconds of a bare connection and of a fetch, of each round."""
+def compare(folder: Path, file: Path, rtt: float, rounds: int) -> list[tuple[float, float]]:
+    """Return the seconds for plain TLS and for `fetch`, for each round."""
     servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
     plain, far_plain, far_peer = (int(server.getsockname()[1]) for server in servers)
-    giver = CalledPeer(advertise=f"127.0.0.1:{far_peer}")
+    uploader = CalledPeer(advertise=f"127.0.0.1:{far_peer}")
     others = [
         multiprocessing.Process(target=serve_file, args=(servers[0], file)),
-        multiprocessing.Process(target=serve_far, args=(servers[1], lambda: plain, trip)),
-        multiprocessing.Process(target=serve_far, args=(servers[2], lambda: giver.port, trip)),
+        multiprocessing.Process(target=serve_delay_proxy, args=(servers[1], lambda: plain, rtt)),
+        multiprocessing.Process(target=serve_delay_proxy, args=(servers[2], lambda: uploader.port, rtt)),
     ]
     for each in others:
         each.start()
-    taker, found = CalledPeer(join=far_peer), list[tuple[float, float]]()
+    downloader, found = CalledPeer(join=far_peer), list[tuple[float, float]]()
     try:
-        said, _ = giver.call("share", str(file))
+        descriptor, _ = uploader.call("share", str(file))
         for number in range(rounds):
             alone = fetch_bare(far_plain, folder / "bare")
-            _, seconds = taker.call("fetch", said, str(folder / f"copy{number}"))
+            _, seconds = downloader.call("fetch", descriptor, str(folder / f"copy{number}"))
             found.append((alone, seconds))
-            taker.call("unshare", said)
+            downloader.call("unshare", descriptor)
             (folder / f"copy{number}").unlink()
     finally:
-        for peer in (giver, taker):
+        for peer in (uploader, downloader):
             peer.stop()
         for each in others:
             each.kill()
@@ -129,22 +129,24 @@ def compare(folder: Path, file: Path, trip: float, rounds: int) -> list[tuple[fl
 def main() -> None:
     """Print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--size", type=int, default=40, help="MB of the file [default: 40]")
-    parser.add_argument("--trips", type=int, nargs="+", default=[20, 150], help="ms there and back [default: 20 150]")
+    parser.add_argument("--size", type=int, default=40, help="file size in MB [default: 40]")
+    parser.add_argument(
+        "--trips", type=int, nargs="+", default=[20, 150], help="round-trip times in ms [default: 20 150]"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="[default: 3]")
     given = parser.parse_args()
     print(f"{given.size} MB; {machine()}\n")
-    print("| ms there and back | bare TLS, s | `fetch`, s | times as long |\n| --- | --- | --- | --- |", flush=True)
+    print("| RTT, ms | bare TLS, s | `fetch`, s | ratio |\n| --- | --- | --- | --- |", flush=True)
     with tempfile.TemporaryDirectory() as name:
         file = Path(name) / "file"
         with file.open("wb") as opened:
             for _ in range(given.size):
                 opened.write(os.urandom(10**6))
-        for trip in given.trips:
-            found = compare(Path(name), file, trip / 1000, given.rounds)
+        for rtt in given.trips:
+            found = compare(Path(name), file, rtt / 1000, given.rounds)
             alone, ours = (median(each) for each in zip(*found, strict=True))
             ratio = median(fetched / bare for bare, fetched in found)
-            print(f"| {trip} | {alone:.1f} | {ours:.1f} | {ratio:.1f} |", flush=True)
+            print(f"| {rtt} | {alone:.1f} | {ours:.1f} | {ratio:.1f} |", flush=True)
 
 
 if __name__ == "__main__":

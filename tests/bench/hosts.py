@@ -1,10 +1,11 @@
-"""The rest of a small network in one process: others join it, and it talks when it is told so.
+"""Runs the rest of a small network in one process, and publishes on command.
 
     python tests/bench/hosts.py ours PEERS
     python tests/bench/hosts.py tls
-    python tests/bench/hosts.py nats PORT        a client that talks by the NATS server at this port
+    python tests/bench/hosts.py nats PORT        publish through the NATS server at this port
 
-Answers are JSON lines (`workers.py`): the port, and that all was said. Ours says so once all peers have it.
+It reports its port and the end of publishing as JSON lines (see `workers.py`). With `ours`, publishing ends when all
+peers have the messages.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from twisted.internet.defer import Deferred
 
-from tests.bench.workers import bursts, obey, say
+from tests.bench.workers import bursts, respond, serve_commands
 
 TEXT = "x" * 100
 BURST = 100
-"""Messages that are said in one turn."""
+"""The number of messages published per turn."""
 
 
 def ours(peers: int) -> None:
-    """So many peers, which know one another before anybody else comes."""
+    """Run `peers` peers, and report the port once all have joined."""
     from twisted.internet import reactor
     from twisted.internet.defer import gatherResults
 
@@ -41,19 +42,19 @@ def ours(peers: int) -> None:
         node.startService()
 
     async def talk(count: int) -> None:
-        said = [""]
+        ids = [""]
         async for numbers in bursts(clock, count, BURST, 0):
-            said = await nodes[-1].broadcast_all([TEXT for _ in numbers])
-        await nodes[-1].who_has(said[-1], timeout=None)
-        say(talk=True)
+            ids = await nodes[-1].broadcast_all([TEXT for _ in numbers])
+        await nodes[-1].who_has(ids[-1], timeout=None)
+        respond(talk=True)
 
-    obey({"talk": lambda command: Deferred.fromCoroutine(talk(command["count"]))}, clock.stop)
-    gatherResults([node.when_ready() for node in nodes]).addCallback(lambda _: say(port=genesis.port))
+    serve_commands({"talk": lambda command: Deferred.fromCoroutine(talk(command["count"]))}, clock.stop)
+    gatherResults([node.when_ready() for node in nodes]).addCallback(lambda _: respond(port=genesis.port))
     clock.run()
 
 
 def tls() -> None:
-    """Lines to everybody who connects."""
+    """Run a TLS server that sends lines to every client."""
     from twisted.internet import reactor, ssl
     from twisted.internet.protocol import Factory, Protocol
 
@@ -68,28 +69,28 @@ def tls() -> None:
     def talk(command: dict[str, Any]) -> None:
         for link in links:
             link.write(b"%b\n" % TEXT.encode() * command["count"])
-        say(talk=True)
+        respond(talk=True)
 
     key = ssl.KeyPair.generate(size=2048)
     certificate = key.selfSignedCert(1, CN="bench")
     port = clock.listenSSL(0, Factory.forProtocol(Link), certificate.options(), interface="127.0.0.1")
-    obey({"talk": talk}, clock.stop)
-    say(port=port.getHost().port)
+    serve_commands({"talk": talk}, clock.stop)
+    respond(port=port.getHost().port)
     clock.run()
 
 
 async def nats(port: int) -> None:
-    """A client that publishes."""
+    """Run a publishing NATS client."""
     from nats import connect
 
     client = await connect(f"nats://127.0.0.1:{port}")
-    say(port=port)
+    respond(port=port)
     while line := await asyncio.to_thread(sys.stdin.readline):
         for _ in range(0, json.loads(line)["count"], BURST):
             for _ in range(BURST):
                 await client.publish("all", TEXT.encode())
             await client.flush()
-        say(talk=True)
+        respond(talk=True)
 
 
 if __name__ == "__main__":

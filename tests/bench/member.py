@@ -1,9 +1,8 @@
-"""The smallest program of each system that takes part in a network, as its user would write it.
+"""A minimal, idiomatic client program for each system, measured by `footprint.py`.
 
     python tests/bench/member.py network|tls|nats PORT COUNT
 
-It says `joined` once it is there, and `heard` after so many messages. It imports nothing but what such a program needs:
-`footprint.py` measures what it takes.
+It prints `joined` when it is connected, and `heard` after COUNT messages. It imports only what such a program needs.
 """
 
 from __future__ import annotations
@@ -11,24 +10,24 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-Heard = Callable[[], None]
+MessageCallback = Callable[[], None]
 
 
-def network(port: int, heard: Heard) -> None:
-    """Ours, as in the README."""
+def network(port: int, on_message: MessageCallback) -> None:
+    """Run a peer as shown in the README."""
     import threading
 
     from twisted_p2p import Network
 
     with Network() as peer:
-        peer.on_message(lambda message: heard())
+        peer.on_message(lambda message: on_message())
         peer.join_network("127.0.0.1", port)
         print("joined", flush=True)
         threading.Event().wait()
 
 
-def tls(port: int, heard: Heard) -> None:
-    """Lines over one TLS connection of Twisted, and no protocol."""
+def tls(port: int, on_message: MessageCallback) -> None:
+    """Receive lines over one Twisted TLS connection, without a protocol."""
     from twisted.internet import reactor, ssl
     from twisted.internet.protocol import ClientFactory
     from twisted.protocols.basic import LineOnlyReceiver
@@ -37,23 +36,23 @@ def tls(port: int, heard: Heard) -> None:
         delimiter = b"\n"
 
         def lineReceived(self, line: bytes) -> None:
-            if line == b"welcome":  # the handshake is over
+            if line == b"welcome":  # the handshake is complete
                 print("joined", flush=True)
             else:
-                heard()
+                on_message()
 
     reactor.connectSSL("127.0.0.1", port, ClientFactory.forProtocol(Lines), ssl.CertificateOptions())
     reactor.run()
 
 
-def nats(port: int, heard: Heard) -> None:
-    """A client of a NATS server."""
+def nats(port: int, on_message: MessageCallback) -> None:
+    """Run a NATS client."""
     import asyncio
 
     import nats
 
     async def took(message: object) -> None:
-        heard()
+        on_message()
 
     async def live() -> None:
         client = await nats.connect(f"nats://127.0.0.1:{port}")
@@ -66,16 +65,16 @@ def nats(port: int, heard: Heard) -> None:
 
 
 def main(system: str, port: int, count: int) -> None:
-    """Take part until the process is killed."""
+    """Receive messages until the process is killed."""
     left = count
 
-    def heard() -> None:
+    def on_message() -> None:
         nonlocal left
         left -= 1
         if not left:
             print("heard", flush=True)
 
-    {"network": network, "tls": tls, "nats": nats}[system](port, heard)
+    {"network": network, "tls": tls, "nats": nats}[system](port, on_message)
 
 
 if __name__ == "__main__":

@@ -1,19 +1,18 @@
-"""Coming back: how long a start takes against the size of the log, and what it costs to catch up.
+"""Benchmark start-up time against log size, and the cost of catching up after downtime.
 
     python tests/bench/restart.py [--start 10000 100000 1000000] [--behind 100000] [--bundle 1 64] [--rounds 3]
                                   [--synchronous normal] [--folder DIR] [--json]
 
-Start: a peer with so many messages in its log is started as a process, beside one other that is level with it. Seconds
-until it listens, and until it is in the network again; "killed" after a kill -9. "dropping": its retention is then so
-low that half of its log is too much; the longest turn while that is dropped, and how long it takes.
+Start: a peer with `--start` messages in its log starts as a process, next to one peer that is in sync with it. The
+figures are the seconds until it listens and until it has rejoined; "killed" is the same after kill -9. For "dropping",
+the retention is lowered to half of the log, and the figures are the longest turn and the total time of the eviction.
 
-Catch-up: three peers; one comes back that lacks so many messages, another one holds them, and the third broadcasts 20
-messages a second all the time. Delays are those of what the third one sends after the first one was back. Core-seconds
-are those of the one that catches up, and of all three. Memory is in MiB: proportional set size before and after, and
-the most that was ever resident.
+Catch-up: one of three peers returns and lacks `--behind` messages. The second holds them, and the third broadcasts 20
+messages a second throughout. Delays are those of the third peer's messages after the first has returned. Core-seconds
+are given for the returning peer and for all three. Memory is in MiB: the PSS before and after, and the peak RSS.
 
-A turn is what the reactor does between two waits for events; the longest one, in wall time and in CPU of its own.
-All bundles are signed, as they would be. Linux only. `--bundle`: messages of 100 bytes in a bundle.
+A turn is the reactor's work between two polls; the longest is reported in wall time and CPU time. All bundles are
+signed. `--bundle` is the number of 100-byte messages per bundle. Linux only.
 """
 
 from __future__ import annotations
@@ -35,11 +34,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import attrs
 
 from tests.bench.meters import machine
-from tests.bench.workers import Probe, Worker, obey, say
+from tests.bench.workers import TurnProbe, Worker, respond, serve_commands
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import bundle_bytes, bundle_line
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.store.log.sqlitelog import SqliteLog
@@ -52,11 +51,11 @@ RATE = 20.0
 Bundle = tuple[Stream, int, bytes]
 
 
-# --- in the process of a peer
+# --- worker process
 
 
 class Ledger:
-    """What the application of a peer was handed: every message once, in order? `origin`: whose delays count."""
+    """Checks that the application receives every message once and in order, and records the live latency."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
@@ -65,8 +64,8 @@ class Ledger:
         self.since, self.delay = 0.0, 0.0
         self.wanted = -1
 
-    def took(self, messages: list[Any]) -> None:
-        """Check them."""
+    def on_messages(self, messages: list[Any]) -> None:
+        """Check and count delivered messages."""
         now = self._seconds()
         for message in messages:
             stream, number = (message.origin, message.epoch), int(message.id[48:], 16)
@@ -80,11 +79,11 @@ class Ledger:
                     self.delay = max(self.delay, now - message.time)
         if 0 <= self.wanted <= self.old:
             self.wanted = -1
-            say(caught_up=time.monotonic(), cpu=time.process_time())
+            respond(caught_up=time.monotonic(), cpu=time.process_time())
 
 
 def timed_commits(spent: dict[str, float]) -> None:
-    """Note what commits take."""
+    """Patch the log to record the longest commit."""
     commit = SqliteLog.commit
 
     @functools.wraps(commit)
@@ -97,7 +96,7 @@ def timed_commits(spent: dict[str, float]) -> None:
 
 
 def work(options: argparse.Namespace) -> None:
-    """One peer: commands come on standard input, answers go to standard output."""
+    """Run one peer, which reads commands from stdin and writes responses to stdout."""
     from twisted.internet import reactor as any_reactor
     from twisted.internet.task import LoopingCall
 
@@ -117,71 +116,76 @@ def work(options: argparse.Namespace) -> None:
         synchronous=options.synchronous.upper(),
     )
     ledger = Ledger(reactor.seconds)
-    node.on_messages(ledger.took)
-    node.on_gap(lambda gap: say(gap=str(gap)))
+    node.on_messages(ledger.on_messages)
+    node.on_gap(lambda gap: respond(gap=str(gap)))
     talk = LoopingCall(lambda: node.broadcast("x" * 100))
 
     def expect(command: dict[str, Any]) -> None:
         ledger.wanted = command["count"]
-        ledger.took([])
-        say(expect=True)
+        ledger.on_messages([])
+        respond(expect=True)
 
     def begin(command: dict[str, Any]) -> None:
         probe.reset()
         spent["commit_ms"] = 0.0
         ledger.since = reactor.seconds()
-        say(begin=True, cpu=time.process_time())
+        respond(begin=True, cpu=time.process_time())
 
     def tell(command: dict[str, Any]) -> None:
         found = {"live": ledger.live, "old": ledger.old, "wrong": ledger.wrong, "delay_ms": ledger.delay * 1e3}
-        say(tell=True, cpu=time.process_time(), held=len(node.shell.message_log), **found, **spent, **probe.said())
+        respond(
+            tell=True, cpu=time.process_time(), held=len(node.shell.message_log), **found, **spent, **probe.results()
+        )
 
-    orders: dict[str, Callable[[dict[str, Any]], object]] = {
+    handlers: dict[str, Callable[[dict[str, Any]], object]] = {
         "expect": expect,
         "begin": begin,
         "tell": tell,
         "talk": lambda command: talk.start(1 / RATE),
-        "hush": lambda command: (talk.stop(), say(hush=True)),
+        "hush": lambda command: (talk.stop(), respond(hush=True)),
         "leave": lambda command: node.stopService().addBoth(lambda _: reactor.stop()),
     }
-    probe = Probe(reactor)
-    obey(orders, lambda: reactor.running and reactor.stop())
+    probe = TurnProbe(reactor)
+    serve_commands(handlers, lambda: reactor.running and reactor.stop())
     node.startService()
-    say(listens=time.monotonic(), port=node.port)
-    node.when_ready().addCallback(lambda _: say(ready=time.monotonic(), cpu=time.process_time()))
+    respond(listens=time.monotonic(), port=node.port)
+    node.when_ready().addCallback(lambda _: respond(ready=time.monotonic(), cpu=time.process_time()))
     reactor.run()
 
 
-# --- outside
+# --- controlling process
 
 
 class Peer:
-    """A peer with a data directory, that can be started again and again at the same port."""
+    """A peer with a data directory, which can be restarted on the same port."""
 
     def __init__(self, folder: Path, synchronous: str) -> None:
         self.folder, self._synchronous, self._port = folder, synchronous, 0
         self.worker: Worker
 
     def start(self, *join: Peer, keep: int = -1) -> dict[str, float]:
-        """Start it; seconds until it listens, and until it is in the network."""
+        """Start the peer, and return the seconds until it listens and until it has joined."""
         words = ["--work", "--data-dir", self.folder, "--synchronous", self._synchronous, "--port", self._port]
         ports = [peer._port for peer in join]
         self.worker = Worker(__file__, *words, "--keep", keep, *(["--join", *ports] if ports else []))
-        listens = self.worker.hear("listens")
+        listens = self.worker.receive("listens")
         self._port = listens["port"]
-        ready = self.worker.hear("ready")
+        ready = self.worker.receive("ready")
         began = self.worker.began
         return {"listens_s": listens["listens"] - began, "ready_s": ready["ready"] - began, "cpu_s": ready["cpu"]}
 
     def leave(self) -> None:
-        """Stop it as a user does."""
-        self.worker.tell(do="leave")
+        """Stop the peer gracefully."""
+        self.worker.send(do="leave")
         self.worker.process.wait(30)
 
 
 def bundles(count: int, size: int) -> Iterator[Bundle]:
-    """So many messages, by some origins in turn, signed; `size` to a bundle."""
-    signers, encoders = [Ed25519Signer() for _ in range(ORIGINS)], [Encoder(1 << 20, 1 << 20) for _ in range(ORIGINS)]
+    """Yield signed bundles of `size` messages from several origins in rotation, for `count` messages in total."""
+    signers, encoders = (
+        [Ed25519Signer() for _ in range(ORIGINS)],
+        [MessageEncoder(1 << 20, 1 << 20) for _ in range(ORIGINS)],
+    )
     text, made, seq = "x" * 100, 0, 0
     while made < count:
         seq += 1
@@ -195,7 +199,7 @@ def bundles(count: int, size: int) -> Iterator[Bundle]:
 
 
 def fill(holder: Path, knows: list[Path], count: int, size: int) -> float:
-    """Have them in the log of a peer that does not run, and their positions in those of others; bytes a message."""
+    """Write messages to a stopped peer's log, and their positions to those in `knows`. Return bytes per message."""
     folder = DataDir.open(holder)
     log = folder.log(ENDLESS, "OFF")
     log.load()
@@ -221,7 +225,7 @@ def fill(holder: Path, knows: list[Path], count: int, size: int) -> float:
 
 
 def network(folder: Path, names: str, synchronous: str) -> list[Peer]:
-    """Peers that have met, and do not run."""
+    """Return stopped peers that have formed a network."""
     peers = [Peer(folder / name, synchronous) for name in names]
     for number, peer in enumerate(peers):
         peer.start(*peers[:1] if number else ())
@@ -232,7 +236,7 @@ def network(folder: Path, names: str, synchronous: str) -> list[Peer]:
 
 
 def starting(folder: Path, count: int, size: int, options: argparse.Namespace) -> dict[str, Any]:
-    """A start with so much in the log."""
+    """Measure start-up with `count` messages in the log."""
     other, peer = network(folder, "ab", options.synchronous)
     found: dict[str, Any] = {"messages": count, "a_bundle": size}
     found["disk_bytes"] = fill(peer.folder, [other.folder], count, size) if count else 0.0
@@ -249,60 +253,60 @@ def starting(folder: Path, count: int, size: int, options: argparse.Namespace) -
     keep = count // size // 2
     begin = time.monotonic()
     peer.start(other, keep=keep)
-    while (said := peer.worker.ask(do="tell"))["held"] > keep:
+    while (report := peer.worker.ask(do="tell"))["held"] > keep:
         time.sleep(0.2)
     found["dropping_s"] = time.monotonic() - begin
-    found["dropping_turn_ms"], found["dropping_turn_cpu_ms"] = said["turn_ms"], said["turn_cpu_ms"]
+    found["dropping_turn_ms"], found["dropping_turn_cpu_ms"] = report["turn_ms"], report["turn_cpu_ms"]
     peer.leave()
     other.leave()
     return found
 
 
 def catching_up(folder: Path, count: int, size: int, options: argparse.Namespace) -> dict[str, Any]:
-    """One that comes back, one that serves, one that talks."""
-    talker, server, late = network(folder, "abc", options.synchronous)
-    fill(server.folder, [talker.folder], count, size)
-    talker.start()
-    server.start(talker)
-    running = {"talker": talker, "server": server}
-    talker.worker.tell(do="talk")
+    """Measure catch-up with a returning peer, a serving peer and a publisher."""
+    publisher, server, late = network(folder, "abc", options.synchronous)
+    fill(server.folder, [publisher.folder], count, size)
+    publisher.start()
+    server.start(publisher)
+    running = {"talker": publisher, "server": server}
+    publisher.worker.send(do="talk")
     time.sleep(2)
     cpu = {name: peer.worker.ask(do="begin")["cpu"] for name, peer in running.items()}
     memory = {name: peer.worker.memory()["pss_mib"] for name, peer in running.items()}
     running["late"] = late
-    begun = late.start(talker)
+    begun = late.start(publisher)
     cpu["late"] = late.worker.ask(do="begin")["cpu"]
     memory["late"] = late.worker.memory()["pss_mib"]
     late.worker.ask(do="expect", count=count)
-    seconds = late.worker.hear("caught_up")["caught_up"] - late.worker.began - begun["listens_s"]
+    seconds = late.worker.receive("caught_up")["caught_up"] - late.worker.began - begun["listens_s"]
     used = {name: peer.worker.ask(do="tell")["cpu"] - cpu[name] for name, peer in running.items()}
     used["late"] = late.worker.ask(do="tell")["cpu"] - begun["cpu_s"]
     time.sleep(2)
-    talker.worker.ask(do="hush")
+    publisher.worker.ask(do="hush")
     time.sleep(2)
-    said = {name: peer.worker.ask(do="tell") for name, peer in running.items()}
+    report = {name: peer.worker.ask(do="tell") for name, peer in running.items()}
     found: dict[str, Any] = {"messages": count, "a_bundle": size, "seconds": seconds, "a_second": count / seconds}
     per = 500_000 / count
     found["core_s_per_500000"], found["core_s_all"] = used["late"] * per, sum(used.values()) * per
     found["core_s_server"] = used["server"] * per
-    found["lost"] = count - said["late"]["old"] + said["server"]["live"] - said["late"]["live"]
-    found["wrong"] = said["late"]["wrong"] + said["server"]["wrong"]
-    found["live_at_server"], found["live_at_late"] = said["server"]["live"], said["late"]["live"]
+    found["lost"] = count - report["late"]["old"] + report["server"]["live"] - report["late"]["live"]
+    found["wrong"] = report["late"]["wrong"] + report["server"]["wrong"]
+    found["live_at_server"], found["live_at_late"] = report["server"]["live"], report["late"]["live"]
     for name, peer in running.items():
         if name != "talker":
-            found[f"{name}_delay_ms"] = said[name]["delay_ms"]
+            found[f"{name}_delay_ms"] = report[name]["delay_ms"]
         for key in ("turn_ms", "turn_cpu_ms", "turns_over_50_ms", "commit_ms"):
-            found[f"{name}_{key}"] = said[name][key]
+            found[f"{name}_{key}"] = report[name][key]
         after = peer.worker.memory()
         found[f"{name}_pss_before"], found[f"{name}_pss_after"] = memory[name], after["pss_mib"]
         found[f"{name}_peak"] = after["peak_mib"]
-    for peer in (late, server, talker):
+    for peer in (late, server, publisher):
         peer.leave()
     return found
 
 
 def show(rows: list[dict[str, Any]]) -> None:
-    """A column for each of them."""
+    """Print the results, one column per run."""
     for key in rows[0]:
         cells = [f"{row[key]:,.4g}" if isinstance(row[key], float) else f"{row[key]:,}" for row in rows]
         print(f"{key:>26}" + "".join(f"{cell:>12}" for cell in cells), flush=True)
@@ -310,14 +314,14 @@ def show(rows: list[dict[str, Any]]) -> None:
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--start", type=int, nargs="*", default=[10_000, 100_000, 1_000_000], metavar="MESSAGES")
     parser.add_argument("--behind", type=int, nargs="*", default=[100_000], metavar="MESSAGES")
     parser.add_argument("--bundle", type=int, nargs="+", default=[1, 64], metavar="MESSAGES")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--synchronous", choices=["off", "normal", "full"], default="normal")
-    parser.add_argument("--folder", help="for the data directories, on the disk to be measured")
+    parser.add_argument("--folder", help="parent of the data directories, on the disk to be measured")
     parser.add_argument("--json", action="store_true")
     for name in ("--work", "--data-dir"):
         parser.add_argument(name, help=argparse.SUPPRESS, **({"action": "store_true"} if name == "--work" else {}))

@@ -1,20 +1,20 @@
-"""Sizes that a network has to bear, on real sockets, with the default settings. Linux only.
+"""Check size limits on real sockets, with the default settings. Linux only.
 
     python tests/bench/sizes.py join [--records 5000]
     python tests/bench/sizes.py message [--peers 5]
     python tests/bench/sizes.py stopped-reader [--peers 6] [--seconds 120 | --until-failed] [--rate 200] [--size 8192]
 
-Each prints what it measured, and what is not as it should be; then it exits with 1.
+Each command prints its measurements and any failed expectations, and exits with 1 if there are any.
 
-`join`: a newcomer takes a directory of so many records, and as many positions, from one peer. The records are signed
-with real keys. Nobody lives at their addresses: the newcomer has to come by them before they are declared failed.
+`join`: a new peer receives a directory of `--records` records, and as many positions, from one peer. The records are
+signed with real keys. Their addresses are dead, so the transfer must finish before those peers are declared failed.
 
-`message`: the largest message that may be sent reaches everybody whole, once; one byte more is refused.
+`message`: a message of the maximum size reaches every peer intact and once, and one more byte is rejected.
 
-`stopped-reader`: one peer publishes steadily, one is stopped for a while and goes on. The others get everything in
-time, and keep nothing for the stopped one but their log; the stopped one catches up. Memory is the proportional set
-size. With --until-failed it goes on as soon as all others have declared it failed. What is published meanwhile has to
-fit into a log, 256 MiB.
+`stopped-reader`: one peer publishes steadily while another is suspended and then resumed. The other peers must receive
+everything on time, and buffer nothing for the suspended peer beyond their logs. The suspended peer must catch up.
+Memory is the PSS. With --until-failed, it resumes as soon as all others have declared it failed. The messages published
+in the meantime must fit in a log (256 MiB).
 """
 
 from __future__ import annotations
@@ -40,15 +40,15 @@ from twisted.internet.task import LoopingCall
 from tests.bench.meters import memory
 from tests.live.network import LiveNetwork
 from tests.live.processes import Peers, Process, TwistdPeer, wait_until
-from tests.live.talk import Publishing
+from tests.live.talk import LinePublisher
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.core.wire import Record, record_bytes
 from twisted_p2p.errors import MessageTooBig
 from twisted_p2p.net.link import LinkProtocol
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.nodes.messages import AROUND, Prepared
+from twisted_p2p.nodes.messages import GROUP_OVERHEAD, Prepared
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Signer
@@ -57,29 +57,29 @@ MIB = 2**20
 
 
 class Findings:
-    """What was measured, printed at once, and what is not as it should be."""
+    """Prints measurements immediately, and collects failed expectations."""
 
     def __init__(self) -> None:
         self.faults: list[str] = []
 
     def say(self, line: str) -> None:
-        """A line of figures."""
+        """Print a line of results."""
         print(line, flush=True)
 
     def expect(self, good: bool, fault: str) -> None:
-        """Note the fault unless all is well."""
+        """Record and print `fault` unless `good` is true."""
         if not good:
             self.faults.append(fault)
             print(f"NOT AS EXPECTED: {fault}", flush=True)
 
 
 def answer(**fields: object) -> None:
-    """What a worker tells its starter: one JSON object a line."""
+    """Send a response from a worker to its parent, as a JSON line."""
     print(json.dumps(fields), flush=True)
 
 
 def answers(worker: Process, count: int) -> list[dict[str, Any]]:
-    """The first answers of a worker, once there are so many."""
+    """Wait for a worker's first `count` responses, and return them."""
 
     def whole() -> list[str] | None:
         lines = worker.stdout.split("\n")[:-1]
@@ -89,7 +89,7 @@ def answers(worker: Process, count: int) -> list[dict[str, Any]]:
 
 
 def work(reactor: Any, line_received: Callable[[], object]) -> None:
-    """Run until standard input ends; each line on it asks for something."""
+    """Run the reactor until stdin closes, calling `line_received` for each line."""
     from twisted.internet.stdio import StandardIO
     from twisted.protocols.basic import LineOnlyReceiver
 
@@ -107,7 +107,7 @@ def work(reactor: Any, line_received: Callable[[], object]) -> None:
 
 
 def start_worker(peers: Peers, *arguments: str) -> Process:
-    """This script as a process of its own."""
+    """Start this script as a worker process."""
     return peers.process(sys.executable, __file__, *arguments, name=arguments[0])
 
 
@@ -115,19 +115,19 @@ def start_worker(peers: Peers, *arguments: str) -> Process:
 
 
 JOIN_ENTRY = 3 * 1024
-"""Bytes of memory that a newcomer may take for a record and a position."""
+"""The bytes of memory that the new peer may use per record and position."""
 JOIN_ALLOWANCE = 4 * MIB
-"""What it may take besides: a few pages at a time."""
+"""The additional memory that it may use, for a few pages at a time."""
 
 
-class Measured(PeerService):
-    """A peer that counts what it reads."""
+class CountingPeer(PeerService):
+    """A peer that counts the lines and bytes that it reads."""
 
     read = longest = lines = 0
 
     def __init__(self, reactor: Any, settings: Settings) -> None:
         super().__init__(reactor, settings)
-        received = self.connections.lines_received
+        received = self.connections.on_lines_received
 
         def count(link: LinkProtocol, lines: list[bytes]) -> None:
             self.lines += len(lines)
@@ -135,10 +135,10 @@ class Measured(PeerService):
             self.longest = max(self.longest, *map(len, lines))
             received(link, lines)
 
-        self.connections.lines_received = count  # type: ignore[method-assign]  # it goes on as usual
+        self.connections.on_lines_received = count  # type: ignore[method-assign]  # the wrapper calls the original
 
     def holds(self) -> dict[str, Any]:
-        """Its directory and its positions, and what it has read."""
+        """Return the directory, the positions and the read counters."""
         entries, positions = self.core.membership.entries, self.core.positions
         return {
             "records": {peer: entry.record.sig for peer, entry in entries.items()},
@@ -150,8 +150,8 @@ class Measured(PeerService):
         }
 
 
-class Lateness:
-    """How late the event loop comes to a call every 20 ms: how long it was busy with something else."""
+class LagMonitor:
+    """Measures event loop lag with a timer that fires every 20 ms."""
 
     INTERVAL = 0.02
 
@@ -163,7 +163,7 @@ class Lateness:
         loop.start(self.INTERVAL, now=False)
 
     def longest(self) -> float:
-        """The longest so far, in seconds; the time since the last call counts too."""
+        """Return the longest lag so far in seconds, including the time since the last call."""
         now = time.monotonic()
         self._longest = max(self._longest, now - self._last - self.INTERVAL)
         self._last = now
@@ -171,9 +171,9 @@ class Lateness:
 
 
 def resident(field: str) -> int:
-    """Bytes of resident memory of this process: VmRSS now, VmHWM at most.
+    """Return this process's resident memory in bytes: VmRSS for the current value, or VmHWM for the peak.
 
-    Not ru_maxrss: that of a new process begins with what its starter had.
+    ru_maxrss is unsuitable, because a new process inherits it from its parent.
     """
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith(f"{field}:"):
@@ -181,8 +181,8 @@ def resident(field: str) -> int:
     raise ValueError(f"no {field} in status")
 
 
-def strangers(count: int, port: int) -> list[Record]:
-    """Signed records of so many peers, all at one port of this machine."""
+def dead_peer_records(count: int, port: int) -> list[Record]:
+    """Return `count` signed records that all have the same local port."""
     now, records = int(time.time() * 1000), []
     for _ in range(count):
         signer = Ed25519Signer()
@@ -192,15 +192,15 @@ def strangers(count: int, port: int) -> list[Record]:
 
 
 def hold(count: int) -> None:
-    """The worker through which the other one joins: it knows so many peers, and a stream of each."""
+    """Run the seed worker, which knows `count` peers and one stream of each."""
     from twisted.internet import reactor
 
-    service = Measured(reactor, Settings(config=LAN))
+    service = CountingPeer(reactor, Settings(config=LAN))
     service.start()
-    # A port that is taken, and at which nobody listens: who dials it is refused at once.
+    # A bound port without a listener, so that dials are refused immediately.
     closed = socket.socket()
     closed.bind(("127.0.0.1", 0))
-    records = strangers(count, closed.getsockname()[1])
+    records = dead_peer_records(count, closed.getsockname()[1])
     assert service.core.membership.merge(records)
     for number, record in enumerate(records):
         service.core.positions.move((record.peer, record.incarnation), number + 2)
@@ -209,17 +209,17 @@ def hold(count: int) -> None:
 
 
 def take(port: int) -> None:
-    """The worker that joins: it tells how that went, and what it had at that moment."""
+    """Run the joining worker, which reports its measurements and state as soon as it is ready."""
     from twisted.internet import reactor
 
     clock: Any = reactor
-    service = Measured(reactor, Settings(config=LAN))
+    service = CountingPeer(reactor, Settings(config=LAN))
     service.start()
 
     def begin() -> None:
-        before, began, lateness = resident("VmRSS"), time.monotonic(), Lateness(reactor)
+        before, began, lateness = resident("VmRSS"), time.monotonic(), LagMonitor(reactor)
 
-        def told(what: Told) -> None:
+        def told(what: ApplicationEvent) -> None:
             if isinstance(what, Changed) and what.kind is Kind.READY:
                 figures = {"took": time.monotonic() - began, "stall": lateness.longest(), "peak": resident("VmHWM")}
                 answer(before=before, **figures, **service.holds())
@@ -232,7 +232,7 @@ def take(port: int) -> None:
 
 
 def join(peers: Peers, findings: Findings, records: int) -> None:
-    """A newcomer takes a large directory and as many positions."""
+    """Check that a new peer receives a large directory and as many positions."""
     holder = start_worker(peers, "hold", str(records))
     port = answers(holder, 1)[0]["port"]
     newcomer = start_worker(peers, "take", str(port))
@@ -244,26 +244,23 @@ def join(peers: Peers, findings: Findings, records: int) -> None:
     same = len(known & held["records"].items())
     level = sum(mine == theirs for mine, theirs in zip(streams, held["positions"], strict=False))
     grown, longest = found["peak"] - found["before"], max(found["longest"], held["longest"])
-    findings.say(f"join: {records} records and {records} streams, at one peer; one more joins through it")
+    findings.say(f"join: {records} records and {records} streams, at a seed peer, which a new peer joins")
     findings.say(f"  joined after {found['took']:.2f} s")
+    findings.say(f"  new peer's directory: {same} matching records, {found['alive']} alive; {level} matching positions")
     findings.say(
-        f"  the newcomer's directory: {same} records as the other has them, {found['alive']} of them alive;"
-        f" its positions: {level} the same"
-    )
-    findings.say(
-        f"  it read {found['lines']} lines, {found['read'] / MIB:.2f} MiB;"
-        f" the other read {held['lines']} lines, {held['read'] / MIB:.2f} MiB;"
+        f"  the new peer read {found['lines']} lines, {found['read'] / MIB:.2f} MiB;"
+        f" the seed read {held['lines']} lines, {held['read'] / MIB:.2f} MiB;"
         f" the longest line: {longest:,} bytes of {LAN.line_max:,}"
     )
     findings.say(
         f"  its memory: {found['before'] / MIB:.1f} MiB before, {found['peak'] / MIB:.1f} at most;"
-        f" its event loop stood still for {found['stall'] * 1000:.0f} ms at most"
+        f" maximum event loop lag {found['stall'] * 1000:.0f} ms"
     )
     whole = same == len(known) == len(held["records"]) == records + 2
     findings.expect(whole, f"the directory is not complete: {same} of {records + 2} records")
     findings.expect(streams == held["positions"] and len(streams) == records, "the positions are not the same")
-    findings.expect(longest < LAN.line_max, "a line as long as the limit allows, or longer")
-    findings.expect(found["stall"] < LAN.stall, f"it stood still for longer than {LAN.stall:g} s")
+    findings.expect(longest < LAN.line_max, "a line reached the length limit")
+    findings.expect(found["stall"] < LAN.stall, f"the event loop lag exceeded {LAN.stall:g} s")
     allowed = records * JOIN_ENTRY + JOIN_ALLOWANCE
     findings.expect(grown < allowed, f"its memory grew by {grown / MIB:.1f} MiB; {allowed / MIB:.1f} are allowed")
 
@@ -272,10 +269,10 @@ def join(peers: Peers, findings: Findings, records: int) -> None:
 
 
 def fit(node: Node, size: int) -> tuple[str, Prepared]:
-    """A text, and the message with it, which counts as `size` bytes.
+    """Return a text and its prepared message, which has exactly `size` bytes.
 
     Raises:
-        MessageTooBig: that is more than the limit.
+        MessageTooBig: `size` exceeds the limit.
     """
     special = '"\\\n\t\x7füß€🎉'
     noise = hashlib.shake_256(special.encode()).hexdigest(size)
@@ -284,7 +281,7 @@ def fit(node: Node, size: int) -> tuple[str, Prepared]:
 
 
 def publish(size: int) -> None:
-    """The worker that broadcasts one message of `size` bytes, and tries one that is a byte longer."""
+    """Run the worker that broadcasts a message of `size` bytes, and tries one that is a byte longer."""
     from twisted.internet import reactor
 
     node = Node(reactor, genesis=True)
@@ -308,7 +305,7 @@ def publish(size: int) -> None:
 
 
 def message(peers: Peers, findings: Findings, count: int) -> None:
-    """A message as large as may be, from a Node to `count` - 1 peers of twistd."""
+    """Check that a message of the maximum size goes from a Node to `count` - 1 twistd peers."""
     size = LAN.message_max
     publisher = start_worker(peers, "publish", str(size))
     address = f"127.0.0.1:{answers(publisher, 1)[0]['port']}"
@@ -320,22 +317,22 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
     def arrived() -> bool:
         return all(reader.find("message") for reader in readers)
 
-    # Repeats would come by other neighbours, and at the latest with a comparison.
+    # Duplicates would arrive through other neighbours, at the latest during anti-entropy.
     try:
-        wait_until(arrived, "the message at all", 30)
+        wait_until(arrived, "the message at every peer", 30)
         time.sleep(2 * LAN.graft_timeout)
     except AssertionError as error:
         findings.expect(False, str(error))
-    heard = [reader.find("message") for reader in readers]
+    received = [reader.find("message") for reader in readers]
     findings.say(f"message: {said['size']:,} bytes as JSON, from one of {count} peers to the others")
-    findings.say(f"  arrived at {sum(map(bool, heard))}, in all {sum(map(len, heard))} times")
-    latest = max((event["at"] for events in heard for event in events), default=said["sent"])
-    findings.say(f"  at the last one after {(latest - said['sent']) * 1000:.0f} ms")
+    findings.say(f"  arrived at {sum(map(bool, received))} peers, {sum(map(len, received))} deliveries in total")
+    latest = max((event["at"] for events in received for event in events), default=said["sent"])
+    findings.say(f"  reached the last peer after {(latest - said['sent']) * 1000:.0f} ms")
     findings.say(f"  one byte more: {said['refusal'] or 'not refused'}")
-    findings.expect(said["size"] == size, f"it has not {size:,} bytes")
-    findings.expect(all(len(events) == 1 for events in heard), "not everybody got it once")
-    whole = all(event["message"] == said["text"] for events in heard for event in events)
-    findings.expect(whole, "somebody got something else")
+    findings.expect(said["size"] == size, f"the message size is not {size:,} bytes")
+    findings.expect(all(len(events) == 1 for events in received), "not every peer received the message exactly once")
+    whole = all(event["message"] == said["text"] for events in received for event in events)
+    findings.expect(whole, "a peer received different content")
     findings.expect(f"{size + 1} bytes" in said["refusal"], "one byte more is not refused, or the error is not clear")
 
 
@@ -343,65 +340,65 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
 
 
 WARM_UP = 3.0
-"""Seconds of publishing before the reader is stopped: links and buffers are then what they will be."""
+"""Seconds of publishing before the reader is suspended, so that links and buffers reach a steady state."""
 ALLOWANCE = 8 * MIB
-"""What the memory of a peer may grow by beside its log: buffers of links and of the --events file, and noise."""
-MESSAGE = AROUND
-"""Bytes of a message in a log beside its text, where nothing else is broadcast in that millisecond."""
+"""The allowed memory growth beyond the log: link buffers, the --events buffer, and noise."""
+MESSAGE = GROUP_OVERHEAD
+"""The log overhead in bytes per message, if no other message is broadcast in the same millisecond."""
 BUNDLE = 500
-"""Bytes of a bundle in a log beside its messages: ids, a signature, names, and the objects that hold it."""
-HOLES, HOLES_PUBLISHER = 1.25, 2.0
-"""Memory that a byte of a log may take: between the bundles lies what their coming, or making, took for a moment."""
-LATE = 2.5
-"""Seconds within which a message is at everybody who is not stopped: that a link is dead shows after more."""
-LEVEL = 1.0
-"""Who gets messages younger than this has caught up."""
+"""The log overhead in bytes per bundle: ids, a signature, field names, and Python objects."""
+FRAGMENTATION, PUBLISHER_FRAGMENTATION = 1.25, 2.0
+"""The allowed memory per byte of log, because temporary allocations between the bundles fragment the heap."""
+MAX_LATENCY = 2.5
+"""The maximum latency in seconds to the running peers. Detecting a dead link takes longer than this."""
+CAUGHT_UP_AGE = 1.0
+"""A peer has caught up when it receives messages younger than this, in seconds."""
 SLOWER = 5
-"""On a slow machine there are more seconds in both: so many times what messages took before the reader was stopped."""
+"""On a slow machine, both limits grow by this multiple of the latency before the reader was suspended."""
 CATCH_UP = 60.0
-"""Seconds in which the reader must have done so."""
+"""The seconds within which the reader must catch up."""
 EARLIEST, LATEST = LAN.handshake_timeout + LAN.suspicion_timeout, 30.0
-"""Seconds after which the stopped one may, and must, have been declared failed."""
+"""The earliest and latest time, in seconds, at which the suspended peer is declared failed."""
 
 
 @attrs.define
-class Watched:
-    """A peer, the numbered messages that it was told, and the memory that it had."""
+class MonitoredPeer:
+    """A peer, with the numbered messages that it has received and its memory samples."""
 
     peer: TwistdPeer
-    heard: list[tuple[int, float, float]] = attrs.field(factory=list)
-    """Number, when it came, and how old it was then."""
+    received: list[tuple[int, float, float]] = attrs.field(factory=list)
+    """The number, arrival time and age of each message."""
     memory: list[float] = attrs.field(factory=list)
-    """In MiB; the first was taken when the reader was stopped."""
+    """Samples in MiB. The first is taken when the reader is suspended."""
     over: float = 0.0
-    """MiB by which it was at most above what its log explains."""
+    """The peak memory beyond what the log accounts for, in MiB."""
     bundles: int = 0
-    """How many the messages came in."""
+    """The number of bundles that carried the messages."""
     _read: int = 0
 
-    def look(self) -> None:
-        """Take in what has happened. The texts are dropped: they would fill our own memory."""
+    def poll_events(self) -> None:
+        """Process new events, discarding the message texts to save memory in this process."""
         events = self.peer.events
         for event in itertools.islice(events, self._read, None):
             if event["event"] == "message":
                 number = event["message"] = int(event["message"].partition(" ")[0])
-                self.heard.append((number, event["at"], event["at"] - event["time"]))
+                self.received.append((number, event["at"], event["at"] - event["time"]))
                 self.bundles = event["seq"]
         self._read = len(events)
 
-    def weigh(self, logged: float) -> None:
-        """Take its memory; its log explains so many MiB more than the first time."""
+    def sample_memory(self, logged: float) -> None:
+        """Sample the peer's memory. Its log accounts for `logged` MiB of growth since the first sample."""
         self.memory.append(memory(self.peer.popen.pid))
         self.over = max(self.over, self.memory[-1] - self.memory[0] - logged)
 
     def has(self, number: int) -> bool:
-        """Whether this message has come."""
-        self.look()
-        return bool(self.heard) and self.heard[-1][0] == number
+        """Return whether `number` is the last message received."""
+        self.poll_events()
+        return bool(self.received) and self.received[-1][0] == number
 
 
 class StoppedReader:
-    """The network of `stopped-reader`: one publishes, the last one is the reader that is stopped."""
+    """The `stopped-reader` scenario. The first peer publishes, and the last peer is suspended."""
 
     def __init__(self, network: LiveNetwork, findings: Findings, peers: int, rate: float, size: int) -> None:
         genesis = network.start("--genesis", "--port", "0")
@@ -409,87 +406,87 @@ class StoppedReader:
             network.start("--join", genesis.address, "--no-console")
         network.wait_settled()
         self.network, self.findings, self.size = network, findings, size
-        self.watched = [Watched(peer) for peer in network.alive]
+        self.watched = [MonitoredPeer(peer) for peer in network.alive]
         self.readers, self.stopped = self.watched[1:-1], self.watched[-1]
-        self.publishing = Publishing(genesis, rate, size)
+        self.publishing = LinePublisher(genesis, rate, size)
         self.logged = 0.0
-        """MiB that each log has taken in since the reader was stopped."""
+        """The MiB added to each log since the reader was suspended."""
         self._said = self._bundles = 0
-        self._late, self._level = LATE, LEVEL
+        self._late, self._level = MAX_LATENCY, CAUGHT_UP_AGE
 
-    def weigh(self) -> None:
-        """Take the memory of all. Their logs have taken in what was published since the first time, up to a bound."""
-        messages, bundles = self.publishing.said - self._said, self.readers[0].bundles - self._bundles
+    def sample_memory(self) -> None:
+        """Sample every peer's memory, allowing for the log growth up to the retention limit."""
+        messages, bundles = self.publishing.sent - self._said, self.readers[0].bundles - self._bundles
         logged = min(messages * (self.size + MESSAGE) + bundles * BUNDLE, LAN.retention_bytes) / MIB
         self.logged = logged
         for each in self.watched:
-            each.weigh(logged * (HOLES_PUBLISHER if each is self.watched[0] else HOLES))
+            each.sample_memory(logged * (PUBLISHER_FRAGMENTATION if each is self.watched[0] else FRAGMENTATION))
 
-    def spend(self, done: Callable[[], bool], what: str, timeout: float) -> None:
-        """Watch all until something has happened."""
+    def monitor_until(self, done: Callable[[], bool], what: str, timeout: float) -> None:
+        """Monitor all peers until `done` returns True."""
         end = time.monotonic() + timeout
         while not done():
             assert time.monotonic() < end, f"not within {timeout:g} s: {what}"
             time.sleep(0.5)
             for each in self.watched:
-                each.look()
-            self.weigh()
+                each.poll_events()
+            self.sample_memory()
 
     def declared(self, event: str) -> bool:
-        """Whether everybody else has told this of the stopped one."""
+        """Return whether every other peer has reported `event` for the suspended peer."""
         others = self.watched[:-1]
         return all(each.peer.find(event, peer=self.stopped.peer.peer) for each in others)
 
     def play(self, seconds: float, until_failed: bool) -> None:
-        """Stop the reader, let it go on, and wait until everybody has everything."""
+        """Suspend and resume the reader, and wait until every peer has every message."""
         self.publishing.start()
         try:
             time.sleep(WARM_UP)
             begin = self._stop()
             if until_failed:
-                self.spend(lambda: self.declared("failed"), "the stopped reader declared failed", 60)
+                self.monitor_until(lambda: self.declared("failed"), "the stopped reader declared failed", 60)
             else:
-                self.spend(lambda: time.time() >= begin + seconds, "the end of the pause", seconds + 60)
-            went_on, failed = time.time(), self.declared("failed")
+                self.monitor_until(lambda: time.time() >= begin + seconds, "the end of the pause", seconds + 60)
+            resumed_at, failed = time.time(), self.declared("failed")
             self.stopped.peer.send_signal(signal.SIGCONT)
-            self._expect_within(CATCH_UP, lambda: bool(self._level_after(went_on)), "the reader caught up")
+            self._expect_within(CATCH_UP, lambda: bool(self._level_after(resumed_at)), "the reader caught up")
         finally:
             self.publishing.end()
-        self._expect_within(CATCH_UP, self._all_there, "the last message at all, and all in every directory")
-        self.report(begin, went_on, failed)
+        self._expect_within(CATCH_UP, self._all_there, "the last message at every peer, and complete directories")
+        self.report(begin, resumed_at, failed)
 
     def _stop(self) -> float:
-        """Stop the reader; when that was."""
+        """Suspend the reader, and return the time."""
         for each in self.readers:
-            each.look()
-        slower = SLOWER * max(age for each in self.readers for _, _, age in each.heard)
-        self._late, self._level = LATE + slower, LEVEL + slower
-        self._said, self._bundles = self.publishing.said, self.readers[0].bundles
+            each.poll_events()
+        slower = SLOWER * max(age for each in self.readers for _, _, age in each.received)
+        self._late, self._level = MAX_LATENCY + slower, CAUGHT_UP_AGE + slower
+        self._said, self._bundles = self.publishing.sent, self.readers[0].bundles
         self.stopped.peer.send_signal(signal.SIGSTOP)
         begin = time.time()
-        self.weigh()
+        self.sample_memory()
         return begin
 
     def _expect_within(self, timeout: float, done: Callable[[], bool], what: str) -> None:
         try:
-            self.spend(done, what, timeout)
+            self.monitor_until(done, what, timeout)
         except AssertionError as error:
             self.findings.expect(False, str(error))
 
-    def _level_after(self, went_on: float) -> list[float]:
-        """When the stopped one got what had only just been said, in seconds since it went on."""
-        self.stopped.look()
-        return [at - went_on for _, at, age in self.stopped.heard if at >= went_on and age < self._level]
+    def _level_after(self, resumed_at: float) -> list[float]:
+        """Return the seconds after its resumption at which the suspended peer received fresh messages."""
+        self.stopped.poll_events()
+        return [at - resumed_at for _, at, age in self.stopped.received if at >= resumed_at and age < self._level]
 
     def _all_there(self) -> bool:
-        return all(each.has(self.publishing.said - 1) for each in self.watched[1:]) and (
+        return all(each.has(self.publishing.sent - 1) for each in self.watched[1:]) and (
             self.network.directories_complete()
         )
 
-    def report(self, begin: float, went_on: float, failed: bool) -> None:
-        """What has come of it."""
-        say, expect, said = self.findings.say, self.findings.expect, self.publishing.said
-        stood = went_on - begin
+    def report(self, begin: float, resumed_at: float, failed: bool) -> None:
+        """Print the results and check the expectations."""
+        say, expect, said = self.findings.say, self.findings.expect, self.publishing.sent
+        stood = resumed_at - begin
         say(f"  stopped for {stood:.1f} s; {said} messages in all, {self.logged:.1f} MiB in a log since it was stopped")
         for each in self.watched:
             first, last = each.memory[0], each.memory[-1]
@@ -502,28 +499,28 @@ class StoppedReader:
         about = self.stopped.peer.peer
         links = [event for each in self.watched[:-1] for event in each.peer.find("link-down", peer=about)]
         ends = [f"{event['reason']} after {event['at'] - begin:.1f} s" for event in links]
-        say(f"  its links, as the others saw them: {', '.join(sorted(ends)) or 'none has ended'}")
+        say(f"  its links, as closed by its neighbours: {', '.join(sorted(ends)) or 'none has ended'}")
         claims = [event["at"] - begin for each in self.watched[:-1] for event in each.peer.find("failed", peer=about)]
-        when = f"after {min(claims):.1f} to {max(claims):.1f} s" if claims else "by nobody"
+        when = f"after {min(claims):.1f} to {max(claims):.1f} s" if claims else "by no peer"
         say(f"  declared failed: {when}")
         expect(failed or stood < LATEST, f"it was not declared failed by all within {LATEST:g} s")
         expect(min(claims, default=LATEST) > EARLIEST, f"it was declared failed within {EARLIEST:g} s")
         expect(max(claims, default=0.0) < min(stood, LATEST) + self._late, "it was declared failed too late")
-        ages = [age for each in self.readers for _, _, age in each.heard]
-        waits = [after[1] - before[1] for each in self.readers for before, after in itertools.pairwise(each.heard)]
+        ages = [age for each in self.readers for _, _, age in each.received]
+        waits = [after[1] - before[1] for each in self.readers for before, after in itertools.pairwise(each.received)]
         say(
-            f"  the other readers: every message after {max(ages, default=0) * 1000:.0f} ms at most;"
-            f" the longest time without one: {max(waits, default=0) * 1000:.0f} ms"
+            f"  the seed readers: maximum latency {max(ages, default=0) * 1000:.0f} ms;"
+            f" longest interval between messages: {max(waits, default=0) * 1000:.0f} ms"
         )
         expect(max(ages, default=self._late) < self._late, f"a message took longer than {self._late:.1f} s")
-        level = self._level_after(went_on)
-        behind = sum(at >= went_on for _, at, age in self.stopped.heard if age >= self._level)
-        when = f"level {level[0]:.2f} s after it went on" if level else "never level again"
-        say(f"  the stopped one: {when}; it got {behind} messages late")
+        level = self._level_after(resumed_at)
+        behind = sum(at >= resumed_at for _, at, age in self.stopped.received if age >= self._level)
+        when = f"caught up {level[0]:.2f} s after resuming" if level else "never caught up"
+        say(f"  the stopped reader: {when}; it received {behind} messages late")
         for each in self.watched[1:]:
-            numbers = [number for number, _, _ in each.heard]
-            expect(numbers == list(range(said)), f"{each.peer.name} got not every message, once, in order")
-            expect(not each.peer.find("gap"), f"{each.peer.name} was told of a gap")
+            numbers = [number for number, _, _ in each.received]
+            expect(numbers == list(range(said)), f"{each.peer.name} did not receive every message once and in order")
+            expect(not each.peer.find("gap"), f"{each.peer.name} reported a gap")
 
 
 def stopped_reader(
@@ -535,16 +532,15 @@ def stopped_reader(
     rate: float,
     size: int,
 ) -> None:
-    """One reader is stopped for a while; nobody else notices, and it catches up."""
+    """Check that a suspended reader does not affect the other peers, and catches up."""
     findings.say(f"stopped-reader: {peers} peers, of which one publishes {rate:g} messages a second of {size:,} bytes")
     StoppedReader(network, findings, peers, rate, size).play(seconds, until_failed)
 
 
-# --- the command
+# --- command line
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """What is to be done."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True, metavar="join | message | stopped-reader")
     joining = commands.add_parser("join")
@@ -553,17 +549,19 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     large.add_argument("--peers", type=int, default=5)
     stopped = commands.add_parser("stopped-reader")
     stopped.add_argument("--peers", type=int, default=6)
-    stopped.add_argument("--seconds", type=float, default=120.0, help="how long the reader is stopped")
-    stopped.add_argument("--until-failed", action="store_true", help="until all others have declared it failed")
-    stopped.add_argument("--rate", type=float, default=200.0, help="messages a second")
-    stopped.add_argument("--size", type=int, default=8192, help="bytes of a message's text")
+    stopped.add_argument("--seconds", type=float, default=120.0, help="seconds for which the reader is suspended")
+    stopped.add_argument(
+        "--until-failed", action="store_true", help="resume once all other peers have declared the reader failed"
+    )
+    stopped.add_argument("--rate", type=float, default=200.0, help="messages per second")
+    stopped.add_argument("--size", type=int, default=8192, help="message size in bytes")
     for worker in ("hold", "take", "publish"):
         commands.add_parser(worker).add_argument("number", type=int)
     return parser.parse_args(arguments)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do it; 1 if something is not as it should be."""
+    """Run a command, and return 1 if an expectation failed."""
     options = parse(arguments)
     workers = {"hold": hold, "take": take, "publish": publish}
     if options.command in workers:

@@ -33,7 +33,7 @@ class ClockSetTests(SynchronousTestCase):
     def test_own_future_dated_record_is_replaced_after_clock_correction(self) -> None:
         self.set_ahead(2 * DAY)
         members = self.stage.core.membership
-        members.introduce(*self.stage.address)
+        members.sign_own_record(*self.stage.address)
         self.assertGreater(members.own.incarnation, FIRST + DAY * 1000)
         self.stage.pass_time(1)
         self.line.take()
@@ -58,7 +58,7 @@ class ClockSetTests(SynchronousTestCase):
         self.line.send(wire.JoinedInNetwork(BOB.record()))
         self.line.send_lines(BOB.bundle(1))
         self.line.send(wire.FailedInNetwork(ALICE.claim(BOB.peer, time=BEGINNING - 60 * DAY)))
-        self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
         self.stage.pass_time(120)
         # A joining peer would reject the entry, so members drop it too.
         self.assertNotIn(BOB.peer, self.stage.core.membership.entries)
@@ -66,6 +66,30 @@ class ClockSetTests(SynchronousTestCase):
         self.assertTrue(self.stage.core.positions.knows(BOB.stream))
         self.line.send_lines(BOB.bundle(1))
         self.assertEqual(self.stage.seqs(BOB.stream), [1])
+
+    def test_claim_from_the_future_is_signed_again_if_a_neighbour_lacks_it(self) -> None:
+        """Other peers refuse a claim that is dated two days ahead, and may be unable to detect the failure."""
+        self.line.send(wire.JoinedInNetwork(BOB.record()))
+        self.set_ahead(2 * DAY)
+        self.stage.core.membership.accuse(BOB.peer)
+        self.set_ahead(0.0)
+        other = self.stage.befriend(Puppet(0x30))
+        self.line.send(wire.JoinedInNetwork(BOB.record()))
+        [frame] = [frame for frame in other.take() if isinstance(frame, wire.FailedInNetwork)]
+        self.assertEqual(frame.claim.peer, BOB.peer)
+        self.assertLess(frame.claim.time, FIRST + HOUR * 1000)
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
+
+    def test_accepted_claim_is_not_signed_again_while_the_clock_is_behind(self) -> None:
+        """A claim with a date in the past would make all peers forget the failed peer early."""
+        members = self.stage.core.membership
+        self.line.send(wire.JoinedInNetwork(BOB.record()))
+        members.accuse(BOB.peer)
+        claim = members.entries[BOB.peer].claim
+        assert claim is not None
+        self.set_ahead(-2 * DAY)
+        members.merge([BOB.record()], [claim], ALICE.peer)
+        self.assertEqual(members.entries[BOB.peer].claim, claim)
 
     def test_clock_jump_expires_departed_peer_but_keeps_its_stream(self) -> None:
         self.line.send(wire.JoinedInNetwork(BOB.record()))
@@ -82,5 +106,5 @@ class ClockSetTests(SynchronousTestCase):
             self.set_ahead(ahead)
             self.assertFalse(self.stage.core.is_outdated(self.stage.now))
             self.stage.pass_time(30)
-        self.assertEqual(self.stage.told(Kind.FAILED, Kind.LINK_DOWN), [])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED, Kind.LINK_DOWN), [])
         self.assertEqual(self.stage.core.turn.health.score, 0)

@@ -1,4 +1,4 @@
-"""What a peer reads from its own disk, after anybody or anything has written there."""
+"""Fuzzes the files that a peer reads from its own disk."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.values import HOSTS
 from twisted_p2p.core.links.access import KEYS_MAX
 from twisted_p2p.errors import AccessError, DataDirError
-from twisted_p2p.run.eventsfile import last_cursor, lines_backwards, whole_size
+from twisted_p2p.run.eventsfile import complete_lines_size, last_cursor, lines_backwards
 from twisted_p2p.store.accessfiles import AccessFiles
 from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
@@ -27,7 +27,7 @@ _SHARED_MEMORY = Path("/dev/shm")
 
 @contextlib.contextmanager
 def scratch() -> Iterator[Path]:
-    """A folder, in memory where that can be, for one input."""
+    """Provide a temporary folder for one input, in memory if possible."""
     where = str(_SHARED_MEMORY) if os.access(_SHARED_MEMORY, os.W_OK) else None
     folder = tempfile.mkdtemp(prefix="p2p-fuzz-", dir=where)
     try:
@@ -37,7 +37,7 @@ def scratch() -> Iterator[Path]:
 
 
 def fuzz_data_dir(data: bytes) -> None:
-    """Files of a data directory: it opens, or a DataDirError of one line says what to do."""
+    """Check that a data directory opens, or raises a one-line DataDirError."""
     choices = Choices(data)
     with scratch() as folder:
         while choices.left:
@@ -58,7 +58,7 @@ def fuzz_data_dir(data: bytes) -> None:
 
 
 def fuzz_bans_file(data: bytes) -> None:
-    """The file of bans: it is read and written as it was, or a DataDirError of one line says which line is none."""
+    """Check that the bans file survives a round trip, or raises a one-line DataDirError."""
     with scratch() as folder:
         file = BansFile(folder / "bans")
         file.path.write_bytes(data)
@@ -76,10 +76,7 @@ def fuzz_bans_file(data: bytes) -> None:
 
 
 def fuzz_access_files(data: bytes) -> None:
-    """The network's keys, or a list of peers: it is read, or an AccessError of one line says what is wrong.
-
-    Of a key that line says nothing.
-    """
+    """Check that a key file or peer list is read, or raises a one-line AccessError that reveals no key."""
     choices = Choices(data)
     is_key, times, content = choices.chance(2), choices.pick((1, 1, 1, 400)), choices.rest()
     with scratch() as folder:
@@ -89,25 +86,27 @@ def fuzz_access_files(data: bytes) -> None:
         try:
             access = (AccessFiles(network_key=file) if is_key else AccessFiles(allow=file, deny=file)).read("p2p")
         except AccessError as error:
-            told = str(error)
-            assert str(file) in told and told.isprintable(), told
-            assert not is_key or not any(line.decode("latin-1") in told for line in content.split() if len(line) > 15)
+            message = str(error)
+            assert str(file) in message and message.isprintable(), message
+            assert not is_key or not any(
+                line.decode("latin-1") in message for line in content.split() if len(line) > 15
+            )
             return
     assert is_key == bool(access.keys) and len(access.keys) <= KEYS_MAX
     for peer in ("", OWN):
         for host in HOSTS:
-            assert not (access.may_connect(peer, host) and access.deny.names(peer, host))
-            access.listed_against(peer, host)
+            assert not (access.may_connect(peer, host) and access.deny.matches(peer, host))
+            access.list_refusal(peer, host)
 
 
 def fuzz_events_file(data: bytes) -> None:
-    """The end of a file of events, against a model that has all of it."""
+    """Check the backward reader of the events file against a model that reads the whole file."""
     choices = Choices(data)
     block_size = choices.byte() + 1
     line_max = block_size + choices.byte()
     content = choices.rest()
     with _open_with(content) as fd:
-        end = whole_size(fd, block_size)
+        end = complete_lines_size(fd, block_size)
         assert end == content.rfind(b"\n") + 1
         lines = [line for line in reversed(content[:end].split(b"\n")) if len(line) <= line_max]
         assert [*lines_backwards(fd, end, block_size, line_max)] == lines

@@ -1,4 +1,4 @@
-"""Peers with data directories: killed at any instant, all at once, with a full disk, with their key used twice.
+"""Durability of peers with data directories: random kills, whole-network crashes, a full disk and duplicate keys.
 
 python -m pytest -s tests/live/live_durable.py --full
 """
@@ -22,32 +22,33 @@ import pytest
 
 from tests.bench.meters import cpu_seconds
 from tests.live.conftest import FULL, Size
-from tests.live.durable import Log, Member, begin, faults_of_events, messages_in, wait_equal
+from tests.live.durable import Log, Member, delivery_violations, messages_in, start_members, wait_equal
 from tests.live.processes import ROOT, Peers, TwistdPeer, free_port, twisted_command, wait_until
 from tests.live.siege import effort
 from twisted_p2p import LAN
-from twisted_p2p.store.log.segments import segments_of
+from twisted_p2p.store.log.segments import list_segments
 
 EXAMPLE = ROOT / "docs" / "examples" / "exactly_once.py"
 
 
 @pytest.fixture
 def name() -> str:
-    """Of the network: the ports of the dead are soon those of another one."""
+    """Return a unique network name, because other tests soon reuse the ports of killed peers."""
     return f"test-{secrets.token_hex(4)}"
 
 
 def told(peer: TwistdPeer, after: int = 0) -> list[object]:
-    """The messages that a peer was told, beginning with number `after` of its events."""
+    """Return the messages that a peer has received, starting at event index `after`."""
     return [event["message"] for event in peer.find("message", after)]
 
 
-# --- the same peer again
+# --- restarts
 
 
-def test_same_peer_again(peers: Peers, name: str, size: Size) -> None:
-    """A peer is killed and started again at once, over and over: it is the same peer again as soon as at first, gets
-    once and in order what it has missed, and its own stream goes on where it was."""
+def test_killed_peer_restarts_with_same_id_catches_up_and_continues_its_stream(
+    peers: Peers, name: str, size: Size
+) -> None:
+    """Each restart joins about as fast as the first start, and missed messages arrive once and in order."""
     genesis = peers.genesis("--network", name)
     options = ["--network", name, "--port", str(free_port()), "--data-dir", "again.data"]
     took: list[float] = []
@@ -56,14 +57,14 @@ def test_same_peer_again(peers: Peers, name: str, size: Size) -> None:
     first, seen = peer.peer, 0
     soon = 5 + 3 * (time.monotonic() - start)
     rounds = 50 if size is FULL else 5
-    for life in range(rounds):
+    for run in range(rounds):
         peer.wait("ready", after=seen)
-        peer.say(f"life {life}")
-        genesis.wait_messages(f"life {life}", timeout=soon)
+        peer.say(f"life {run}")
+        genesis.wait_messages(f"life {run}", timeout=soon)
         peer.send_signal(signal.SIGKILL)
         peer.wait_end()
         seen = len(peer.events)
-        genesis.say(*(f"missed {life} {number}" for number in range(10)))
+        genesis.say(*(f"missed {run} {number}" for number in range(10)))
         start = time.monotonic()
         peer = peers.peer(*options, join=genesis, name="again")
         peer.wait("ready", after=seen, timeout=soon)
@@ -71,25 +72,25 @@ def test_same_peer_again(peers: Peers, name: str, size: Size) -> None:
         assert peer.peer == first
     peer.say("end")
     genesis.wait_messages("end", timeout=soon)
-    wanted = [f"missed {life} {number}" for life in range(rounds) for number in range(10)]
-    peer.wait_for(lambda: len(told(peer)) >= len(wanted), "what was missed")
+    wanted = [f"missed {run} {number}" for run in range(rounds) for number in range(10)]
+    peer.wait_for(lambda: len(told(peer)) >= len(wanted), "the missed messages")
     assert told(peer) == wanted
-    heard = genesis.find("message", peer=first)
-    assert [event["message"] for event in heard] == [*(f"life {life}" for life in range(rounds)), "end"]
-    assert [event["seq"] for event in heard] == [*range(1, rounds + 2)]
-    assert len({event["epoch"] for event in heard}) == 1
-    print(f"\nkilled {rounds} times: joined again after {max(took):.2f} s at most, with the start of Python")
+    received = genesis.find("message", peer=first)
+    assert [event["message"] for event in received] == [*(f"life {run}" for run in range(rounds)), "end"]
+    assert [event["seq"] for event in received] == [*range(1, rounds + 2)]
+    assert len({event["epoch"] for event in received}) == 1
+    print(f"\nkilled {rounds} times: rejoined within {max(took):.2f} s, including Python's start-up")
 
 
-# --- killed at any instant
+# --- kills at random times
 
 
-def circle(peers: Peers, name: str) -> list[Member]:
-    """Four members that talk, of which two note what was accepted; the first is the genesis."""
+def start_four_members(peers: Peers, name: str) -> list[Member]:
+    """Start four publishing members. The first is the genesis, and the last two record their accepted broadcasts."""
     genesis = Member(peers, name, "genesis", rate=30)
     others = [Member(peers, name, "typed", genesis.port, rate=30)]
     others += [Member(peers, name, f"program{number}", genesis.port, rate=50, is_program=True) for number in range(2)]
-    begin(genesis, *others)
+    start_members(genesis, *others)
     return [genesis, *others]
 
 
@@ -105,8 +106,7 @@ with Network(data_dir="last.data") as peer:
 """
 
 
-def test_last_words(peers: Peers, tmp_path: Path) -> None:
-    """What `who_has(id, timeout=0)` was asked about is in the log when it returns, though nobody else has it."""
+def test_messages_are_persisted_when_who_has_returns_even_without_other_peers(peers: Peers, tmp_path: Path) -> None:
     for said in ([], [*range(100)], 2 * [*range(100)]):
         program = peers.process("env", "-C", tmp_path, sys.executable, "-c", LAST_WORDS, name=f"last-{len(said)}")
         assert program.wait_end() == -signal.SIGKILL, program.output
@@ -114,22 +114,24 @@ def test_last_words(peers: Peers, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("who", ["one", "all"])
-def test_killed_under_load(peers: Peers, name: str, size: Size, who: str) -> None:
-    """Peers that talk are killed, one or all at once, whatever they are doing, and start again. Then
-    all logs are the same, with all that was accepted and all that was in any log, each application has been told each
-    message of the others once and in order, and nobody has begun another stream."""
+def test_logs_converge_after_peers_are_killed_under_load(peers: Peers, name: str, size: Size, who: str) -> None:
+    """Peers are killed at random times, one or all at once, and restarted.
+
+    Afterwards all logs are equal, and contain every accepted message and every bundle that was ever in a log. Each
+    application has received the other peers' messages once and in order, and no peer has started a new stream.
+    """
     seed = secrets.randbits(32)
-    chance = random.Random(seed)
-    members = circle(peers, name)
+    rng = random.Random(seed)
+    members = start_four_members(peers, name)
     had: Log = {}
     rounds = 100 if size is FULL else 8
     for _ in range(rounds):
-        time.sleep(chance.uniform(0.1, 1.2))
-        victims = members if who == "all" else [chance.choice(members)]
+        time.sleep(rng.uniform(0.1, 1.2))
+        victims = members if who == "all" else [rng.choice(members)]
         for victim in victims:
             victim.kill()
         for victim in victims:
-            log = victim.buried()
+            log = victim.log_after_kill()
             assert all(had.get(key, line) == line for key, line in log.items())
             had |= log
             victim.start()
@@ -138,80 +140,76 @@ def test_killed_under_load(peers: Peers, name: str, size: Size, who: str) -> Non
     started = time.monotonic()
     time.sleep(0.5)
     for member in members:
-        member.say_no_more()
+        member.stop_publishing()
     log = wait_equal(members)
     took = time.monotonic() - started
     for member in members:
         member.stop()
     assert wait_equal(members, 1) == log
     assert {key: log.get(key) for key in had} == had
-    assert faults_of_events(members, log) == []
+    assert delivery_violations(members, log) == []
     streams = messages_in(log)
     assert len(streams) == len(members)
     for member in members[2:]:
         (numbers,) = ([each.message for each in said] for (peer, _), said in streams.items() if peer == member.peer)
         assert numbers == sorted(set(numbers))
-        assert set(member.said("accepted")) <= set(numbers) <= set(member.said("begun"))
+        assert set(member.recorded("accepted")) <= set(numbers) <= set(member.recorded("begun"))
     print(
-        f"\n{who} of {len(members)} killed {rounds} times (seed {seed}): {sum(map(len, streams.values()))} messages,"
-        f" the same everywhere {took:.1f} s after the last start"
+        f"\n{who} of {len(members)} killed {rounds} times (seed {seed}): {sum(map(len, streams.values()))} messages, "
+        f"converged {took:.1f} s after the last start"
     )
     assert not any("raceback" in member.process.output for member in members)
 
 
-def test_apart(peers: Peers, name: str) -> None:
-    """Two halves of a network that are never up at the same time both broadcast; when all are up, all have
-    everything, once and in order, and each half has kept what it said."""
+def test_halves_that_broadcast_at_different_times_converge_when_all_run(peers: Peers, name: str) -> None:
+    """Every message is kept, and is delivered once and in order."""
     genesis = Member(peers, name, "genesis", rate=100)
     members = [genesis, *(Member(peers, name, f"peer{number}", genesis.port, rate=100) for number in range(3))]
-    begin(*members)
+    start_members(*members)
     halves = members[:2], members[2:]
     for member in halves[1]:
         member.kill()
-        member.buried()
+        member.log_after_kill()
     time.sleep(1)
     for member in halves[0]:
         member.kill()
-        member.buried()
+        member.log_after_kill()
     for member in halves[1]:
         member.start()
     time.sleep(3)
     for member in halves[1]:
-        member.say_no_more()
+        member.stop_publishing()
     alone = wait_equal(halves[1])
     for member in halves[0]:
         member.start()
     healed = time.monotonic()
     for member in members:
         member.wait_ready()
-        member.say_no_more()
+        member.stop_publishing()
     log = wait_equal(members)
-    print(
-        f"\ntwo halves that met again: {len(log)} bundles, the same everywhere {time.monotonic() - healed:.1f} s later"
-    )
+    print(f"\ntwo halves merged: {len(log)} bundles, converged after {time.monotonic() - healed:.1f} s")
     assert alone.items() <= log.items()
     assert len(messages_in(log)) == len(members)
     for member in members:
         member.stop()
-    assert faults_of_events(members, log) == []
+    assert delivery_violations(members, log) == []
 
 
-def test_ledger(peers: Peers, size: Size) -> None:
-    """An application that stores its total with the cursor of the last message, and is killed at any instant while
-    others talk, has added each message exactly once."""
-    chance = random.Random(secrets.randbits(32))
+def test_ledger_example_processes_each_message_exactly_once_despite_kills(peers: Peers, size: Size) -> None:
+    """The application stores its total together with the cursor of the last message."""
+    rng = random.Random(secrets.randbits(32))
     genesis = peers.genesis("--network", "ledger")
     amounts: list[int] = []
-    for life in range(31 if size is FULL else 6):
-        ledger = peers.process(sys.executable, EXAMPLE, "ledger.db", genesis.address, name=f"ledger{life}")
-        end = time.monotonic() + chance.uniform(0.3, 1.2)
-        if not life:
+    for run in range(31 if size is FULL else 6):
+        ledger = peers.process(sys.executable, EXAMPLE, "ledger.db", genesis.address, name=f"ledger{run}")
+        end = time.monotonic() + rng.uniform(0.3, 1.2)
+        if not run:
             ledger.wait_output("Joined.")
         while time.monotonic() < end:
-            amounts.append(chance.randrange(1, 1_000_000_000))
+            amounts.append(rng.randrange(1, 1_000_000_000))
             genesis.say(str(amounts[-1]))
             time.sleep(0.005)
-        if life < (30 if size is FULL else 5):
+        if run < (30 if size is FULL else 5):
             ledger.send_signal(signal.SIGKILL)
             ledger.wait_end()
     ledger.wait_output(f"The total is {sum(amounts)}.\n")
@@ -221,23 +219,23 @@ def test_ledger(peers: Peers, size: Size) -> None:
         assert database.execute("SELECT total FROM ledger").fetchone() == (sum(amounts),)
 
 
-# --- who comes later
+# --- late joiners
 
 
-def test_history(peers: Peers) -> None:
-    """A newcomer that asks for what was said before gets it, marked as replayed, all or the newest; one that does not
-    ask gets nothing of it; what comes afterwards is not marked."""
+def test_history_option_selects_which_messages_are_replayed_to_a_newcomer(peers: Peers) -> None:
+    """Only the earlier messages are marked as replayed. Without the option, none are delivered."""
     genesis = peers.genesis("--port", str(free_port()), "--data-dir", "genesis.data")
     witness = peers.peer(join=genesis)
     witness.wait("ready")
     said = [f"line {number}" for number in range(6)]
     for text in said:
         genesis.say(text)
-        # Each in a bundle of its own.
+        # Wait, so that each message gets its own bundle.
         witness.wait_messages(text)
     wanted = {"all": said, "1h": said, "3": said[-3:], "0": [], "": []}
     newcomers: dict[str, TwistdPeer] = {}
-    # One after the other: each may be sent to any before it, and gets what that one has.
+    # Start them in order: a newcomer may be redirected to any earlier one, and gets only the history which that peer
+    # has.
     for history, texts in wanted.items():
         options = ["--history", history] if history else []
         newcomer = newcomers[history] = peers.peer(*options, join=genesis, name=f"history-{history}")
@@ -246,14 +244,15 @@ def test_history(peers: Peers) -> None:
     genesis.say("now")
     for history, newcomer in newcomers.items():
         newcomer.wait_messages("now")
-        heard = [(event["message"], event.get("replayed")) for event in newcomer.find("message")]
-        assert heard == [*((text, True) for text in wanted[history]), ("now", None)], history
+        received = [(event["message"], event.get("replayed")) for event in newcomer.find("message")]
+        assert received == [*((text, True) for text in wanted[history]), ("now", None)], history
         assert newcomer.find("gap") == []
 
 
-def test_away_and_back(peers: Peers, name: str, size: Size) -> None:
-    """A peer is down while 10,000 messages are said; it gets them all, once and in order, and meanwhile what
-    others say is not held up, neither at them nor at the one that is back."""
+def test_restarted_peer_catches_up_on_large_backlog_without_delaying_live_messages(
+    peers: Peers, name: str, size: Size
+) -> None:
+    """The 10,000 missed messages arrive once and in order."""
     count = 100_000 if size is FULL else 10_000
     genesis = peers.genesis("--network", name)
     options = ["--network", name, "--port", str(free_port()), "--data-dir", "away.data"]
@@ -266,7 +265,7 @@ def test_away_and_back(peers: Peers, name: str, size: Size) -> None:
     texts = [f"{number:06} {'x' * 90}" for number in range(count)]
     for text in texts:
         genesis.say(text)
-    listener.wait_for(lambda: len(listener.find("message")) >= count, "all of it at another one", 120)
+    listener.wait_for(lambda: len(listener.find("message")) >= count, "all messages at the listener", 120)
 
     seen, started = len(away.events), time.monotonic()
     away = peers.peer(*options, join=genesis, name="away")
@@ -296,26 +295,26 @@ def test_away_and_back(peers: Peers, name: str, size: Size) -> None:
         default=0.0,
     )
     print(
-        f"\n{count} messages in {bundles} bundles missed: all there {caught_up:.1f} s after the start; live late by "
+        f"\nmissed {count} messages in {bundles} bundles: caught up {caught_up:.1f} s after the start; live latency "
         + ", ".join(f"{delay:.2f} s ({who})" for who, delay in delays.items())
     )
-    # It is to be 1 s. Other tests may run on this machine at the same time, but then links must not break, either.
+    # The target is 1 s. Other tests may load the machine, so require only that links would not time out.
     assert max(delays.values()) < LAN.ping_timeout
     assert away.find("gap") == []
 
 
-# --- what goes wrong
+# --- failures
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A disk of a few megabytes."""
+    """Mount a 3 MB tmpfs."""
     disk = tmp_path / "disk"
     disk.mkdir()
     try:
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "none", disk], check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError) as error:
-        pytest.skip(f"no disk can be mounted here: {error}")
+        pytest.skip(f"cannot mount a tmpfs here: {error}")
     try:
         yield disk
     finally:
@@ -323,52 +322,53 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def fill(disk: Path) -> None:
-    """Take all that is left of a disk. Each attempt of its peer may free some: what the log can do without."""
+    """Use up the free space of a disk. Each retry by the peer may free some again, by trimming its log files."""
     with contextlib.suppress(OSError), (disk / "filler").open("ab", buffering=0) as out:
         while True:
             out.write(bytes(1024))
 
 
-def test_disk_is_full(peers: Peers, name: str, small_disk: Path) -> None:
-    """A peer whose disk becomes full says so, stands still, and refuses to broadcast; when there is room again it goes
-    on by itself, and everybody has what was accepted, once and in order, and nothing of what was refused."""
+def test_peer_is_suspended_while_disk_is_full_and_resumes_without_loss(
+    peers: Peers, name: str, small_disk: Path
+) -> None:
+    """It logs the error and refuses broadcasts. Afterwards all peers have the accepted messages once and in order."""
     genesis = Member(peers, name, "genesis", rate=20)
     poor = Member(peers, name, "poor", genesis.port, rate=200, is_program=True)
     poor.data_dir.symlink_to(small_disk / "data")
     (small_disk / "data").mkdir()
-    begin(genesis, poor)
-    poor.process.wait_for(lambda: len(poor.said("accepted")) > 50, "accepted messages")
+    start_members(genesis, poor)
+    poor.process.wait_for(lambda: len(poor.recorded("accepted")) > 50, "accepted messages")
 
     def has_tried(times: int) -> bool:
         fill(small_disk)
-        return poor.process.stdout.count("This peer stands still, and tries again in ") >= times
+        return poor.process.stdout.count("This peer is suspended, and retries in ") >= times
 
     poor.process.wait_for(lambda: has_tried(2), "two attempts")
-    assert "The disk is full: make room for the log " in poor.process.stdout
-    assert len(poor.said("refused")) > 5
-    accepted = poor.said("accepted")
+    assert "The disk is full. Free some space for the log " in poor.process.stdout
+    assert len(poor.recorded("refused")) > 5
+    accepted = poor.recorded("accepted")
     time.sleep(0.5)
-    assert poor.said("accepted") == accepted
+    assert poor.recorded("accepted") == accepted
     (small_disk / "filler").unlink()
     made_room = time.monotonic()
-    poor.process.wait_for(lambda: len(poor.said("accepted")) > len(accepted) + 50, "accepted messages again")
-    print(f"\nthe disk was full: goes on {time.monotonic() - made_room:.1f} s after there is room")
-    assert "The log works again." in poor.process.stdout
+    poor.process.wait_for(lambda: len(poor.recorded("accepted")) > len(accepted) + 50, "accepted messages again")
+    print(f"\nthe disk was full: resumed {time.monotonic() - made_room:.1f} s after space was freed")
+    assert "The message log has recovered." in poor.process.stdout
     for member in (genesis, poor):
-        member.say_no_more()
+        member.stop_publishing()
     log = wait_equal([genesis, poor])
     for member in (genesis, poor):
         member.stop()
-    assert faults_of_events([genesis, poor], log) == []
+    assert delivery_violations([genesis, poor], log) == []
     streams = messages_in(log)
     numbers = [each.message for (peer, _), said in streams.items() if peer == poor.peer for each in said]
     assert numbers == sorted(set(numbers))
-    assert set(poor.said("accepted")) <= set(numbers)
+    assert set(poor.recorded("accepted")) <= set(numbers)
     assert "raceback" not in poor.process.output
 
 
-def used(peers: Peers) -> Path:
-    """A data directory in which a peer has lived."""
+def used_data_dir(peers: Peers) -> Path:
+    """Return a data directory that a peer has used."""
     peer = peers.genesis("--port", str(free_port()), "--data-dir", "data", name="former")
     peer.wait("ready")
     peer.say("something")
@@ -378,7 +378,7 @@ def used(peers: Peers) -> Path:
 
 def newer(data: Path) -> str:
     (data / "version").write_text("1000\n")
-    return "is of a newer version of this program"
+    return "was written by a newer version of this program"
 
 
 def newer_log(data: Path) -> str:
@@ -389,19 +389,19 @@ def newer_log(data: Path) -> str:
 
 def readable_key(data: Path) -> str:
     (data / "key").chmod(0o644)
-    return "Others can read the key"
+    return "Other users can read the key"
 
 
 def without_segments(data: Path) -> None:
-    """Else the index would be made anew from them."""
-    for path in segments_of(data / "messages.sqlite").values():
+    """Delete the segment files, from which the peer would otherwise rebuild the index."""
+    for path in list_segments(data / "messages.sqlite").values():
         path.unlink()
 
 
 def no_log(data: Path) -> str:
     without_segments(data)
     (data / "messages.sqlite").write_bytes(b"This is no database. " * 1000)
-    return "is damaged or no log"
+    return "is damaged or is not a log"
 
 
 def damaged_log(data: Path) -> str:
@@ -414,15 +414,14 @@ def damaged_log(data: Path) -> str:
 def no_directory(data: Path) -> str:
     shutil.rmtree(data)
     data.write_text("a file")
-    return "a file is in its place"
+    return "a file is in the way"
 
 
 @pytest.mark.parametrize("spoil", [newer, newer_log, readable_key, no_log, damaged_log, no_directory])
-def test_directory_cannot_be_used(peers: Peers, spoil: object) -> None:
-    """A data directory that can't be used is told in one line, and the exit code is 1; a daemon that has begun to log
-    by then says it there."""
+def test_unusable_data_directory_prints_one_error_line_and_exits_1(peers: Peers, spoil: object) -> None:
+    """A daemon that has already opened its log file also logs the error there."""
     assert callable(spoil)
-    data = used(peers)
+    data = used_data_dir(peers)
     said = spoil(data)
     command = ["p2p", "-g", "-p", "0", "--data-dir", data]
     process = peers.process(*twisted_command("twistd", "-n"), *command)
@@ -432,19 +431,19 @@ def test_directory_cannot_be_used(peers: Peers, spoil: object) -> None:
     assert daemon.wait_end() == 1, daemon.output
     log = peers.folder / "twistd.log"
     if log.exists():
-        # twistd quotes the first 100 characters, so without the path, and adds a line about where its log is.
+        # twistd quotes only the first 100 characters, so ignore the path. It adds a line with the location of its log.
         assert said in daemon.stderr and daemon.stderr.count("\n") == 2, daemon.output
         assert said in log.read_text() and "raceback" not in log.read_text()
     else:
         assert said in daemon.stderr and daemon.stderr.count("\n") == 1, daemon.output
     assert "raceback" not in process.output + daemon.output
-    # What began the daemon ends before the daemon does.
-    wait_until(lambda: not list(peers.folder.glob("*.pid")), "no file with a process id")
+    # The parent process exits before the daemon does.
+    wait_until(lambda: not list(peers.folder.glob("*.pid")), "the pidfile to be removed")
 
 
 @pytest.mark.parametrize("program", [("twistd", "-n"), ("twistd", "--pidfile", "second.pid")])
-def test_directory_in_use(peers: Peers, program: tuple[str, ...]) -> None:
-    """A second peer on a data directory says in one line who has it, ends with 1, and does the first no harm."""
+def test_second_peer_on_data_directory_reports_owner_and_exits_1(peers: Peers, program: tuple[str, ...]) -> None:
+    """The first peer is unaffected."""
     first = peers.genesis("--data-dir", "data", program=("twistd",))
     assert first.wait_end() == 0, first.output
     pid = int((peers.folder / "twistd-p2p-0.pid").read_text())
@@ -459,11 +458,11 @@ def test_directory_in_use(peers: Peers, program: tuple[str, ...]) -> None:
         wait_until(lambda: first.find("message", message="are you there?"), "the message")
     finally:
         os.kill(pid, signal.SIGTERM)
-    wait_until(lambda: not (peers.folder / "twistd-p2p-0.pid").exists(), "the end of the daemon")
+    wait_until(lambda: not (peers.folder / "twistd-p2p-0.pid").exists(), "the daemon to exit")
 
 
 def say(members: Sequence[Member], word: str) -> None:
-    """Type a line into each; wait until these are in their logs."""
+    """Broadcast a line from each member, and wait until it is in that member's log."""
     for member in members:
         assert isinstance(member.process, TwistdPeer)
         member.process.say(f"{word}, {member.name}")
@@ -472,51 +471,56 @@ def say(members: Sequence[Member], word: str) -> None:
         wait_until(lambda log=member, text=text: any(text in line for line in log.log.values()), word)  # type: ignore[misc]
 
 
-def words(member: Member, origin: str) -> list[str]:
-    """What a member was told of this one's messages."""
+def messages_from(member: Member, origin: str) -> list[str]:
+    """Return the messages from `origin` that `member` has received."""
     return [event["message"] for event in member.find("message") if event["peer"] == origin]
 
 
-def test_key_on_two_machines(peers: Peers, name: str) -> None:
-    """A peer and a copy of its data directory both run, and both broadcast: both are told of it, and all that
-    they say is heard, once; then the network is quiet, and the streams of the others are as they were."""
+def test_duplicate_identity_is_reported_and_both_copies_are_delivered_once(peers: Peers, name: str) -> None:
+    """A peer and a copy of its data directory both broadcast.
+
+    Both report the fork. The network then becomes idle again, and the streams of the other peers are unaffected.
+    """
     genesis = Member(peers, name, "genesis", rate=20)
     witness = Member(peers, name, "witness", genesis.port, rate=20)
-    twin = Member(peers, name, "twin", genesis.port)
-    begin(genesis, witness, twin)
-    say([twin], "one of us")
-    wait_until(lambda: any(key[0] == twin.peer for key in genesis.log), "its first message")
-    twin.stop()
+    original = Member(peers, name, "twin", genesis.port)
+    start_members(genesis, witness, original)
+    say([original], "one of us")
+    wait_until(lambda: any(key[0] == original.peer for key in genesis.log), "its first message")
+    original.stop()
     other = Member(peers, name, "other", witness.port)
-    shutil.copytree(twin.data_dir, other.data_dir)
-    both, others = (twin, other), (genesis, witness)
+    shutil.copytree(original.data_dir, other.data_dir)
+    both, others = (original, other), (genesis, witness)
     for member in both:
         member.start()
         member.wait_ready()
-    everybody = [*others, *both]
-    wait_until(lambda: all(member.find("fork") for member in both), "both know of each other")
-    assert {event["peer"] for member in everybody for event in member.find("fork")} == {twin.peer}
+    all_members = [*others, *both]
+    wait_until(lambda: all(member.find("fork") for member in both), "both copies to report the fork")
+    assert {event["peer"] for member in all_members for event in member.find("fork")} == {original.peer}
     for word in ("first", "second"):
         say(both, word)
     texts = sorted(f"{word}, {member.name}" for word in ("first", "second") for member in both)
-    wait_until(lambda: all(len(words(member, twin.peer)) > len(texts) for member in others), "what both have said")
-    assert all(sorted(words(member, twin.peer)) == sorted(["one of us, twin", *texts]) for member in others)
-    for member in everybody:
-        member.say_no_more()
+    wait_until(
+        lambda: all(len(messages_from(member, original.peer)) > len(texts) for member in others),
+        "the messages of both copies",
+    )
+    assert all(sorted(messages_from(member, original.peer)) == sorted(["one of us, twin", *texts]) for member in others)
+    for member in all_members:
+        member.stop_publishing()
     time.sleep(2)
-    before = [len(member.events()) for member in everybody]
-    cpu = sum(cpu_seconds(member.process.popen.pid) for member in everybody)
+    before = [len(member.events()) for member in all_members]
+    cpu = sum(cpu_seconds(member.process.popen.pid) for member in all_members)
     time.sleep(3)
-    cpu = (sum(cpu_seconds(member.process.popen.pid) for member in everybody) - cpu) / 3
+    cpu = (sum(cpu_seconds(member.process.popen.pid) for member in all_members) - cpu) / 3
     told = [
         sum(e["event"] in ("joined", "link-up", "fork") for e in m.events()[b:])
-        for m, b in zip(everybody, before, strict=True)
+        for m, b in zip(all_members, before, strict=True)
     ]
-    forks = {member.name: len(member.find("fork")) for member in everybody}
-    print(f"\none key twice: forks told {forks}; then {cpu:.0%} of a core for all, events about peers {told}")
+    forks = {member.name: len(member.find("fork")) for member in all_members}
+    print(f"\nduplicate key: fork events {forks}; then {cpu:.0%} of a core in total, membership events {told}")
     assert cpu < 5_000 * effort() and max(told) < 10
     for member in (genesis, witness):
         wanted = {key: line for key, line in member.log.items() if key[0] == member.peer}
-        for reader in everybody:
+        for reader in all_members:
             theirs = {key: line for key, line in reader.log.items() if key[0] == member.peer}
             assert theirs == wanted, f"{member.name}'s stream at {reader.name}"

@@ -1,4 +1,4 @@
-"""Two peers at home, each behind a router that lets nobody in, ask each other through a public one."""
+"""Two peers behind separate NATs exchange requests through a public relay."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.live.homes import Homes, available
+from tests.live.homes import NatLab, available
 from tests.live.processes import Host, Peers, Process
 
 PROGRAM = """
@@ -21,7 +21,7 @@ with peer:
         peer.join_network(rest[0], 5050)
     print("joined", flush=True)
     for line in sys.stdin:
-        while True:  # news of somebody who has just joined takes a moment
+        while True:  # a new peer's record takes a moment to arrive
             others = {peer.about(node["peer"]).get("nick"): node["peer"] for node in peer.nodes_in_network}
             if line.strip() in others:
                 break
@@ -33,12 +33,11 @@ with peer:
 """
 
 
-def test_homes_ask_each_other(peers: Peers) -> None:
-    """Each gets its answer, with a question of nearly the greatest length, and no port is open for it."""
+def test_nat_peers_exchange_near_maximum_size_requests_without_an_open_port(peers: Peers) -> None:
     why_not = available()
     if why_not:
         pytest.skip(why_not)
-    with Homes(public=1, machines=[1, 1]) as lab:
+    with NatLab(public=1, machines=[1, 1]) as lab:
 
         def start(host: Host, nick: str, *join: str) -> Process:
             command = (*host.command, sys.executable, "-c", PROGRAM, host.address, nick, *join)
@@ -47,7 +46,7 @@ def test_homes_ask_each_other(peers: Peers) -> None:
             return started
 
         public = start(lab.public[0], "public")
-        ann, bob = (start(lab.homes[n][0], nick, lab.public[0].address) for n, nick in enumerate(("ann", "bob")))
+        ann, bob = (start(lab.lans[n][0], nick, lab.public[0].address) for n, nick in enumerate(("ann", "bob")))
         for one, nick in ((ann, "bob"), (bob, "ann"), (ann, "public"), (public, "bob")):
             one.say(nick)
             one.wait_output(f"{nick} has heard 250000 letters\n")

@@ -1,4 +1,4 @@
-"""A network of twenty twistd processes lives through what happens to networks."""
+"""A network of twenty twistd processes under churn."""
 
 from __future__ import annotations
 
@@ -10,49 +10,50 @@ from tests.live.processes import free_port
 PEERS = 20
 
 
-def test_life_of_a_network(network: LiveNetwork) -> None:
-    """Twenty join at once; one is killed and has failed, one is stopped and has left; the genesis dies, and the others
-    go on and take in a newcomer; the genesis returns with nothing, and all is one network again."""
+def test_network_survives_crashes_departures_and_a_genesis_restart(network: LiveNetwork) -> None:
+    """A killed peer is reported as failed, and a stopped peer as left. A newcomer joins while the genesis is down, and
+    the genesis returns without any state.
+    """
     genesis = network.start("--genesis", "--port", str(free_port()))
     network.start_many(PEERS - 1, genesis)
     network.wait_settled()
-    network.talk("hello")
+    network.exchange_messages("hello")
 
     killed, stopped = network.alive[-1], network.alive[-2]
-    network.gone(killed)
+    network.mark_gone(killed)
     killed.send_signal(signal.SIGKILL)
     network.wait_everyone_saw("failed", killed.peer)
-    network.gone(stopped)
+    network.mark_gone(stopped)
     assert stopped.stop(signal.SIGINT) == -signal.SIGINT
     network.wait_everyone_saw("left", stopped.peer)
     assert not any(peer.find("failed", peer=stopped.peer) for peer in network.alive)
 
-    network.gone(genesis)
+    network.mark_gone(genesis)
     genesis.send_signal(signal.SIGKILL)
-    network.talk("we go on")
+    network.exchange_messages("we go on")
     network.wait_everyone_saw("failed", genesis.peer)
     newcomer = network.start("--join", network.alive[3].address)
     network.wait_settled()
 
     again = network.start("--genesis", "--port", str(genesis.port))
     network.wait_settled()
-    network.talk("one network")
+    network.exchange_messages("one network")
     for late in (newcomer, again):
         assert not [each for each in late.find("message") if each["message"].startswith("hello")]
     for peer in network.started:
         assert "Traceback" not in peer.output
 
 
-def test_a_sample_each(network: LiveNetwork) -> None:
-    """With --max-known nobody knows everybody, and a broadcast reaches them all; who knows everybody is refused."""
+def test_broadcast_reaches_all_peers_with_partial_directories(network: LiveNetwork) -> None:
+    """A peer without --max-known is refused."""
     genesis = network.start("--genesis", "--port", "0", "--max-known", "16")
     for _ in range(PEERS - 1):
         network.start("--join", genesis.address, "--max-known", "16")
     for peer in network.alive:
         peer.wait("ready")
-    network.talk("hello")
+    network.exchange_messages("hello")
     known = [len(peer.find("joined")) - len(peer.find("forgotten")) for peer in network.alive]
     assert max(known) <= 16
     other = network.start("--join", genesis.address)
-    other.wait_output("use --max-known for both, or none")
-    network.gone(other)
+    other.wait_output("use --max-known for both, or for neither")
+    network.mark_gone(other)

@@ -1,4 +1,4 @@
-"""Who has a message, and what everybody answers, on real sockets: in a plain program, and in one with asyncio."""
+"""Delivery receipts and `ask_all` over real sockets, with the blocking and asyncio APIs."""
 
 import asyncio
 from collections.abc import Iterator
@@ -8,21 +8,20 @@ import pytest
 from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, Kind, Network, NotRunning, Receipt, UnknownMessage
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 
 @pytest.fixture
 def peers() -> Iterator[list[Network]]:
-    """Four peers of one network."""
+    """Yield four connected peers."""
     with together(4) as running:
         yield running
 
 
-def test_plain(peers: list[Network]) -> None:
-    """`who_has` waits until all have it; `progress` is called before it returns, and may raise."""
+def test_who_has_waits_for_all_peers_and_propagates_progress_errors(peers: list[Network]) -> None:
     alice, *others = peers
     seen: list[Receipt] = []
-    receipt = alice.who_has(alice.broadcast("hello"), PATIENCE, seen.append)
+    receipt = alice.who_has(alice.broadcast("hello"), WAIT_TIMEOUT, seen.append)
     assert {*receipt.has} == {peer.peer for peer in others}
     assert str(receipt) == str(seen[-1]) == "3 of 3 have it"
     for _ in range(100):
@@ -36,21 +35,19 @@ def test_plain(peers: list[Network]) -> None:
         alice.who_has(last, progress=fail)
 
 
-def test_ask_all(peers: list[Network]) -> None:
-    """`ask_all` returns what everybody has answered; a callback may itself ask."""
+def test_ask_all_returns_every_response_and_works_inside_a_callback(peers: list[Network]) -> None:
     alice, *others = peers
     for number, peer in enumerate(others):
-        peer.on_direct(lambda question, number=number: question.message + number, topic="add")
+        peer.on_direct(lambda request, number=number: request.message + number, topic="add")
     wanted = {peer.peer: 10 + number for number, peer in enumerate(others)}
-    assert alice.ask_all(10, topic="add", timeout=PATIENCE) == wanted
-    alice.on_direct(lambda question: len(alice.ask_all(1, topic="add", timeout=PATIENCE)), topic="how many")
-    assert others[0].ask(alice.peer, None, topic="how many", timeout=PATIENCE) == 3
+    assert alice.ask_all(10, topic="add", timeout=WAIT_TIMEOUT) == wanted
+    alice.on_direct(lambda request: len(alice.ask_all(1, topic="add", timeout=WAIT_TIMEOUT)), topic="how many")
+    assert others[0].ask(alice.peer, None, topic="how many", timeout=WAIT_TIMEOUT) == 3
 
 
-def test_wrong(peers: list[Network]) -> None:
-    """What somebody else has said, or nobody, is refused; so is a question to a peer that does not run."""
+def test_who_has_rejects_foreign_or_invalid_ids_and_a_stopped_peer(peers: list[Network]) -> None:
     alice, bob, *_ = peers
-    with pytest.raises(UnknownMessage, match="has broadcast"):
+    with pytest.raises(UnknownMessage, match="has not broadcast that message"):
         alice.who_has(bob.broadcast("hello"))
     with pytest.raises(ValueError, match="64 hex digits"):
         alice.who_has("hello")
@@ -60,8 +57,7 @@ def test_wrong(peers: list[Network]) -> None:
         alice.who_has(sent)
 
 
-def test_asyncio() -> None:
-    """The same, awaited; `progress` may be a coroutine function."""
+def test_asyncio_who_has_and_ask_all_work_with_a_coroutine_progress_callback() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
@@ -78,9 +74,9 @@ def test_asyncio() -> None:
             receipt = await alice.who_has(await alice.broadcast("hello"), progress=progress)
             assert (receipt.has, receipt) == ((bob.peer,), seen[-1])
             assert str(receipt) == "1 of 1 has it"
-            bob.on_direct(lambda question: question.message)
+            bob.on_direct(lambda request: request.message)
             assert await alice.ask_all("hello") == {bob.peer: "hello"}
             with pytest.raises(UnknownMessage):
                 await alice.who_has("0" * 64)
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), WAIT_TIMEOUT))

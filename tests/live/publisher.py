@@ -1,12 +1,13 @@
-"""A peer that broadcasts numbers, and notes of each that it is about to, and that it was accepted.
+"""A peer that broadcasts consecutive numbers, and records each attempt and its outcome in a journal.
 
     python -m tests.live.publisher NAME PORT NETWORK RATE [HOST:PORT]
 
-Its data directory is NAME.data, its events are appended to NAME.events. It broadcasts 0, 1, 2, ... RATE times a second,
-one after the other, and appends to NAME.said "begun N" before each call and "accepted N" when its Deferred has fired;
-killed and started again it goes on behind the last number that it had begun, so it calls for each one once. Where the
-log takes nothing it appends "refused N", and tries the same number again. In its first life it waits for SIGUSR2, after
-SIGUSR1 it says no more; Ctrl-C ends it.
+The data directory is NAME.data, and events are appended to NAME.events. The peer broadcasts 0, 1, 2, ... at RATE per
+second. It appends "begun N" to NAME.said before each call, and "accepted N" once the Deferred has fired. After a
+restart it continues after the last number that it began, so that it never repeats a broadcast. If the log rejects a
+write, it appends "refused N" and retries the same number.
+
+On its first run it waits for SIGUSR2 before it starts. SIGUSR1 stops the broadcasts, and Ctrl-C stops the peer.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ from twisted_p2p.run.eventswriter import EventsWriter
 RETRY = 0.1
 
 
-class Said:
-    """The file of what was said. What was written outlives kill -9, so nothing waits for the disk."""
+class BroadcastJournal:
+    """The journal of broadcasts. Completed writes survive SIGKILL, so it needs no fsync."""
 
     def __init__(self, path: Path) -> None:
         self.is_new = not path.exists()
@@ -37,12 +38,12 @@ class Said:
         self._fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
     def note(self, word: str, number: int) -> None:
-        """Append a line, in one write, so that it is there as a whole."""
+        """Append a line atomically, in a single write."""
         os.write(self._fd, b"%s %d\n" % (word.encode(), number))
 
 
-async def talk(clock: Any, node: Node, said: Said, rate: float, told: Deferred[None]) -> None:
-    """Broadcast numbers, for ever."""
+async def publish(clock: Any, node: Node, said: BroadcastJournal, rate: float, told: Deferred[None]) -> None:
+    """Broadcast consecutive numbers until cancelled."""
     await node.when_ready()
     if said.is_new:
         await told
@@ -79,14 +80,16 @@ def main(name: str, port: str, network: str, rate: str, join: str = "") -> None:
     events.open()
     node.startService()
     node.when_ready().addCallback(lambda _: events.ready())
-    told: Deferred[None] = Deferred()
-    talking = Deferred.fromCoroutine(talk(clock, node, Said(Path(f"{name}.said")), float(rate), told))
-    talking.addErrback(lambda failure: None)
-    signal.signal(signal.SIGUSR2, lambda *_: clock.callFromThread(told.callback, None))
-    signal.signal(signal.SIGUSR1, lambda *_: clock.callFromThread(talking.cancel))
+    start_signal: Deferred[None] = Deferred()
+    publishing = Deferred.fromCoroutine(
+        publish(clock, node, BroadcastJournal(Path(f"{name}.said")), float(rate), start_signal)
+    )
+    publishing.addErrback(lambda failure: None)
+    signal.signal(signal.SIGUSR2, lambda *_: clock.callFromThread(start_signal.callback, None))
+    signal.signal(signal.SIGUSR1, lambda *_: clock.callFromThread(publishing.cancel))
 
     async def stop() -> None:
-        talking.cancel()
+        publishing.cancel()
         await node.stopService()
         events.close()
 

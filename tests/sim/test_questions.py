@@ -1,4 +1,4 @@
-"""Questions to everybody, while peers die or stand still: all that are alive answer, and nobody is asked twice."""
+"""Tests that polls reach each live peer exactly once while peers crash or pause."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from twisted_p2p.core.actions import Asked, Polled
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.actions import PollUpdate, RequestReceived
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import build
 from twisted_p2p.sim.world import World
@@ -17,35 +17,34 @@ SEEDS = sized(6, 40)
 
 
 class AskAllCase(SynchronousTestCase):
-    """Peers of which each answers half a second after it was asked."""
+    """Base class for peers that respond to each request after half a second."""
 
     def begin(self, seed: int, peers: int, timeout: float) -> list[SimPeer]:
-        """The first of them asks all others."""
+        """Build a network, and start a poll from its first peer."""
         self.world = World(seed)
         found = build(self.world, peers)
-        self.results: list[Polled] = []
+        self.results: list[PollUpdate] = []
         for peer in found:
             peer.on_asked = partial(self.answer, peer)
         found[0].listeners = [self.note]
         found[0].run(lambda core, now: core.ask_all(1, "", b"1", timeout, now))
         return found
 
-    def answer(self, peer: SimPeer, asked: Asked) -> None:
+    def answer(self, peer: SimPeer, asked: RequestReceived) -> None:
         def answer() -> None:
             peer.run(lambda core, now: core.answer(asked.peer, asked.number, b"2", "", now))
 
         self.world.callLater(0.5, answer)
 
-    def note(self, told: Told) -> None:
-        if isinstance(told, Polled):
-            self.results.append(told)
+    def note(self, event: ApplicationEvent) -> None:
+        if isinstance(event, PollUpdate):
+            self.results.append(event)
 
 
 class AskAllTests(AskAllCase):
-    """What comes of one question."""
+    """The result of one poll."""
 
-    def test_one_dies(self) -> None:
-        """Those behind a peer that dies are asked by another way, or their answers come by one, long before the end."""
+    def test_poll_routes_around_crashed_peer_well_before_its_timeout(self) -> None:
         for seed in range(SEEDS):
             peers = self.begin(seed, 20, 10.0)
             self.world.run(0.1)
@@ -55,32 +54,30 @@ class AskAllTests(AskAllCase):
             [result] = self.results
             living = {peer.peer for peer in peers[1:] if peer is not dead}
             self.assertEqual((seed, living - set(result.answers)), (seed, set()))
-            self.assertEqual({times for peer in peers for times in peer.heard.values()}, {1})
+            self.assertEqual({times for peer in peers for times in peer.request_counts.values()}, {1})
 
-    def test_tree_in_pieces(self) -> None:
-        """While nobody broadcasts the tree may be in pieces. Everybody is asked all the same."""
+    def test_poll_reaches_all_peers_while_tree_is_disconnected(self) -> None:
+        """The tree may stay disconnected as long as no peer broadcasts."""
         for seed in range(SEEDS):
             peers = self.begin(seed, 8, 10.0)
             self.world.run(5)
             for peer in peers:
-                for flow in peer.core.spread.flows.values():
-                    flow.rest()
+                for flow in peer.core.eager_push.flows.values():
+                    flow.make_lazy()
             peers[0].run(lambda core, now: core.ask_all(2, "", b"1", 10.0, now))
             self.world.run(5)
             self.assertEqual((seed, [len(result.answers) for result in self.results]), (seed, [7, 7]))
 
-    def test_restarted(self) -> None:
-        """A peer that dies with a question, and comes back at once, is not asked that question again."""
+    def test_restarted_peer_does_not_receive_the_same_poll_again(self) -> None:
         for seed in range(SEEDS):
             peers = self.begin(seed, 8, 10.0)
             self.world.run(0.1)
             peers[3].kill()
             peers[3].restart()
             self.world.run(11)
-            self.assertEqual((seed, {times for peer in peers for times in peer.heard.values()}), (seed, {1}))
+            self.assertEqual((seed, {times for peer in peers for times in peer.request_counts.values()}), (seed, {1}))
 
-    def test_one_stands_still(self) -> None:
-        """A peer that passes a question on long after its time does not have anybody asked twice."""
+    def test_poll_forwarded_after_its_timeout_is_not_delivered_twice(self) -> None:
         for seed in range(SEEDS):
             self.begin(seed, 8, 1.0)
             slow = self.world.peers[3]
@@ -88,5 +85,5 @@ class AskAllTests(AskAllCase):
             self.world.run(4)
             slow.thaw()
             self.world.run(5)
-            heard = {times for peer in self.world.peers for times in peer.heard.values()}
-            self.assertEqual((seed, heard, len(self.results)), (seed, {1}, 1))
+            counts = {times for peer in self.world.peers for times in peer.request_counts.values()}
+            self.assertEqual((seed, counts, len(self.results)), (seed, {1}, 1))

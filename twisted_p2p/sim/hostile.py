@@ -1,8 +1,8 @@
-"""Hostile members: real cores whose frames are changed on the way, for each kind of attack.
+"""Byzantine members: real cores whose frames are dropped, altered or forged.
 
-Each kind of attack is a function that sets up a `Hostile`, the mask of a peer. The first line of its docstring says
-what the other peers see. Attacks with single bytes (slow-loris lines, lines without end) can't be simulated here,
-because the simulator only carries whole lines. `tests/live` runs these attacks on sockets.
+Each kind of attack is a function that configures the peer's `HostileFilter`. The first line of its docstring describes
+the attack in reports. Byte-level attacks (slowloris, endless lines) cannot be simulated, because the simulator carries
+only whole lines; `tests/live` runs those on sockets.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Actions, Write
-from twisted_p2p.core.broadcast.flow import Flow
-from twisted_p2p.core.broadcast.waves import short
-from twisted_p2p.core.directory.reachability import hidden
+from twisted_p2p.core.actions import Actions, WriteLines
+from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.waves import short_id
+from twisted_p2p.core.directory.reachability import behind_nat
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import Claim, Floor, Frame, Frontier, Graft, Position, Prune, Record
 from twisted_p2p.sim.peer import SimPeer
@@ -27,22 +27,22 @@ from twisted_p2p.sim.signing import CheapSigner
 
 Lines = list[bytes]
 
-FAR = 5_000
-"""How far an invented position is ahead of the true position."""
-MANY = 1_000
-"""How many streams or peers are invented at once."""
+FALSE_LEAD = 5_000
+"""The distance by which a false position is ahead of the true one."""
+INVENTED_COUNT = 1_000
+"""The number of streams or peers that are invented at once."""
 MAX_QUEUED = 8 * 2**20
 """Unread bytes per link at which an attacker skips writes. The link stays saturated, and memory use is bounded."""
 YEAR = 365 * 86_400.0
 _BUNDLE = b'{"title":"#BROADCAST","origin":"'
-_WORD = b'{"id":"%b","time":1.5,"values":["%b"]}'
+_MESSAGE = b'{"id":"%b","time":1.5,"values":["%b"]}'
 
 
 @attrs.define(eq=False)
-class Hostile:
-    """The mask of one hostile peer, which stands between the core of this peer and the other peers.
+class HostileFilter:
+    """Intercepts the traffic between a hostile peer's core and the network.
 
-    The kind of attack sets `on_out` and `on_into`, which change the lines that the core sends and receives.
+    Each kind of attack sets `on_out` and `on_into`, which rewrite the lines that the core sends and receives.
     """
 
     peer: SimPeer
@@ -52,15 +52,15 @@ class Hostile:
     numbers: Iterator[int] = attrs.field(factory=lambda: count(1))
 
     def out(self, link: int, lines: Lines) -> Lines:
-        """The lines that are sent in place of `lines`."""
+        """Return the lines to send instead of `lines`."""
         return self.on_out(link, lines)
 
     def into(self, link: int, lines: Lines) -> Lines:
-        """The lines that the core gets in place of `lines`."""
+        """Return the lines to pass to the core instead of `lines`."""
         return self.on_into(link, lines)
 
     def every(self, seconds: float, act: Callable[[], object]) -> None:
-        """Call `act` now, and then again after each pause of so many seconds, as long as the peer is up."""
+        """Call `act` now and then every `seconds`, for as long as the peer is running."""
 
         def again() -> None:
             if self.peer.running:
@@ -70,19 +70,19 @@ class Hostile:
         again()
 
     @property
-    def flows(self) -> list[Flow]:
+    def flows(self) -> list[LinkFlow]:
         """The links to neighbours that carry payload."""
-        return [flow for flow in self.peer.core.spread.flows.values() if flow.live]
+        return [flow for flow in self.peer.core.eager_push.flows.values() if flow.live]
 
     def send(self, link: int, *frames: Frame) -> None:
-        """Send frames on a link, without the core and the mask."""
+        """Send frames on a link, bypassing the core and the filter."""
         self.send_lines(link, list(map(wire.encode, frames)))
 
     def send_lines(self, link: int, lines: Lines) -> None:
-        """Send lines on a link, without the core and the mask. They are dropped if `MAX_QUEUED` bytes are unread."""
+        """Send lines on a link, bypassing the core and the filter. Drop them if `MAX_QUEUED` bytes are unread."""
         connection = self.peer.connections.get(link)
         if connection is not None and connection.out_of(link).unread < MAX_QUEUED:
-            self.peer.world.write(self.peer, Write(link, lines))
+            self.peer.world.write(self.peer, WriteLines(link, lines))
 
     def send_all(self, *frames: Frame) -> None:
         """Send frames to all neighbours."""
@@ -90,113 +90,113 @@ class Hostile:
             self.send(flow.link.id, *frames)
 
     def bundle(self, stream: Stream, seq: int, text: bytes = b"a lie") -> bytes:
-        """The line of a new bundle. Its signature is valid only if the stream belongs to the hostile peer."""
-        body = b"[%b]" % (_WORD % (b"%064x" % self.rng.getrandbits(256), text))
+        """Encode a new bundle. Its signature is valid only if the stream belongs to the hostile peer."""
+        body = b"[%b]" % (_MESSAGE % (b"%064x" % self.rng.getrandbits(256), text))
         data = wire.bundle_bytes(self.peer.world.network, *stream, seq, body)
         return wire.bundle_line(*stream, seq, self.peer.signer.sign(data), body)
 
     def others(self) -> list[Record]:
-        """The records of all other peers that the hostile peer knows to be alive."""
+        """Return the records of all other live peers in the hostile peer's directory."""
         return list(self.peer.core.membership.others())
 
     def streams(self) -> list[Stream]:
-        """The streams of other peers that the hostile peer knows."""
+        """Return the known streams of other peers."""
         return [stream for stream in self.peer.core.positions.streams() if stream[0] != self.peer.peer]
 
     def ahead(self) -> list[Position]:
-        """Positions in all streams of other peers, far ahead of the true positions."""
-        return [(*stream, self.peer.core.positions.of(stream) + FAR) for stream in self.streams()]
+        """Return false positions, far ahead of the true ones, for all streams of other peers."""
+        return [(*stream, self.peer.core.positions.of(stream) + FALSE_LEAD) for stream in self.streams()]
 
 
-Kind = Callable[[Hostile], None]
-KINDS: dict[str, Kind] = {}
+AttackKind = Callable[[HostileFilter], None]
+KINDS: dict[str, AttackKind] = {}
 
 
-def kind(function: Kind) -> Kind:
-    """Add an attack to `KINDS`, under the name of its function, with hyphens."""
+def kind(function: AttackKind) -> AttackKind:
+    """Register an attack in `KINDS` under its function name, with hyphens for underscores."""
     KINDS[function.__name__.replace("_", "-")] = function
     return function
 
 
-def turn(peer: SimPeer, name: str) -> Hostile:
-    """Make a peer hostile from now on, in all its lives. `name`: the kind of attack."""
-    mask = peer.mask = Hostile(peer, random.Random(f"hostile {peer.world.seed} {peer.name}"))
+def make_hostile(peer: SimPeer, name: str) -> HostileFilter:
+    """Make a peer run the attack `name` from now on, even across restarts."""
+    mask = peer.mask = HostileFilter(peer, random.Random(f"hostile {peer.world.seed} {peer.name}"))
     KINDS[name](mask)
     return mask
 
 
-def _is_bundle_of_others(hostile: Hostile, line: bytes) -> bool:
+def _is_bundle_of_others(hostile: HostileFilter, line: bytes) -> bool:
     return line.startswith(_BUNDLE) and not line.startswith(hostile.peer.peer.encode(), len(_BUNDLE))
 
 
-def _drop(hostile: Hostile, drops: Callable[[bytes], bool]) -> None:
+def _drop(hostile: HostileFilter, drops: Callable[[bytes], bool]) -> None:
     hostile.on_out = lambda link, lines: [line for line in lines if not drops(line)]
 
 
-# --- what a hostile peer does not pass on
+# --- withholding bundles
 
 
 @kind
-def black_hole(hostile: Hostile) -> None:
-    """Accepts bundles, truthfully says that it has them, and sends only its own bundles."""
+def black_hole(hostile: HostileFilter) -> None:
+    """Accepts and truthfully announces bundles, but sends only its own."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line))
 
 
 @kind
-def silent_hole(hostile: Hostile) -> None:
-    """Accepts bundles, never says which bundles it has, and sends only its own bundles."""
+def silent_hole(hostile: HostileFilter) -> None:
+    """Accepts bundles, never announces them, and sends only its own."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) or line.startswith(b'{"title":"#FRONTIER"'))
 
 
 @kind
-def half_hole(hostile: Hostile) -> None:
-    """Passes on half of the bundles, chosen at random, so that it keeps its place in the broadcast tree."""
+def half_hole(hostile: HostileFilter) -> None:
+    """Forwards a random half of the bundles, so that it stays in the broadcast tree."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) and hostile.rng.random() < 0.5)
 
 
 @kind
-def leak(hostile: Hostile) -> None:
-    """Passes on all bundles except one in a hundred, chosen at random."""
+def leak(hostile: HostileFilter) -> None:
+    """Drops one bundle in a hundred at random, and forwards the rest."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) and hostile.rng.random() < 0.01)
 
 
 @kind
-def pruner(hostile: Hostile) -> None:
-    """Asks all its neighbours, ten times a second, to push nothing to it."""
+def pruner(hostile: HostileFilter) -> None:
+    """Sends PRUNE to all its neighbours ten times a second."""
 
     def prune() -> None:
         for flow in hostile.flows:
-            hostile.send(flow.link.id, Prune(flow.grafts_heard))
+            hostile.send(flow.link.id, Prune(flow.grafts_received))
 
     hostile.every(0.1, prune)
 
 
-# --- what a hostile peer claims to have
+# --- false announcements
 
 
 @kind
-def promiser(hostile: Hostile) -> None:
-    """Claims to be far ahead in the streams of all other peers, and has none of these bundles."""
+def promiser(hostile: HostileFilter) -> None:
+    """Announces positions far ahead in the streams of all other peers, without having the bundles."""
     hostile.every(1.0, lambda: hostile.send_all(Frontier(hostile.ahead())))
 
 
 @kind
-def inventor(hostile: Hostile) -> None:
-    """Claims every second to have a thousand new streams, of peers that do not exist."""
+def inventor(hostile: HostileFilter) -> None:
+    """Announces a thousand new streams of nonexistent peers every second."""
 
     def invent() -> None:
-        names = islice(hostile.numbers, MANY)
+        names = islice(hostile.numbers, INVENTED_COUNT)
         hostile.send_all(Frontier([(_invented(hostile, n), 1, 2) for n in names]))
 
     hostile.every(1.0, invent)
 
 
 @kind
-def silent_inventor(hostile: Hostile) -> None:
-    """Claims every half second to have new streams, of peers that do not exist, and answers no request for them."""
+def silent_inventor(hostile: HostileFilter) -> None:
+    """Announces new streams of nonexistent peers every half second, and ignores requests for them."""
 
     def invent() -> None:
-        names = islice(hostile.numbers, MANY // 2)
+        names = islice(hostile.numbers, INVENTED_COUNT // 2)
         hostile.send_all(Frontier([(_invented(hostile, n), 1, 2) for n in names]))
 
     hostile.on_into = lambda link, lines: [line for line in lines if not line.startswith(b'{"title":"#GRAFT"')]
@@ -204,8 +204,8 @@ def silent_inventor(hostile: Hostile) -> None:
 
 
 @kind
-def floor_liar(hostile: Hostile) -> None:
-    """Claims to be far ahead in all streams, but answers each request that the bundles are gone, and sends none."""
+def floor_liar(hostile: HostileFilter) -> None:
+    """Announces positions far ahead in all streams, then reports every requested bundle as expired."""
 
     def into(link: int, lines: Lines) -> Lines:
         left = Lines()
@@ -213,7 +213,8 @@ def floor_liar(hostile: Hostile) -> None:
             frame = wire.decode(line) if line.startswith(b'{"title":"#GRAFT"') else None
             if isinstance(frame, Graft) and frame.streams:
                 floors = [
-                    Floor(origin, epoch, asked, asked + FAR, asked + FAR) for origin, epoch, asked in frame.streams
+                    Floor(origin, epoch, asked, asked + FALSE_LEAD, asked + FALSE_LEAD)
+                    for origin, epoch, asked in frame.streams
                 ]
                 hostile.send(link, *floors)
             else:
@@ -224,12 +225,12 @@ def floor_liar(hostile: Hostile) -> None:
     hostile.every(1.0, lambda: hostile.send_all(Frontier(hostile.ahead())))
 
 
-# --- what a hostile peer asks for
+# --- abusive requests
 
 
 @kind
-def grafter(hostile: Hostile) -> None:
-    """Asks all its neighbours, ten times a second, for all streams from the beginning."""
+def grafter(hostile: HostileFilter) -> None:
+    """Requests all streams from the beginning from all its neighbours, ten times a second."""
 
     def graft() -> None:
         for flow in hostile.flows:
@@ -241,9 +242,9 @@ def grafter(hostile: Hostile) -> None:
 
 
 @kind
-def asker(hostile: Hostile) -> None:
-    """Asks all its neighbours, ten times a second, every question that has a long answer."""
-    questions: Sequence[Frame] = (
+def asker(hostile: HostileFilter) -> None:
+    """Sends all its neighbours every request that has a large response, ten times a second."""
+    requests: Sequence[Frame] = (
         wire.Digest("nodes", {}),
         wire.Digest("streams", {}),
         wire.GiveNodesInNetwork(),
@@ -253,12 +254,12 @@ def asker(hostile: Hostile) -> None:
         wire.Roots("0" * 16, "0" * 16, answer=True),
         wire.Ping(1),
     )
-    hostile.every(0.1, lambda: hostile.send_all(*questions))
+    hostile.every(0.1, lambda: hostile.send_all(*requests))
 
 
 @kind
-def questioner(hostile: Hostile) -> None:
-    """Asks each neighbour eight hundred long questions a second, withdraws some, and answers where nobody asked."""
+def questioner(hostile: HostileFilter) -> None:
+    """Sends each neighbour eight hundred large requests a second, cancels some, and sends unsolicited responses."""
     value = msgspec.Raw(b'"%b"' % (b"x" * 10_000))
 
     def ask() -> None:
@@ -270,27 +271,29 @@ def questioner(hostile: Hostile) -> None:
 
 
 @kind
-def wave_maker(hostile: Hostile) -> None:
-    """Makes all peers ask, two hundred times a second, who has a bundle that does not exist."""
+def wave_maker(hostile: HostileFilter) -> None:
+    """Starts two hundred receipt waves a second for bundles that do not exist."""
 
     def ask() -> None:
         for n in islice(hostile.numbers, 20):
-            hostile.send_all(wire.Wave(f"{n:016x}", 60.0, (_invented(hostile, n), 1, 1, "0" * wire.MARK)))
+            hostile.send_all(
+                wire.Wave(f"{n:016x}", 60.0, (_invented(hostile, n), 1, 1, "0" * wire.SIGNATURE_PREFIX_LENGTH))
+            )
 
     hostile.every(0.1, ask)
 
 
 @kind
-def echo_liar(hostile: Hostile) -> None:
-    """Answers, if asked who has a message, that all others have lost it, and names a thousand invented peers."""
+def echo_liar(hostile: HostileFilter) -> None:
+    """Answers receipt waves by reporting that all other peers lost the message, and lists a thousand invented peers."""
 
     def into(link: int, lines: Lines) -> Lines:
         left = Lines()
         for line in lines:
             frame = wire.decode(line) if line.startswith(b'{"title":"#WAVE"') else None
             if isinstance(frame, wire.Wave):
-                names = [short(record.peer) for record in hostile.others()]
-                hostile.send(link, wire.Echo(frame.wave, "nobody--" * MANY, "".join(names), more=True))
+                names = [short_id(record.peer) for record in hostile.others()]
+                hostile.send(link, wire.Echo(frame.wave, "nobody--" * INVENTED_COUNT, "".join(names), more=True))
             else:
                 left.append(line)
         return left
@@ -298,11 +301,11 @@ def echo_liar(hostile: Hostile) -> None:
     hostile.on_into = into
 
 
-# --- what a hostile peer says of others, and of itself
+# --- false membership updates
 
 
 @kind
-def accuser(hostile: Hostile) -> None:
+def accuser(hostile: HostileFilter) -> None:
     """Claims every second that all other peers have failed."""
 
     def accuse() -> None:
@@ -312,14 +315,14 @@ def accuser(hostile: Hostile) -> None:
     hostile.every(1.0, accuse)
 
 
-def _claim(hostile: Hostile, record: Record) -> Claim:
-    said = (record.peer, record.incarnation, hostile.peer.peer, int(hostile.peer.world.now * 1000))
-    return Claim(*said, hostile.peer.signer.sign(wire.claim_bytes(hostile.peer.world.network, *said)))
+def _claim(hostile: HostileFilter, record: Record) -> Claim:
+    fields = (record.peer, record.incarnation, hostile.peer.peer, int(hostile.peer.world.now * 1000))
+    return Claim(*fields, hostile.peer.signer.sign(wire.claim_bytes(hostile.peer.world.network, *fields)))
 
 
 @kind
-def verdict_liar(hostile: Hostile) -> None:
-    """Asks all neighbours every second to look for all other peers, and says that no peer can be reached."""
+def verdict_liar(hostile: HostileFilter) -> None:
+    """Raises a suspicion about every other peer each second, and reports every peer as unreachable."""
 
     def out(link: int, lines: Lines) -> Lines:
         return [line.replace(b'"reached":true', b'"reached":false') if b"#VERDICT" in line else line for line in lines]
@@ -334,8 +337,8 @@ def verdict_liar(hostile: Hostile) -> None:
 
 
 @kind
-def suspecter(hostile: Hostile) -> None:
-    """Asks all its neighbours, two hundred times a second, whether one peer is there, so that all ask this peer."""
+def suspecter(hostile: HostileFilter) -> None:
+    """Sends its neighbours two hundred suspicions a second about one peer, so that they all probe that peer."""
 
     def ask() -> None:
         target = min(hostile.others(), key=lambda record: record.peer, default=None)
@@ -347,71 +350,71 @@ def suspecter(hostile: Hostile) -> None:
 
 
 @kind
-def introducer(hostile: Hostile) -> None:
+def introducer(hostile: HostileFilter) -> None:
     """Introduces a hundred invented peers a second, half of them at the addresses of real peers."""
 
     def introduce() -> None:
         addresses = [(record.ip_addr, record.port) for record in hostile.others()]
-        made = [_stranger(hostile, n, hostile.rng.choice(addresses)) for n in islice(hostile.numbers, 100)]
+        made = [_invented_record(hostile, n, hostile.rng.choice(addresses)) for n in islice(hostile.numbers, 100)]
         hostile.send_all(wire.NodesInNetwork(made))
 
     hostile.every(1.0, introduce)
 
 
-def _stranger(hostile: Hostile, number: int, address: tuple[str, int]) -> Record:
-    """The record of an invented peer. If `number` is odd, the peer is at `address`, otherwise at an unused address."""
+def _invented_record(hostile: HostileFilter, number: int, address: tuple[str, int]) -> Record:
+    """Return the record of an invented peer, at `address` if `number` is odd and otherwise at an unused address."""
     peer = _invented(hostile, number)
     host, port = address if number % 2 else (f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}", 9)
-    said = (peer, int(hostile.peer.world.now * 1000), "alive", host, port, "")
-    sig = CheapSigner(peer).sign(wire.record_bytes(hostile.peer.world.network, *said))
-    return Record(*said[:2], "alive", host, port, sig)
+    fields = (peer, int(hostile.peer.world.now * 1000), "alive", host, port, "")
+    sig = CheapSigner(peer).sign(wire.record_bytes(hostile.peer.world.network, *fields))
+    return Record(*fields[:2], "alive", host, port, sig)
 
 
-def _invented(hostile: Hostile, number: int) -> str:
-    """The id of a peer that does not exist. Each hostile peer invents ids of its own."""
+def _invented(hostile: HostileFilter, number: int) -> str:
+    """Return the id of a nonexistent peer. Each hostile peer generates different ids."""
     return blake2b(f"{hostile.peer.peer} {number}".encode(), digest_size=32).hexdigest()
 
 
 @kind
-def restless(hostile: Hostile) -> None:
-    """Publishes something new about itself twenty times a second."""
+def restless(hostile: HostileFilter) -> None:
+    """Publishes a new record of itself twenty times a second."""
 
     def introduce(now: float) -> Actions:
         membership = hostile.peer.core.membership
-        membership.introduce(*hostile.peer.address, above=membership.own.incarnation)
+        membership.sign_own_record(*hostile.peer.address, above=membership.own.incarnation)
         return hostile.peer.core.wake(now)
 
     hostile.every(0.05, lambda: hostile.peer.do(introduce))
 
 
 @kind
-def naysayer(hostile: Hostile) -> None:
-    """Tells all its neighbours, every second, that nobody can dial them."""
+def naysayer(hostile: HostileFilter) -> None:
+    """Notifies all its neighbours every second that they are unreachable."""
     hostile.every(1.0, lambda: hostile.send_all(wire.NotReached()))
 
 
 @kind
-def recluse(hostile: Hostile) -> None:
-    """Says that nobody can dial it, and names other peers as its doors, different ones every ten seconds."""
+def recluse(hostile: HostileFilter) -> None:
+    """Claims to be unreachable, and lists different peers as its relays every ten seconds."""
 
     def hide(now: float) -> Actions:
         membership = hostile.peer.core.membership
-        doors = hostile.rng.sample(hostile.others(), min(3, len(hostile.others())))
-        membership.stand(hidden(door.peer for door in doors), hostile.peer.address)
+        relays = hostile.rng.sample(hostile.others(), min(3, len(hostile.others())))
+        membership.set_reachability(behind_nat(relay.peer for relay in relays), hostile.peer.address)
         return hostile.peer.core.wake(now)
 
     hostile.every(10.0, lambda: hostile.peer.do(hide))
 
 
 @kind
-def clock_ahead(hostile: Hostile) -> None:
-    """Its clock is a year ahead, and so are its epochs, incarnations and claims."""
+def clock_ahead(hostile: HostileFilter) -> None:
+    """Runs with a clock that is a year ahead, which affects its epochs, incarnations and claims."""
     hostile.peer.clock_error += YEAR
 
 
 @kind
-def clock_behind(hostile: Hostile) -> None:
-    """Its clock is a year behind."""
+def clock_behind(hostile: HostileFilter) -> None:
+    """Runs with a clock that is a year behind."""
     hostile.peer.clock_error -= YEAR
 
 
@@ -419,8 +422,8 @@ def clock_behind(hostile: Hostile) -> None:
 
 
 @kind
-def forger(hostile: Hostile) -> None:
-    """Signs, every second, bundles in the streams of other peers, and changes the bundles that it passes on."""
+def forger(hostile: HostileFilter) -> None:
+    """Forges bundles in the streams of other peers every second, and alters the bundles that it forwards."""
 
     def forge() -> None:
         streams = hostile.streams()
@@ -436,25 +439,25 @@ def forger(hostile: Hostile) -> None:
 
 
 @kind
-def replayer(hostile: Hostile) -> None:
-    """Repeats, every second, all bundles that it has ever received."""
-    heard: dict[bytes, None] = {}
+def replayer(hostile: HostileFilter) -> None:
+    """Replays every bundle that it has ever received, once a second."""
+    captured: dict[bytes, None] = {}
 
     def into(link: int, lines: Lines) -> Lines:
-        heard.update(dict.fromkeys(line for line in lines if line.startswith(_BUNDLE)))
+        captured.update(dict.fromkeys(line for line in lines if line.startswith(_BUNDLE)))
         return lines
 
     def replay() -> None:
         for flow in hostile.flows:
-            hostile.send_lines(flow.link.id, list(heard))
+            hostile.send_lines(flow.link.id, list(captured))
 
     hostile.on_into = into
     hostile.every(1.0, replay)
 
 
 @kind
-def forker(hostile: Hostile) -> None:
-    """Signs, every second, two different bundles with one seq, and sends each to half of its neighbours."""
+def forker(hostile: HostileFilter) -> None:
+    """Signs two bundles with the same sequence number every second, and sends each to half of its neighbours."""
     stream = (hostile.peer.peer, 7)
 
     def fork() -> None:
@@ -467,8 +470,8 @@ def forker(hostile: Hostile) -> None:
 
 
 @kind
-def early_bird(hostile: Hostile) -> None:
-    """Sends two hundred bundles a second in streams of its own, and never the beginning of these streams."""
+def early_bird(hostile: HostileFilter) -> None:
+    """Sends two hundred bundles a second in its own streams, but never the start of those streams."""
 
     def send() -> None:
         seq = next(hostile.numbers)
@@ -480,18 +483,18 @@ def early_bird(hostile: Hostile) -> None:
 
 
 @kind
-def chatterbox(hostile: Hostile) -> None:
+def chatterbox(hostile: HostileFilter) -> None:
     """Broadcasts two hundred almost empty bundles a second."""
-    word = _WORD % (b"0" * 64, b"")
+    word = _MESSAGE % (b"0" * 64, b"")
     hostile.every(
         0.1, lambda: [hostile.peer.do(lambda now: hostile.peer.core.broadcast([word], now)) for _ in range(20)]
     )
 
 
 @kind
-def shouter(hostile: Hostile) -> None:
-    """Broadcasts five messages a second, each of the greatest length that is allowed."""
-    word = _WORD % (b"0" * 64, b"x" * 262_000)
+def shouter(hostile: HostileFilter) -> None:
+    """Broadcasts five messages of the maximum size a second."""
+    word = _MESSAGE % (b"0" * 64, b"x" * 262_000)
     hostile.every(0.2, lambda: hostile.peer.do(lambda now: hostile.peer.core.broadcast([word], now)))
 
 
@@ -506,12 +509,12 @@ BOMBS: Sequence[bytes] = (
     b"\x00" * 100_000,
     b'{"title":"#GRAFT","streams":[' + b",".join([b'["%b",1,1]' % (b"a" * 64)] * 4_001) + b"]}",
 )
-"""Lines that are not valid frames, and that cost the receiver much time or memory until it finds this out."""
+"""Invalid frames that may cost the receiver a lot of time or memory to reject."""
 
 
 @kind
-def bomber(hostile: Hostile) -> None:
-    """Sends, every second, a line that is no frame: deep, long, with huge numbers, not UTF-8, with repeated names."""
+def bomber(hostile: HostileFilter) -> None:
+    """Sends an invalid frame every second: deeply nested, oversized, huge numbers, invalid UTF-8 or duplicate keys."""
 
     def throw() -> None:
         for flow in hostile.flows:

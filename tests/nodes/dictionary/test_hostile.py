@@ -1,4 +1,4 @@
-"""Members that send nonsense about a dictionary, or too much: what it costs the others, and what it changes."""
+"""Tests that invalid or excessive dictionary traffic neither corrupts nor overloads an honest peer."""
 
 import base64
 import zlib
@@ -7,33 +7,32 @@ from unittest import mock
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import Play
+from tests.nodes.dictionary.play import DictionaryCluster
 from twisted_p2p import AskError, DictionaryFull, KeyLocked, NotCaughtUp
-from twisted_p2p.nodes.dictionary import answering, exchange
-from twisted_p2p.nodes.dictionary.entries import LAST, PARTS, Entry, part_of
-from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, Packer, unpack
+from twisted_p2p.nodes.dictionary import exchange, server
+from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, PARTS, Entry, part_of
+from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.pull.failures import BadReply
 
 TOPIC = "p2p.dictionary.d"
 
 
 def page(value):
-    """A packed page of any JSON value."""
+    """Encode any JSON value as a page."""
     return base64.b64encode(zlib.compress(msgspec.json.encode(value))).decode()
 
 
 class HostileTests(SynchronousTestCase):
-    """Peer 1 does not keep to the rules; peer 0 is honest."""
+    """Peer 0 is honest, and peer 1 violates the protocol."""
 
     def setUp(self):
-        self.play = Play(2)
+        self.play = DictionaryCluster(2)
         self.honest, self.liar = self.play.nodes
 
-    def ask(self, question):
-        return self.play.network.result(self.liar.ask(self.honest.peer, question, TOPIC))
+    def ask(self, request):
+        return self.play.network.result(self.liar.ask(self.honest.peer, request, TOPIC))
 
-    def test_broadcasts(self):
-        """What is no entry changes nothing."""
+    def test_invalid_broadcasts_are_ignored(self):
         bad = (1, "ab", [], [1], ["k"], ["k", "x", 1], ["k", -1, 1], ["k", 2**60, 1], ["k", True, 1], [["k"], 1, 1])
         for value in (*bad, ["k" * 2_000, 1, 1], ["", 1, 1], ["k", 1.5, 1], ["k", 1, "x" * 70_000], {"k": 1}):
             self.liar.broadcast(value, TOPIC)
@@ -42,8 +41,7 @@ class HostileTests(SynchronousTestCase):
         self.assertEqual(dict(self.play[0]), {"good": 2})
         self.assertEqual(len(self.play.entries(0)), 1)
 
-    def test_questions(self):
-        """Each question that is none is refused with a text, and the next good one is answered."""
+    def test_invalid_requests_are_refused_and_a_valid_one_still_succeeds(self):
         self.play.write(0, "a", 1)
         peer = self.liar.peer
         rows = [["k", 1, 0, 1]]
@@ -53,7 +51,7 @@ class HostileTests(SynchronousTestCase):
             page([["no peer"], rows]),
             page([[peer], [["k", 1, 5, 1]]]),
             page([[peer], [["k", 1, -1, 1]]]),
-            page([[peer], [["k", LAST + 1, 0, 1]]]),
+            page([[peer], [["k", MAX_STAMP + 1, 0, 1]]]),
             page([[peer], [["k" * 2_000, 1, 0, 1]]]),
             page([[peer], [["k", 1, 0, "x" * 70_000]]]),
             page([[peer], [[f"{n}" * 9, 1, 0, 1] for n in range(30_000)]]),
@@ -62,15 +60,14 @@ class HostileTests(SynchronousTestCase):
             "eJwDAAAAAAE=",
         ]
         asked = [1, [], ["sums"], ["give", [5_000], ""], ["give", [-1], ""], ["give", [1, 1], ""], ["give", [2, 1], ""]]
-        for question in [*asked, ["give", [*range(PARTS), 3], ""], *(["take", each] for each in pages)]:
-            with self.assertRaisesRegex(AskError, "^That is no "):
-                self.ask(question)
+        for request in [*asked, ["give", [*range(PARTS), 3], ""], *(["take", each] for each in pages)]:
+            with self.assertRaisesRegex(AskError, "^Invalid dictionary (request|page)[.]$"):
+                self.ask(request)
         self.assertEqual(len(self.play.entries(0)), 1)
         self.assertIsNone(self.ask(["take", page([[peer], rows])]))
         self.assertEqual(dict(self.play[0]), {"a": 1, "k": 1})
 
-    def test_one_question_at_a_time(self):
-        """A peer that asks for many pages at once gets one, and all together get a limited number of bytes a second."""
+    def test_page_requests_are_limited_in_concurrency_and_rate(self):
         self.play.write(0, "a", 1)
         answers = []
         for _ in range(60):
@@ -78,47 +75,45 @@ class HostileTests(SynchronousTestCase):
             asked.addBoth(lambda result: answers.append(getattr(result, "value", result)))
         self.play.network.advance(1)
         self.assertEqual(sorted({type(each) for each in answers}, key=str), [list, AskError])
-        self.assertEqual({str(each) for each in answers if isinstance(each, AskError)}, {answering.DICTIONARY_BUSY})
+        self.assertEqual({str(each) for each in answers if isinstance(each, AskError)}, {server.DICTIONARY_BUSY})
         begin = self.play.network.world.seconds()
-        pages = 3 * answering.RATE // PAGE_MAX
+        pages = 3 * server.RATE // PAGE_MAX
         for _ in range(pages):
             self.ask(["give", [*range(PARTS)], ""])
         took = self.play.network.world.seconds() - begin
         self.assertGreater(took, 1.5)
 
-    def test_locked(self):
-        """A key with the last stamp can't be changed any more, and says so. Everything else works."""
-        self.liar.broadcast(["a", LAST, 2], TOPIC)
+    def test_key_with_the_maximum_timestamp_raises_key_locked(self):
+        """Other keys remain writable."""
+        self.liar.broadcast(["a", MAX_STAMP, 2], TOPIC)
         self.play.network.settle()
         for _ in range(2):
             with self.assertRaises(KeyLocked):
                 self.play[0]["a"] = 3
         self.play[0]["b"] = 4
-        self.assertIsNotNone(self.play.agree())
+        self.assertIsNotNone(self.play.converge())
         self.assertEqual(self.play.states(), [{"a": 2, "b": 4}] * 2)
 
-    def test_claims_to_be_complete(self):
-        """Somebody who says that there is nothing does not mislead a newcomer."""
+    def test_false_claim_of_an_empty_complete_copy_does_not_mislead_a_newcomer(self):
         self.play.write(0, "ann", 1)
-        self.play.network.advance(40)  # the logs forget it
+        self.play.network.advance(40)  # the logs expire
         answer = {"who": [True, "0" * 32]}
-        self.liar.directs.answer_own(TOPIC, lambda question: answer.get(str(question.message), [True, ""]))
+        self.liar.directs.set_internal_handler(TOPIC, lambda request: answer.get(str(request.message), [True, ""]))
         for _ in range(4):
             late = self.play.add()
             self.play.network.result(self.play[late].when_complete())
             self.assertEqual(dict(self.play[late]), {"ann": 1})
 
-    def test_never_answers(self):
-        """Somebody who says that it is complete, and then does not answer, is named by the timeout."""
+    def test_timeout_names_a_holder_that_refuses_all_transfers(self):
         asked = []
 
-        def answer(question):
-            asked.append(question.message)
-            if question.message == "who":
+        def answer(request):
+            asked.append(request.message)
+            if request.message == "who":
                 return [True, "0" * 32]
             raise AskError("No.")
 
-        self.liar.directs.answer_own(TOPIC, answer)
+        self.liar.directs.set_internal_handler(TOPIC, answer)
         self.play.kill(0)
         late = self.play.add()
         with self.assertRaisesRegex(NotCaughtUp, self.liar.peer):
@@ -126,21 +121,19 @@ class HostileTests(SynchronousTestCase):
         self.play.network.advance(300)
         self.assertLess(len(asked), 40)
 
-    def test_many_gaps(self):
-        """However many gaps there are in a moment, the peer compares once or twice."""
+    def test_burst_of_gaps_causes_only_a_few_rounds(self):
         self.play.network.advance(5)
         there, asked = self.play.copy(0), []
-        self.liar.directs.answer_own(TOPIC, lambda question: asked.append(question.message) or [True, ""])
+        self.liar.directs.set_internal_handler(TOPIC, lambda request: asked.append(request.message) or [True, ""])
         for _ in range(500):
             there.replica.on_gap()
         self.play.network.advance(5)
         self.assertTrue(0 < len(asked) < 6, asked)
 
-    def test_pages_without_end(self):
-        """A peer whose pages lead nowhere is left after the first one."""
+    def test_page_that_does_not_advance_ends_the_exchange(self):
         key = next(f"{n}" for n in range(10_000) if part_of(f"{n}") == 0)
         sums = base64.b64encode(b"\1" * 8 * PARTS).decode()
-        packer = Packer()
+        packer = PageBuilder()
         packer.add(key, Entry(1, self.liar.peer, b"1"))
         for given in (
             [page([[], []]), 0, ""],
@@ -150,22 +143,22 @@ class HostileTests(SynchronousTestCase):
         ):
             asked = []
 
-            def answer(question, given=given, asked=asked):
-                if question.message == "who":
+            def answer(request, given=given, asked=asked):
+                if request.message == "who":
                     return None
-                asked.append(question.message[0])
-                return [True, sums] if question.message[0] == "sums" else given
+                asked.append(request.message[0])
+                return [True, sums] if request.message[0] == "sums" else given
 
-            self.liar.directs.answer_own(TOPIC, answer)
+            self.liar.directs.set_internal_handler(TOPIC, answer)
             replica = self.play.copy(0).replica
             source = self.honest.puller.source(exchange.job_for(replica, "d"), self.liar.peer)
-            self.assertRaises(BadReply, self.play.network.result, exchange.Exchange(replica, source).pull())
+            self.assertRaises(BadReply, self.play.network.result, exchange.ReplicaExchange(replica, source).pull())
             self.assertEqual(asked, ["sums", "give"])
 
-    def test_bounded_memory(self):
-        """Of others a peer takes twice what it writes itself. Then it goes on with what it has."""
+    def test_remote_writes_stop_at_twice_the_memory_limit(self):
+        """The peer keeps working with the entries that it has."""
         first, second = self.play[0], self.play[1]
-        self.play.copy(0).replica.room = 20_000
+        self.play.copy(0).replica.memory_limit = 20_000
         for number in range(200):
             second[f"key {number:03}"] = "x" * 300
         self.play.network.settle()
@@ -173,24 +166,23 @@ class HostileTests(SynchronousTestCase):
         self.assertTrue(30 < there < 70, there)
         with self.assertRaises(DictionaryFull):
             first["more"] = 1
-        first["key 000"] = 1  # this is shorter
+        first["key 000"] = 1  # a smaller value still fits
         del first["key 001"]
         second["key 002"] = 2
         self.play.network.advance(200)
         self.assertEqual((first["key 000"], first["key 002"], len(first)), (1, 2, there - 1))
         self.assertEqual(self.flushLoggedErrors(), [])
-        with mock.patch.object(exchange, "unpack", side_effect=AssertionError):  # it asks for no page in vain
+        with mock.patch.object(exchange, "unpack", side_effect=AssertionError):  # a full replica requests no pages
             self.play.network.result(first.when_complete())
 
-    def test_largest_pages(self):
-        """A page of any keys and values has room in one answer."""
+    def test_largest_page_fits_in_one_response(self):
         for key in ("\x01" * 1_000, "語" * 340, "k" * 1_000):
-            packer, number = Packer(), 0
-            while packer.add(f"{number:04}{key}", Entry(LAST, f"{number:064x}", b'"%b"' % (b"%d" % number * 10))):
+            packer, number = PageBuilder(), 0
+            while packer.add(f"{number:04}{key}", Entry(MAX_STAMP, f"{number:064x}", b'"%b"' % (b"%d" % number * 10))):
                 number += 1
             text = packer.pack()
             self.assertLess(len(text), 250_000)
             self.assertEqual(len(unpack(text)), number)
-        packer = Packer()
-        self.assertTrue(packer.add("\x01" * 1_024, Entry(LAST, "a" * 64, b'"%b"' % (b"x" * 65_534))))
+        packer = PageBuilder()
+        self.assertTrue(packer.add("\x01" * 1_024, Entry(MAX_STAMP, "a" * 64, b'"%b"' % (b"x" * 65_534))))
         self.assertEqual(len(unpack(packer.pack())), 1)

@@ -10,25 +10,25 @@ from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import LAN, WAN, AskError, NotCaughtUp, NotRunning
-from twisted_p2p.core.direct import answering, relayed
-from twisted_p2p.core.links.dials import _Pause
-from twisted_p2p.nodes import direct, logpositions
+from twisted_p2p.core.direct import relayed, requestserver
+from twisted_p2p.core.links.dials import _DialBackoff
+from twisted_p2p.nodes import logpositions
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull import round as round_module
-from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, HANDLER_FAILED
 from twisted_p2p.testing import MemoryNetwork
 
 KEYS = {f"key {number}": "x" * 500 for number in range(120)}
-"""Several pages."""
+"""Enough entries for several pages."""
 
 
 def silence(node, topic):
     """Make a live member ignore a topic."""
-    node.directs.answer_own(topic, lambda request: Deferred())
+    node.directs.set_internal_handler(topic, lambda request: Deferred())
 
 
 def dictionary_dialect(holder):
-    """The replies of a peer that has the copy of `holder`, and wrong ones."""
+    """Return the correct replies of a peer with the copy of `holder`, and incorrect variants."""
 
     def honest(request):
         return holder.dictionaries.answer(Direct(request, "f" * 64, TOPIC, 0.0, True))
@@ -121,7 +121,7 @@ class MisbehaviourTests(SynchronousTestCase):
 
 
 class RoundTests(SynchronousTestCase):
-    """A holder, another member, and a peer that asks."""
+    """A holder, another member, and a requesting peer."""
 
     def setUp(self):
         self.network = MemoryNetwork()
@@ -140,7 +140,7 @@ class RoundTests(SynchronousTestCase):
         self.network.result(self.node.when_caught_up())
         self.assertEqual((dict(copy), [*copy.skipped]), ({"ann": 1}, [self.other.peer]))
         self.assertEqual([*self.node.catch_up_skipped], [self.other.peer])
-        self.other.directs.remove_own(TOPIC)
+        self.other.directs.remove_internal_handler(TOPIC)
         self.network.result(copy.when_complete())
         self.assertEqual(copy.skipped, {})
 
@@ -160,20 +160,20 @@ class RoundTests(SynchronousTestCase):
         self.assertEqual({*caught.exception.unknown}, {self.holder.peer, self.other.peer})
 
     def test_only_a_permanent_refusal_counts_as_a_denial(self):
-        """Another implementation refuses an unknown topic in its own words."""
+        """Another implementation may refuse an unknown topic with a different text."""
         copy = self.node.dictionary("unknown")
         for text in (
             DICTIONARY_BUSY,
-            answering.BUSY,
-            answering._LOST,
-            relayed._LEFT_OUT,
+            requestserver.BUSY,
+            requestserver._RESPONSE_LOST,
+            relayed._NOT_ADMITTED,
             relayed._RESTARTED,
-            direct._FAILED,
+            HANDLER_FAILED,
         ):
-            self.other.directs.answer_own("p2p.dictionary.unknown", failing(AskError(text)))
+            self.other.directs.set_internal_handler("p2p.dictionary.unknown", failing(AskError(text)))
             self.assertRaises(NotCaughtUp, self.network.result, copy.when_complete(3))
         for topic in ("p2p.dictionary.unknown", logpositions.TOPIC):
-            self.other.directs.answer_own(topic, failing(AskError("no such topic")))
+            self.other.directs.set_internal_handler(topic, failing(AskError("no such topic")))
         self.network.result(copy.when_complete(10))
         self.network.result(self.node.when_caught_up(3))
         self.assertEqual((copy.skipped, self.node.catch_up_skipped), ({}, {}))
@@ -184,9 +184,9 @@ class RoundTests(SynchronousTestCase):
             self.network.node()
         self.network.advance(30)
         core = self.node.shell.core
-        record = next(each for each in core.membership.others() if core.asking.link_with(each.peer) is None)
+        record = next(each for each in core.membership.others() if core.requester.link_with(each.peer) is None)
         address = record.ip_addr, record.port
-        core.links.dials._pauses[address] = _Pause(core.turn.now + 30, 30, False, core.turn.now)
+        core.links.dials._backoffs[address] = _DialBackoff(core.turn.now + 30, 30, False, core.turn.now)
         self.patch(round_module, "DIRECT_MAX", 100)
         copy = self.node.dictionary("d")
         self.network.result(copy.when_complete())
@@ -213,12 +213,11 @@ class RoundTests(SynchronousTestCase):
         silence(self.other, "p2p.dictionary.")
         self.network.advance(1_000)
         self.assertEqual([[*problem.reasons] for problem in self.node.puller.health.problems()], [[self.other.peer]])
-        self.other.directs.remove_own("p2p.dictionary.")
+        self.other.directs.remove_internal_handler("p2p.dictionary.")
         self.network.advance(400)
         self.assertEqual(self.node.puller.health.problems(), [])
 
     def test_waiting_call_fails_at_a_close_and_at_a_stop(self):
-        """No call waits for ever."""
         silence(self.holder, TOPIC)
         for end in (lambda: self.node.dictionary("d").close(), self.node.stopService):
             done = self.node.dictionary("d").when_complete(None)

@@ -7,16 +7,16 @@ from typing import Any
 from twisted.internet.defer import Deferred, fail
 
 from tests.nodes.files.peers import files_of, intercept
-from tests.nodes.files.test_files import Case
+from tests.nodes.files.test_files import FileTestCase
 from twisted_p2p import AskError, FileAbsent, NoAnswer
-from twisted_p2p.core.direct.answering import BUSY
+from twisted_p2p.core.direct.requestserver import BUSY
 from twisted_p2p.nodes.files import fetching
 
 MISSING = "0" * 64
 
 
-class AbsenceTests(Case):
-    """The last of four nodes fetches."""
+class AbsenceTests(FileTestCase):
+    """The last of four nodes fetches the file."""
 
     def error_of(self, file: Any) -> NoAnswer:
         began = self.network.world.now

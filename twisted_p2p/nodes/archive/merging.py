@@ -1,4 +1,4 @@
-"""Gets from further archives the bundles that one archive lacks, and keeps the order of each stream."""
+"""Fetches the bundles that one archive lacks from other archives, preserving the order of each stream."""
 
 from __future__ import annotations
 
@@ -9,51 +9,55 @@ from functools import partial
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.nodes.archive.asking import Signed, place_of, size_of
-from twisted_p2p.nodes.archive.ranges import Place, Range, without
+from twisted_p2p.nodes.archive.client import SignedBundle, position_of, size_of
+from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange, without
 from twisted_p2p.nodes.archive.selection import ArchiveSelection
 from twisted_p2p.nodes.pull.source import Source
 
 _END = ("~", 0, 0)
-"""A place behind all others: the ids of origins have only the characters 0 to 9 and a to f."""
+"""A position that sorts after all others, because origins consist of hexadecimal digits."""
 
 
 @attrs.define(eq=False, repr=False)
-class Merger:
-    """Reads several archives as one. What it gives are lists of bundles, none of them empty.
+class ArchiveMerger:
+    """Reads several archives as one, and yields non-empty lists of bundles.
 
-    Within a stream the bundles come in the order of their numbers, though an archive that got some of them late has
-    these on a later page.
+    The bundles of each stream are yielded in seq order, even if an archive received some late and has them on a later
+    page.
     """
 
     _archives: ArchiveSelection
 
-    async def complete(self, page: Sequence[Signed], have: Mapping[Stream, int]) -> AsyncIterator[list[Signed]]:
-        """The bundles of a page, and before each of them those that are missing in its stream, if any archive has them.
+    async def complete(
+        self, page: Sequence[SignedBundle], have: Mapping[Stream, int]
+    ) -> AsyncIterator[list[SignedBundle]]:
+        """Yield the bundles of a page, each preceded by the missing bundles of its stream that any archive has.
 
         Args:
-            have: the last seq of each stream that is there already.
+            have: the last seq that the caller already has, by stream.
         """
-        ends, holes = dict[Stream, int](), list[Range]()
-        whole, broken = list[Signed](), list[Signed]()
+        ends, holes = dict[Stream, int](), list[BundleRange]()
+        whole, broken = list[SignedBundle](), list[SignedBundle]()
         streams_with_holes = set[Stream]()
         for signed in page:
-            origin, epoch, seq = place_of(signed)
+            origin, epoch, seq = position_of(signed)
             stream = origin, epoch
             last = ends.get(stream, have.get(stream, 0))
             if seq > last + 1:
-                holes.append(Range(origin, epoch, last + 1, seq - 1))
+                holes.append(BundleRange(origin, epoch, last + 1, seq - 1))
                 streams_with_holes.add(stream)
             (broken if stream in streams_with_holes else whole).append(signed)
             ends[stream] = max(last, seq)
         if whole:
             yield whole
         if broken:
-            async for part in self._merged(sorted(broken, key=place_of), self.fetch(sorted(holes))):
+            async for part in self._merged(sorted(broken, key=position_of), self.fetch(sorted(holes))):
                 yield part
 
-    async def fetch(self, ranges: Sequence[Range], denied: frozenset[str] = frozenset()) -> AsyncIterator[list[Signed]]:
-        """The bundles of some ranges, in order, from all archives together. Those that it leaves out are gaps.
+    async def fetch(
+        self, ranges: Sequence[BundleRange], denied: frozenset[str] = frozenset()
+    ) -> AsyncIterator[list[SignedBundle]]:
+        """Yield the bundles of `ranges` in order, from all archives combined. Omitted bundles are gaps.
 
         Args:
             denied: the archives that have already reported having none of these bundles.
@@ -65,13 +69,15 @@ class Merger:
             if obtained is None:
                 return
             found, left = obtained.value
-            # What is missing before the place where the archive will go on.
+            # This archive lacks the bundles that it omitted before the position at which it will continue.
             end = left[0][:3] if left else _END
-            lacking = [each for each in without(asked, map(place_of, found)) if each[:3] < end]
+            lacking = [each for each in without(asked, map(position_of, found)) if each[:3] < end]
             async for part in self._merged(found, self.fetch(_before(lacking, end), denied | {obtained.peer})):
                 yield part
 
-    async def _part(self, ranges: Sequence[Range], source: Source) -> tuple[list[Signed], list[Range]]:
+    async def _part(
+        self, ranges: Sequence[BundleRange], source: Source
+    ) -> tuple[list[SignedBundle], list[BundleRange]]:
         clock = self._archives.asker.node.shell.clock
         began = clock.seconds()
         found, left = await self._archives.asker.part(source, ranges)
@@ -81,18 +87,18 @@ class Merger:
         return found, left
 
     async def _merged(
-        self, found: Sequence[Signed], others: AsyncIterator[list[Signed]]
-    ) -> AsyncIterator[list[Signed]]:
-        """Bundles that are there already, and others that are still to come, in one order. Both are in order."""
+        self, found: Sequence[SignedBundle], others: AsyncIterator[list[SignedBundle]]
+    ) -> AsyncIterator[list[SignedBundle]]:
+        """Merge the sorted bundles in `found` with the sorted batches that `others` yields."""
         begin = 0
         async for part in others:
-            end = bisect_right(found, place_of(part[-1]), key=place_of)
-            yield sorted([*found[begin:end], *part], key=place_of)
+            end = bisect_right(found, position_of(part[-1]), key=position_of)
+            yield sorted([*found[begin:end], *part], key=position_of)
             begin = end
         if found[begin:]:
             yield list(found[begin:])
 
 
-def _before(ranges: Sequence[Range], end: Place) -> list[Range]:
+def _before(ranges: Sequence[BundleRange], end: BundlePosition) -> list[BundleRange]:
     """Cut off the part of the last range that lies at or after `end`."""
     return [each._replace(last=min(each.last, end[2] - 1)) if each[:2] == end[:2] else each for each in ranges]

@@ -1,4 +1,4 @@
-"""Ranges of bundles in streams: what somebody has of them, and what is missing."""
+"""Set operations on ranges of bundles within streams."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-HELD_RANGES = 1_000
-"""Ranges in which an archive says at once what it has, at most."""
-HELD_BUNDLES = 20_000
-"""Bundles that it looks at for that, at most, so that it takes some milliseconds."""
+MAX_INVENTORY_RANGES = 1_000
+"""The maximum number of ranges in one inventory response."""
+MAX_INVENTORY_BUNDLES = 20_000
+"""The maximum number of bundles that one inventory query scans, so that it takes only milliseconds."""
 
-Place = tuple[str, int, int]
+BundlePosition = tuple[str, int, int]
 """Origin, epoch and seq of a bundle."""
 
 
-class Range(NamedTuple):
-    """The bundles `first` to `last` of one stream.
+class BundleRange(NamedTuple):
+    """The bundles `first` to `last` of one stream, inclusive.
 
-    Lists of ranges are in the order of their places, and no bundle is in two ranges of a list.
+    Lists of ranges are sorted by position, and their ranges do not overlap.
     """
 
     origin: str
@@ -31,13 +31,13 @@ class Range(NamedTuple):
 
     @property
     def size(self) -> int:
-        """How many bundles these are."""
+        """The number of bundles in the range."""
         return self.last - self.first + 1
 
 
-def without(ranges: Iterable[Range], places: Iterable[Place]) -> Iterator[Range]:
-    """What is left of some ranges without some of their bundles. Both are in order."""
-    taken = deque(places)
+def without(ranges: Iterable[BundleRange], positions: Iterable[BundlePosition]) -> Iterator[BundleRange]:
+    """Yield `ranges` without the bundles at `positions`. Both arguments must be sorted."""
+    taken = deque(positions)
     for each in ranges:
         first = each.first
         while taken and taken[0] <= (each.origin, each.epoch, each.last):
@@ -49,16 +49,16 @@ def without(ranges: Iterable[Range], places: Iterable[Place]) -> Iterator[Range]
             yield each._replace(first=first)
 
 
-def are_within(places: Sequence[Place], ranges: Sequence[Range]) -> bool:
-    """Whether these places are in order, without a repetition, and each of them is in one of the ranges."""
-    for place in places:
-        number = bisect(ranges, (*place, math.inf)) - 1
-        if number < 0 or not ranges[number][:3] <= place <= (*ranges[number][:2], ranges[number].last):
+def are_within(positions: Sequence[BundlePosition], ranges: Sequence[BundleRange]) -> bool:
+    """Return whether `positions` are strictly ascending and all lie within `ranges`."""
+    for position in positions:
+        number = bisect(ranges, (*position, math.inf)) - 1
+        if number < 0 or not ranges[number][:3] <= position <= (*ranges[number][:2], ranges[number].last):
             return False
-    return all(one < other for one, other in pairwise(places))
+    return all(one < other for one, other in pairwise(positions))
 
 
-def split(ranges: Sequence[Range], count: int) -> tuple[list[Range], list[Range]]:
+def split(ranges: Sequence[BundleRange], count: int) -> tuple[list[BundleRange], list[BundleRange]]:
     """Split ranges into their first `count` bundles and the rest. `count` is at least 1."""
     for number, each in enumerate(ranges):
         if each.size >= count:
@@ -68,7 +68,7 @@ def split(ranges: Sequence[Range], count: int) -> tuple[list[Range], list[Range]
     return list(ranges), []
 
 
-def subtract(whole: Range, parts: Iterable[tuple[int, int]]) -> Iterator[Range]:
+def subtract(whole: BundleRange, parts: Iterable[tuple[int, int]]) -> Iterator[BundleRange]:
     """Yield what is left of a range without some parts of it, each given by its first and last seq, in order."""
     first = whole.first
     for begin, end in parts:

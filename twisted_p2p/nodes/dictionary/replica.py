@@ -1,4 +1,4 @@
-"""The copy of a dictionary that one peer has: applies local and remote writes, and stores them."""
+"""The local replica of a dictionary: applies local and remote writes, and stores them."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ from typing import TYPE_CHECKING, Any
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.wire.depth import is_deep
+from twisted_p2p.core.wire.depth import exceeds_depth
 from twisted_p2p.errors import DictionaryFull, KeyLocked, MessageTooBig, NotRunning
-from twisted_p2p.nodes.dictionary.changes import Change, Changes, change_of
-from twisted_p2p.nodes.dictionary.entries import LAST, ROOM, Entries, Entry
+from twisted_p2p.nodes.dictionary.changes import Change, ChangeQueue, change_of
+from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, MEMORY_LIMIT, Entry, LwwMap
 from twisted_p2p.nodes.dictionary.pages import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
-from twisted_p2p.nodes.dictionary.persistence import Persistence
-from twisted_p2p.nodes.jsonvalues import DEPTH
-from twisted_p2p.nodes.messages import DICTIONARY, Message, Prepared
+from twisted_p2p.nodes.dictionary.persistence import ReplicaPersistence
+from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
-    from twisted_p2p.store.dictionarydb import KeptEntries
+    from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 SENT_MAX = 10_000
-"""Keys of which we know the message that has set them. Receipts are kept for so many messages."""
-STOPPED = "This peer was stopped. After its next start, ask it for the dictionary again."
-CLOSED = "This dictionary was closed. Ask the peer for it again."
+"""The number of keys whose latest message id is remembered. Receipts are retained for as many messages."""
+STOPPED = "This peer was stopped. Open the dictionary again after restarting the peer."
+CLOSED = "This dictionary was closed. Open it again to use it."
 
 
-class Write(Prepared):
+class LocalWrite(Prepared):
     """The message for a local write that has been applied, with what is needed to roll it back.
 
     Attributes:
@@ -45,11 +45,11 @@ class Write(Prepared):
 
 
 class Replica:
-    """One peer's copy of a dictionary. Methods may be called in any thread if they say so, others in the reactor's.
+    """One peer's copy of a dictionary. Call methods in the reactor's thread, unless their section states otherwise.
 
     Attributes:
-        entries: what there is. It may be read in any thread.
-        room: how many bytes of memory this peer may fill.
+        entries: the current state. It may be read in any thread.
+        memory_limit: the bytes of memory that local writes may fill.
     """
 
     log = Logger()
@@ -60,70 +60,72 @@ class Replica:
         name: str,
         encode: Callable[[Any], bytes],
         date: Callable[[], float],
-        kept: KeptEntries | None,
+        database: DictionaryDatabase | None,
     ) -> None:
-        """Make an empty copy; `loading` reads what is stored.
+        """Create an empty replica. Iterating over `loading` reads the stored entries.
 
         Args:
             encode: converts a value to JSON. Raises NotJSON, MessageTooBig.
             date: returns the time, in seconds since 1970.
-            kept: where to store entries; None: nowhere.
+            database: the store for the entries, or None to store nothing.
         """
-        self.node, self.name, self.topic = node, name, DICTIONARY + name
-        self.date, self.room = date, ROOM
+        self.node, self.name, self.topic = node, name, DICTIONARY_TOPIC_PREFIX + name
+        self.date, self.memory_limit = date, MEMORY_LIMIT
         self.clock = node.shell.clock
-        self.entries = Entries()
+        self.entries = LwwMap()
         self.on_gap: Callable[[], object] = bool
         """Called when the log lacks messages, so that entries may be missing."""
         self.is_over = self.is_full = False
-        self._persistence = Persistence(name, self.entries, node.shell, kept, self._tell)
+        self._persistence = ReplicaPersistence(name, self.entries, node.shell, database, self._notify)
         self.loading = self._persistence.load()
-        """Reads what is stored, a step at a time."""
-        self._encode, self._kept = encode, kept
-        self._why_over = STOPPED
-        self._refused: OrderedDict[tuple[str, Entry | None], Write] = OrderedDict()
-        """Refused writes that a later write had already replaced. That one may be refused, too."""
+        """An iterator that reads one batch of stored entries per step."""
+        self._encode, self._database = encode, database
+        self._close_reason = STOPPED
+        self._refused: OrderedDict[tuple[str, Entry | None], LocalWrite] = OrderedDict()
+        """Refused writes that a later write had already replaced. The later write may also be refused."""
         self._sent: OrderedDict[str, str] = OrderedDict()
-        self._listeners: list[Changes] = []
+        self._listeners: list[ChangeQueue] = []
         self._listening = threading.Lock()
 
     # --- writing, in any thread
 
     def write(self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None) -> _Written:
-        """Set or delete a key here. The caller then has to broadcast the result, or to call `roll_back`.
+        """Set or delete a key locally. The caller must then broadcast the message, or call `roll_back`.
 
         Args:
-            only: write only if the key is there (True), or is not there (False).
+            only: write only if the key exists (True), or does not exist (False).
+
         Returns:
-            The message, or None if nothing was written, and the value before, as JSON.
+            The message, or None if nothing was written, and the previous value as JSON.
+
         Raises:
             DictionaryFull, KeyLocked, MessageTooBig, NotJSON, NotRunning, TypeError, ValueError
         """
         if not isinstance(key, str):
-            raise TypeError(f"A key is a text, and not {key!r}.")
+            raise TypeError(f"A key must be a string, not {key!r}.")
         name = canonical(str(key))
         if not 0 < len(key.encode()) <= KEY_MAX:
-            raise ValueError(f"A key has 1 to {KEY_MAX:,} bytes; this one has {len(key.encode()):,}.")
+            raise ValueError(f"A key must have 1 to {KEY_MAX:,} bytes; this key has {len(key.encode()):,}.")
         encoded = b"" if is_deleted else self._encode(value)
         if len(encoded) > VALUE_MAX:
             raise MessageTooBig(len(encoded), VALUE_MAX)
         with self.entries.lock:
             if self.is_over:
-                raise NotRunning(self._why_over)
+                raise NotRunning(self._close_reason)
             old = self.entries.get(key)
             before = b"" if old is None else old.value
             if only is not None and bool(before) is not only:
                 return None, before
-            # Whoever has seen a value replaces it, whatever the clocks say.
+            # A write always supersedes the value that its writer has seen, regardless of clock skew.
             stamp = max(int(self.date() * 1000), 0 if old is None else old.stamp + 1)
-            if stamp > LAST:
+            if stamp > MAX_STAMP:
                 raise KeyLocked()
-            said = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
-            write = Write(*self.node.prepare(None, self.topic)._replace(value=said))
+            payload = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
+            write = LocalWrite(*self.node.prepare(None, self.topic)._replace(value=payload))
             write.key, write.entry = str(key), Entry(stamp, self.node.peer, encoded)
             write.previous, write.previous_id = old, self._sent.get(key)
             self._persistence.mark(write.key)
-            self.entries.take(write.key, write.entry, self.room)
+            self.entries.merge(write.key, write.entry, self.memory_limit)
             self._sent[key] = write.id
             self._sent.move_to_end(key)
             if len(self._sent) > SENT_MAX:
@@ -132,7 +134,7 @@ class Replica:
 
     def roll_back(self, message: Prepared) -> None:
         """Undo a write whose broadcast was refused, unless a newer entry has replaced it."""
-        assert isinstance(message, Write)  # it came from `write`
+        assert isinstance(message, LocalWrite)  # it came from `write`
         write, key = message, message.key
         with self.entries.lock:
             if self.entries.get(key) != write.entry:
@@ -150,17 +152,17 @@ class Replica:
                 self._sent[key] = write.previous_id
 
     def sent(self, key: str) -> str:
-        """The id of the message by which this peer has last set or deleted a key. Raises KeyError."""
+        """Return the id of the message with this peer's latest write to a key. Raises KeyError."""
         return self._sent[key]
 
     # --- callbacks, in any thread
 
-    def listen(self, callback: Callable[[Change], Any], later: Callable[..., object], own: bool = False) -> Changes:
-        """Tell a callback what changes.
+    def listen(self, callback: Callable[[Change], Any], later: Callable[..., object], own: bool = False) -> ChangeQueue:
+        """Register a callback for changes.
 
         Args:
-            later: calls a function where the callback is to run, as in `Changes`. It is called in the reactor's thread.
-            own: also tell it what this peer writes.
+            later: schedules a function for the callback, as in `ChangeQueue`. It is called in the reactor's thread.
+            own: also report this peer's own writes.
         """
 
         def current(key: str) -> Change | None:
@@ -169,13 +171,13 @@ class Replica:
                 return None
             return change_of(key, entry.writer, entry.value)
 
-        changes = Changes(callback, current, later)
+        changes = ChangeQueue(callback, current, later)
         with self._listening:
             self._listeners = [*self._listeners, changes]
         return changes
 
-    def forget(self, callback: Callable[[Change], Any]) -> bool:
-        """Never call a callback again. Returns whether it was there."""
+    def remove_listener(self, callback: Callable[[Change], Any]) -> bool:
+        """Unregister a callback, and return whether it was registered."""
         with self._listening:
             found = [each for each in self._listeners if each.callback == callback]
             self._listeners = [each for each in self._listeners if each not in found]
@@ -183,32 +185,34 @@ class Replica:
             each.is_removed = True
         return bool(found)
 
-    def _tell(self, keys: Sequence[str]) -> None:
+    def _notify(self, keys: Sequence[str]) -> None:
         for listener in self._listeners:
             for key in keys:
                 listener.add(key)
 
-    # --- entries of others
+    # --- remote writes
 
-    def learn(self, rows: Rows) -> int:
-        """Take the entries that are higher than ours, and store them. Return their size in bytes."""
+    def merge(self, rows: Rows) -> int:
+        """Merge and store the entries that are higher than the local ones. Return their size in bytes."""
         seen, size = [], 0
         for key, entry in rows:
-            if is_deep(entry.value, DEPTH):
+            if exceeds_depth(entry.value, MAX_NESTING_DEPTH):
                 continue  # other peers may be unable to decode a page with this value
             old = self.entries.get(key)
             try:
-                if self.entries.take(key, entry, 2 * self.room):
+                if self.entries.merge(key, entry, 2 * self.memory_limit):
                     self._persistence.mark(key)
                     size += len(key) + len(entry.value) + ROW_BYTES
-                    if entry.value or (old is not None and old.value):  # else it was deleted before we knew it
+                    if entry.value or (old is not None and old.value):  # skip tombstones of unknown keys
                         seen.append(key)
             except DictionaryFull as error:
                 if not self.is_full:
-                    self.log.error("{name}: {error} Others have written more.", name=self.name, error=error)
+                    self.log.error(
+                        "{name}: {error} Some writes from other peers are dropped.", name=self.name, error=error
+                    )
                 self.is_full = True
         self.save()
-        self._tell(seen)
+        self._notify(seen)
         return size
 
     def apply(self, messages: Sequence[Message], cursor: int) -> None:
@@ -218,21 +222,21 @@ class Replica:
         self.cursor = max(self.cursor, cursor)
         if messages:
             rows = [row for message in messages if (row := row_of(message)) is not None]
-            self.learn(rows)
-            # Callbacks hear of our own writes only now, since this is the reactor's thread.
-            self._tell([key for key, entry in rows if entry.writer == self.node.peer])
+            self.merge(rows)
+            # Local writes are reported only now, because listeners must be notified in the reactor's thread.
+            self._notify([key for key, entry in rows if entry.writer == self.node.peer])
 
     def check_open(self) -> None:
-        """Raises NotRunning if the dictionary was closed, or the node has stopped."""
+        """Raise NotRunning if the dictionary was closed or the node has stopped."""
         if self.is_ended():
-            raise NotRunning(self._why_over)
+            raise NotRunning(self._close_reason)
 
     def is_ended(self) -> bool:
-        """Whether the dictionary was closed, the node has stopped, or its process was killed in a simulation."""
-        self.is_over = self.is_over or (self._kept is not None and self._kept.is_over)
+        """Return whether the dictionary was closed, the node has stopped, or a simulation has killed the process."""
+        self.is_over = self.is_over or (self._database is not None and self._database.is_closed)
         return self.is_over
 
-    # --- on disk
+    # --- persistence
 
     def save(self) -> None:
         """Store the changed entries, and how far the log was read. After an error, a timer retries."""
@@ -273,20 +277,20 @@ class Replica:
     def close(self, reason: str = STOPPED, save: bool = True) -> None:
         """Refuse further writes, and store all earlier ones: the log may have expired by the next start."""
         with self.entries.lock:
-            self.is_over, self._why_over = True, reason
+            self.is_over, self._close_reason = True, reason
         self._persistence.close(save)
 
-    def failed(self, failure: Failure) -> None:
-        """Log the failure of something that runs for as long as the node."""
+    def log_failure(self, failure: Failure) -> None:
+        """Log the failure of a background operation, unless it was caused by shutdown."""
         if not failure.check(NotRunning) and not self.is_ended():
-            self.log.failure("The dictionary {name} fails", failure, name=self.name)
+            self.log.failure("A background operation of the dictionary {name} failed", failure, name=self.name)
 
 
-_Written = tuple[Write | None, bytes]
+_Written = tuple[LocalWrite | None, bytes]
 
 
 def row_of(message: Message) -> tuple[str, Entry] | None:
-    """The entry that a broadcast sets; None if its sender has said something else."""
+    """Return the key and entry that a broadcast writes, or None if the message is not a valid write."""
     match message.message:
         case [key, stamp, *rest]:
             try:

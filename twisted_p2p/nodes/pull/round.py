@@ -1,4 +1,4 @@
-"""`Round`: pulls from every live member, and accounts for each of them."""
+"""Pulls from every live member, and accounts for each of them."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.nodes.inquiries import PollResult
+from twisted_p2p.nodes.pendingqueries import PollResult
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
-from twisted_p2p.nodes.pull.job import Job, RoundResult
+from twisted_p2p.nodes.pull.job import PullJob, RoundResult
 from twisted_p2p.nodes.pull.race import NOT_ASKED
-from twisted_p2p.nodes.pull.run import Run, Work
-from twisted_p2p.nodes.pull.source import Context, Source
+from twisted_p2p.nodes.pull.run import JobRunner, Work
+from twisted_p2p.nodes.pull.source import PullContext, Source
 
 DIRECT_MAX = 16
 """Up to this many members are asked directly. A poll follows only if one of them does not reply."""
@@ -30,13 +30,13 @@ Poll = Callable[[Callable[[str, Any], None]], Deferred[PollResult]]
 """Sends a poll, and calls its argument with each peer and reply."""
 
 
-class Round(Run[RoundResult]):
+class Round(JobRunner[RoundResult]):
     """One call of `Puller.round`."""
 
     def __init__(
         self,
-        context: Context,
-        job: Job,
+        context: PullContext,
+        job: PullJob,
         work: Work,
         members: Iterable[str],
         is_live: Callable[[str], bool],
@@ -120,11 +120,11 @@ class Round(Run[RoundResult]):
             self._send_poll()
 
     def _needs_poll(self, now: float) -> bool:
-        """A member that cannot be dialled, as behind a firewall, may still be reached through the overlay."""
+        """Return whether to poll: a member that cannot be dialled may still be reachable through the overlay."""
         silent = [source for source in self._sources.values() if not source.has_replied and source.hedge_at <= now]
         if not self._has_polled:
             return bool(silent)
-        # Beside a complete holder the member is skipped soon, which is cheaper than a request to all peers.
+        # Once a complete holder is merged, the member is skipped soon, which is cheaper than polling all peers.
         return now >= self._repoll_at and not self._complete and any(source.is_unreachable for source in silent)
 
     def _grant_turns(self, now: float) -> None:
