@@ -180,7 +180,7 @@ def test_command_imports_neither_twisted_nor_the_core(tmp_path: Path) -> None:
 
 def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
     """The peer that leaves exits 0, and the registry entry of a killed peer is removed."""
-    (first, greeted), *session, (last, no_peer_output) = blocks("A session")
+    (first, greeted), *session, (last, no_peer_output) = blocks("Example session")
     options = Options()
     options.parseOptions(first.split()[2:])
     assert greeted.splitlines() == greeting("a" * 64, ("127.0.0.1", 5050), options)
@@ -189,7 +189,7 @@ def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
     ann = ControlClient(pair.data_dir)
     pair.ann.wait_for(lambda: "no neighbour" not in str(ann.request("GET", "/api/doctor")), "bob's clock")
 
-    ((doctor, found),) = blocks("Why can't I join?")
+    ((doctor, found),) = blocks("Diagnosing a failed join")
     before = ""
     for command, shown in ((doctor.replace("127.0.0.1:5050", pair.address), found), *session):
         ended = shell(pair.folder, before + command, HOME=str(pair.folder))

@@ -61,7 +61,7 @@ def test_unit_is_valid_with_the_network_key_credential_and_its_option_parses(uni
     unit.write_text(text.replace("\n#LoadCredential=", "\nLoadCredential="))
     done = analyze("verify", unit)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
-    found = re.search(r"add to ExecStart: (\S+ \S+/network\.key)\.", text)
+    found = re.search(r"(\S+ \S+/network\.key) to ExecStart\.", text)
     assert found is not None
     options = Options()
     options.parseOptions(found[1].replace("${CREDENTIALS_DIRECTORY}", "/run/credentials/p2p").split())
