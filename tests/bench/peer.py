@@ -52,7 +52,8 @@ class NodeAdapter:
         """Count the frames and bundles that the shell handles."""
         shell = node.shell
         links = getattr(shell, "connections", shell)  # older commits have no `connections`
-        received = links.lines_received
+        name = "on_lines_received" if hasattr(links, "on_lines_received") else "lines_received"  # its name up to 1.1.0
+        received = getattr(links, name)
 
         def lines_received(link: Any, lines: list[bytes]) -> None:
             self.frames += len(lines)
@@ -61,7 +62,7 @@ class NodeAdapter:
         def on_action(action: Any) -> None:
             self.bundles += len(getattr(action, "bundles", ()))
 
-        links.lines_received = lines_received
+        setattr(links, name, lines_received)
         shell.listeners.append(on_action)
 
     @property
