@@ -70,6 +70,8 @@ class LineSplitter:
         """Return the lines that `data` completes, without their newlines."""
         if self.overflowed:
             return []
+        if not self._tail and len(data) <= self.limit and data.find(b"\n") == len(data) - 1 >= 0:
+            return [data[:-1]]  # The usual read on a quiet link is exactly one line.
         lines, tail = _split_lines(data)
         if not lines:
             self._append(tail)
@@ -204,7 +206,8 @@ class LinkProtocol(WholeReadProtocol):
                 self.connections.on_wrong_protocol(self, protocol_name)
                 return
         lines = self._splitter.feed(data)
-        self._buffer.on_read(len(data), len(lines))
+        if len(data) >= LONG_LINE_BYTES:
+            self._buffer.on_read(len(data), len(lines))
         if lines:
             self.connections.on_lines_received(self, lines)
         if self._splitter.overflowed or self._exceeds_handshake_limit():

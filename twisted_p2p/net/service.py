@@ -425,6 +425,8 @@ class PeerService(MultiService):
 
     def _prepare(self, now: float) -> bool:
         """Before a turn, handle clock steps and an outdated core. Return False if the peer stops. Raises LogError."""
+        if now < self._time.next_check and self._leaving is None:
+            return True  # A core becomes outdated only through a clock step or a long stall.
         step = self._time.detect_step(now)
         if step:
             self._on_clock_step(step)

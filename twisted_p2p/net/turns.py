@@ -10,7 +10,7 @@ from time import perf_counter
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import Action, Actions, split_at_commit
+from twisted_p2p.core.actions import Action, Actions, WriteLines, split_at_commit
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ShellCounters
@@ -56,6 +56,8 @@ class TurnRunner:
         """The calls queued behind the current turn, each with whether the application awaits its result."""
         self._is_busy = self._has_ended = False
         self._timer: IDelayedCall | None = None
+        self._timer_due = 0.0
+        """The monotonic time for which `_timer` is set."""
 
     def run(self, call: CoreCall, is_awaited: bool = False) -> None:
         """Run the call as a turn. A reentrant call is queued until the current turn has finished.
@@ -63,11 +65,15 @@ class TurnRunner:
         Args:
             is_awaited: The application awaits the result.
         """
-        self._calls.append((call, is_awaited))
         if self._is_busy:
+            self._calls.append((call, is_awaited))
             return
         self._is_busy = True
         try:
+            if self._calls:  # left over from a turn whose listener raised an exception
+                self._calls.append((call, is_awaited))
+            else:
+                self._turn(call)
             while self._calls:
                 self._turn(self._calls.popleft()[0])
         finally:
@@ -88,11 +94,13 @@ class TurnRunner:
             if not self._prepare(now):
                 return
             actions = call(self.core, now)
-            before, after = split_at_commit(actions)
+            forwards = actions and isinstance(first := actions[0], WriteLines) and first.forwarded
+            before, after = split_at_commit(actions) if forwards else ((), actions)
             self._perform(before)
             began = perf_counter()
             self._message_log.commit()
-            self._tally.count_commit(perf_counter() - began)
+            self._tally.commit_time += perf_counter() - began
+            self._tally.commits += 1
         except LogError as error:
             self._on_failed(error, actions)
         except Exception:  # noqa: BLE001  # a partial turn must not be committed, whatever the cause
@@ -121,13 +129,14 @@ class TurnRunner:
     def _set_timer(self) -> None:
         """Keep one timer that fires no later than the core's earliest deadline. Firing early is harmless."""
         wake = None if self._has_ended or self.failure is not None else self.core.next_wake
-        if wake is None:
+        if wake is None or (self._timer is not None and self._timer_due <= wake):
             return
-        delay = max(0.0, wake - self._time.seconds())
+        now = self._time.seconds()
+        self._timer_due = max(now, wake)
         if self._timer is None:
-            self._timer = self._time.timers.callLater(delay, self._wake)
-        elif self._timer.getTime() > self._time.timers.seconds() + delay:
-            self._timer.reset(delay)
+            self._timer = self._time.timers.callLater(self._timer_due - now, self._wake)
+        else:
+            self._timer.reset(self._timer_due - now)
 
     def _wake(self) -> None:
         self._timer = None

@@ -32,7 +32,9 @@ class MessageDelivery:
         for_lists, for_each = self._callbacks.of(list), self._callbacks.of(Message)
         if not (for_lists or for_each):
             return
-        messages = [message for bundle in bundles for message in decode(bundle, self._warnings)]
+        messages = decode(bundles[0], self._warnings)
+        for bundle in bundles[1:]:
+            messages += decode(bundle, self._warnings)
         shown = visible(messages)
         for callback in for_lists:
             if shown and callback.wants(shown):

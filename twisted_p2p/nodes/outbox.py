@@ -77,7 +77,8 @@ class Outbox:
         is_window_full = self._shell.core.unsent() > SEND_WINDOW
         while self._batches and size < MAX_BYTES_PER_TURN and not is_window_full:
             batch = self._batches.popleft()
-            size += sum(message.size for message in batch.messages)
+            if self._batches:  # The size of the last batch limits nothing.
+                size += sum(message.size for message in batch.messages)
             ready.append(batch)
         self._publish(ready)
         if self._batches:

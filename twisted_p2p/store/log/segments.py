@@ -114,7 +114,7 @@ class SegmentFiles:
             is_synced: Whether to fsync the segment.
         """
         data, begin = encode_record(turn, lines)
-        file, done = self._file(self.number), 0
+        file, done = self._files.get(self.number) or self._file(self.number), 0
         try:
             while done < len(data):
                 done += disk.write_at(file, data[done:] if done else data, self.size + done)
@@ -123,7 +123,7 @@ class SegmentFiles:
         except OSError:
             self.truncate(self.end)
             raise
-        location = self.end + begin
+        location = make_location(self.number, self.size + begin)
         self.size += len(data)
         return location
 

@@ -369,11 +369,12 @@ class SqliteLog:
         try:
             if self._expiry.is_full(self.config):
                 self.expire(self._now)
-            with self._open() as database:
-                if database.in_transaction or self._turns.unindexed.is_due:
+            database = self._database
+            if database is None or database.in_transaction or self._failure or self._turns.unindexed.is_due:
+                with self._open():
                     self._update_index()
-                else:
-                    self._turns.write(self.synchronous)
+            else:
+                self._append_turn()
         except LogError:
             self._failure = None
             raise
@@ -395,6 +396,14 @@ class SqliteLog:
         self._reader.recent.clear()
         self._expiry.has_dropped_ranges = True
         self._end_turn()
+
+    def _append_turn(self) -> None:
+        """Commit a turn that leaves the index unchanged. `_open` is entered only on failure, because it is slow."""
+        try:
+            self._turns.write(self.synchronous)
+        except Exception:
+            with self._open():
+                raise
 
     def _end_turn(self) -> None:
         self._summary.end_turn()

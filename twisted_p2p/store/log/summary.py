@@ -39,10 +39,8 @@ class StreamSummary:
 
     def row(self, stream: Stream) -> StreamRow:
         """Return the summary as a row of the `streams` table."""
-        return (
-            *(stream[0], stream[1], self.id, self.position),
-            *(self.floor, self.next, self.newest, self.count, self.size),
-        )
+        origin, epoch = stream
+        return origin, epoch, self.id, self.position, self.floor, self.next, self.newest, self.count, self.size
 
     def copy(self) -> StreamSummary:
         return StreamSummary(

@@ -24,8 +24,8 @@ LocatedEntry = tuple[int, int, int, int, float, bool, int | None, int | None, in
 def locate_entries(entries: Iterable[EntryRow], location: int) -> list[LocatedEntry]:
     """Add the line locations to the entries of one turn. The lines are contiguous, and start at `location`."""
     found = list[LocatedEntry]()
-    for *entry, size in entries:
-        found.append((*entry, None if size is None else location, size))  # type: ignore[arg-type]  # all but the last field
+    for number, stream, seq, last, now, replayed, checksum, size in entries:
+        found.append((number, stream, seq, last, now, replayed, checksum, None if size is None else location, size))
         location += size or 0
     return found
 
@@ -75,10 +75,11 @@ class UnindexedWrites:
                 self._bundles[entry[1], entry[2]] = entry
                 self._size += entry[-1]
         self._size += TURN_BYTES + ENTRY_BYTES * (len(entries) + len(turn.peers) + len(turn.values))
-        for origin, epoch, *_ in turn.streams:
-            self.streams[origin, epoch] = None
-        self.peers |= turn.peers
-        self.values |= turn.values
+        for row in turn.streams:
+            self.streams[row[:2]] = None
+        if turn.peers or turn.values:
+            self.peers |= turn.peers
+            self.values |= turn.values
 
     @property
     def is_due(self) -> bool:
