@@ -78,8 +78,9 @@ def members() -> dict[str, set[str]]:
                 if isinstance(node, ast.ClassDef):
                     found.setdefault(node.name, set()).update(names_in(path))
                     bases.setdefault(node.name, []).extend(ast.unparse(base).rpartition(".")[2] for base in node.bases)
-    for name, above in bases.items():
-        found[name].update(*(found.get(base, set()) for base in above))
+    for _ in range(2):  # a base class may have bases of its own
+        for name, above in bases.items():
+            found[name].update(*(found.get(base, set()) for base in above))
     return found
 
 

@@ -46,6 +46,8 @@ GROUPS = {
 """The public names by section. The errors are collected automatically."""
 NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary")
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
+SHARED_BASES = ("NetworkBase", "EventSubscriptions")
+"""Base classes without a section of their own. Their members are listed under each class that inherits them."""
 LOW_LEVEL = {
     "Node": (
         "privilegedStartService",
@@ -129,6 +131,10 @@ def described(name: str, thing: type) -> Iterator[str]:
     for member in vars(thing):
         if not (member.startswith("_") or is_field(thing, member) or member in low_level):
             yield from described_member(name, member, vars(thing)[member])
+    for base in (base for base in thing.__mro__ if base.__name__ in SHARED_BASES):
+        for member, function in vars(base).items():
+            if not member.startswith("_"):
+                yield from described_member(name, member, function, is_brief=name != "Network")
     if low_level:
         yield f"### Low-level `{name}` API\n"
         yield "The other APIs and the `p2p` command are built on these members. Most applications do not need them.\n"
@@ -136,15 +142,23 @@ def described(name: str, thing: type) -> Iterator[str]:
             yield from described_member(name, member, vars(thing)[member])
 
 
-def described_member(name: str, member: str, function: Any) -> Iterator[str]:
-    """Yield the documentation of a method or property of the class `name`."""
+def described_member(name: str, member: str, function: Any, is_brief: bool = False) -> Iterator[str]:
+    """Yield the documentation of a method or property of the class `name`.
+
+    Args:
+        is_brief: give only the first paragraph, and link to the rest under `Network`.
+    """
     if isinstance(function, staticmethod):
         function = function.__func__
+    description = text(function)
+    summary, has_more, _ = description.partition("\n\n")
+    if is_brief and has_more:
+        description = f"{summary} See [`Network.{member}`](#network{member})."
     if isinstance(function, property):
-        yield f"#### `{name}.{member}`\n\n{text(function)}\n"
+        yield f"#### `{name}.{member}`\n\n{description}\n"
     elif inspect.isfunction(function) and function.__doc__:
         yield f"#### `{name}.{member}`\n\n    {member}{signature(function)}\n"
-        yield f"{text(function)}\n"
+        yield f"{description}\n"
 
 
 def is_field(thing: type, member: str) -> bool:

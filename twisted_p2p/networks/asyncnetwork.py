@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from twisted_p2p.core.actions import Changed, Fork, Gap
 from twisted_p2p.errors import LogError
 from twisted_p2p.networks.awaiting import follow, in_loop, in_thread, outcome
+from twisted_p2p.networks.base import NetworkBase
 from twisted_p2p.networks.iterators import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.loopcaller import AT_ONCE as AT_ONCE  # re-exported for compatibility
 from twisted_p2p.networks.loopcaller import LoopCaller
@@ -26,13 +26,12 @@ from twisted_p2p.nodes.arguments import (
     read_topic_filter,
 )
 from twisted_p2p.nodes.files.progress import parse_receipt_id
-from twisted_p2p.nodes.messages import Message
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from twisted_p2p.core.actions import Banned, Receipt
+    from twisted_p2p.core.actions import Receipt
     from twisted_p2p.networks.dictionaries import AsyncDictionary
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
@@ -41,7 +40,7 @@ if TYPE_CHECKING:
     from twisted_p2p.store.paths import AnyPath
 
 
-class AsyncNetwork:
+class AsyncNetwork(NetworkBase):
     """A peer with an asyncio API. It works in any running event loop, including uvloop, FastAPI, aiohttp and Jupyter.
 
         async with AsyncNetwork() as peer:     # starts on any free port, and leaves at the end
@@ -61,6 +60,7 @@ class AsyncNetwork:
         """Create a peer without starting it. The arguments and exceptions are the same as for `Network`."""
         self.__caller: LoopCaller | None = None
         self.__peer = ThreadedPeer(host, settings, self.__make_caller)
+        NetworkBase.__init__(self, self.__peer, may_wait=True, on_added=self.__adopt_current_loop)
 
     def __make_caller(self, reactor: Any, is_over: Callable[[], bool]) -> LoopCaller:
         self.__caller = LoopCaller(reactor, is_over)
@@ -123,17 +123,7 @@ class AsyncNetwork:
         The arguments and exceptions are the same as for `Network.join_network`.
         """
         contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
-        node_thread = self.__node_thread()
-        node_thread.end_setup()
-        joins = node_thread.joins
-        joining = joins.begin(contacts)
-        try:
-            await asyncio.wait_for(asyncio.wrap_future(joining.future), timeout_seconds)
-        except asyncio.TimeoutError:  # distinct from the built-in TimeoutError up to Python 3.10
-            await asyncio.wrap_future(joins.give_up(joining, timeout_seconds))
-        except asyncio.CancelledError:
-            joins.give_up(joining, timeout_seconds)
-            raise
+        await outcome(self.__node_thread().join(contacts, timeout_seconds))
 
     async def invite(self, days: int = 7) -> str:
         """Return an invitation: a line of text with which new peers can join. See `Network.invite`."""
@@ -156,37 +146,6 @@ class AsyncNetwork:
         """Reload the network key file, the allow and deny files, and the bans. See `Network.reload`."""
         await outcome(self.__node_thread().call_sync(lambda node: node.reload()))
 
-    # --- identity and membership
-
-    @property
-    def peer(self) -> str:
-        """This peer's id: 64 hex digits. It changes with each start, unless the peer has a data directory."""
-        return self.__peer.current().node.peer
-
-    @property
-    def port(self) -> int:
-        """The port on which this peer listens."""
-        return self.__peer.current().node.port
-
-    @property
-    def nodes_in_network(self) -> list[dict[str, str | int]]:
-        """All members, including this peer, as [{"ip_addr", "port", "peer"}, ...]. Empty unless the peer is running."""
-        return self.__peer.entries(lambda node: node.nodes_in_network)
-
-    @property
-    def connections(self) -> list[dict[str, str | int]]:
-        """This peer's neighbours (directly connected peers), in the same format as `nodes_in_network`."""
-        return self.__peer.entries(lambda node: node.connections)
-
-    @property
-    def bans(self) -> list[Banned]:
-        """The peers and IP addresses that are temporarily banned for repeated protocol violations."""
-        return self.__peer.current().node.bans
-
-    def about(self, peer: str) -> dict[str, str]:
-        """Return the metadata that a peer has published about itself. See `Network.about`."""
-        return self.__peer.current().node.about(peer)
-
     async def open_page(
         self,
         port: int | str = 0,
@@ -198,6 +157,8 @@ class AsyncNetwork:
         """Serve the web UI and the HTTP API until this peer stops, and return the URL. See `Network.open_page`."""
         node_thread = self.__node_thread()
         return await outcome(node_thread.call_sync(page_server(node_thread, port, host, folder, origins)))
+
+    # --- membership
 
     async def set_about(self, about: Mapping[str, str]) -> None:
         """Publish metadata about this peer, replacing the previous metadata. See `Network.set_about`."""
@@ -347,38 +308,3 @@ class AsyncNetwork:
         return AsyncMessages(
             ThreadSafeReader(node_thread, lambda node: node.all_messages(with_own, about, report), timeout_seconds)
         )
-
-    def on_message(self, callback: Callable[[Message], object], topic: str | None = None) -> None:
-        """Subscribe `callback` to the broadcasts of other peers (pub/sub), on all topics or on one.
-
-        The callback may be a coroutine function, and can be added at any time. If it raises an exception, the exception
-        is logged and delivery continues. Early messages are held as described in `Network.on_message`.
-        """
-        check_callback("on_message", callback, may_wait=True)
-        self.__peer.add_callback(Message, callback, read_topic_filter(topic))
-        self.__adopt_current_loop()
-
-    def on_change(self, callback: Callable[[Changed], object]) -> None:
-        """Call `callback`, which may be a coroutine function, for each membership change. See `Network.on_change`."""
-        check_callback("on_change", callback, may_wait=True)
-        self.__peer.add_callback(Changed, callback)
-        self.__adopt_current_loop()
-
-    def on_gap(self, callback: Callable[[Gap], object]) -> None:
-        """Call `callback`, which may be a coroutine function, when messages are lost. See `Network.on_gap`."""
-        check_callback("on_gap", callback, may_wait=True)
-        self.__peer.add_callback(Gap, callback)
-        self.__adopt_current_loop()
-
-    def on_fork(self, callback: Callable[[Fork], object]) -> None:
-        """Call `callback`, which may be a coroutine function, when a stream forks. See `Network.on_fork`."""
-        check_callback("on_fork", callback, may_wait=True)
-        self.__peer.add_callback(Fork, callback)
-        self.__adopt_current_loop()
-
-    def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
-        """Unregister `callback` from every `on_...` method, and return whether it was registered.
-
-        A call that has already started runs to completion.
-        """
-        return self.__peer.callbacks.remove(callback)

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import Changed, Fork, Gap
 from twisted_p2p.net.afterfork import check_for_fork
+from twisted_p2p.networks.base import NetworkBase
 from twisted_p2p.networks.iterators import Messages, ThreadSafeReader
 from twisted_p2p.networks.page import page_server
 from twisted_p2p.networks.threadcaller import ThreadCaller
 from twisted_p2p.networks.threadedpeer import ThreadedPeer, running
-from twisted_p2p.networks.waiting import follow, outcome, wait_to_join
+from twisted_p2p.networks.waiting import follow, outcome
 from twisted_p2p.nodes.arguments import (
     check_callback,
     check_progress,
@@ -25,13 +25,12 @@ from twisted_p2p.nodes.arguments import (
 )
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.progress import parse_receipt_id
-from twisted_p2p.nodes.messages import Message
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-    from twisted_p2p.core.actions import Banned, Receipt
+    from twisted_p2p.core.actions import Receipt
     from twisted_p2p.networks.dictionaries import Dictionary
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
     from twisted_p2p.nodes.files.progress import Progress
@@ -39,7 +38,7 @@ if TYPE_CHECKING:
     from twisted_p2p.store.paths import AnyPath
 
 
-class Network:
+class Network(NetworkBase):
     """A peer with a blocking API, for ordinary Python programs.
 
         with Network() as peer:     # starts on any free port, and stops at the end
@@ -77,6 +76,7 @@ class Network:
             TypeError, ValueError: another argument is invalid.
         """
         self.__peer = ThreadedPeer(host, settings, ThreadCaller)
+        NetworkBase.__init__(self, self.__peer)
         self.__peer.facade = self
 
     # --- lifecycle
@@ -127,9 +127,11 @@ class Network:
 
     @staticmethod
     def __facade_of(peer: ThreadedPeer) -> Network:
-        if peer.facade is None:  # the peer belongs to an `AsyncNetwork`
-            peer.facade = Network.__new__(Network)
-            peer.facade.__peer = peer
+        if not isinstance(peer.facade, Network):  # the peer belongs to an `AsyncNetwork`
+            facade = Network.__new__(Network)
+            facade.__peer = peer
+            NetworkBase.__init__(facade, peer)
+            peer.facade = facade
         return peer.facade
 
     def __enter__(self) -> Network:
@@ -170,9 +172,7 @@ class Network:
                 as a single-peer network that other peers can join.
         """
         contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
-        node_thread = self.__peer.current()
-        node_thread.end_setup()
-        wait_to_join(node_thread.joins, contacts, timeout_seconds)
+        outcome(self.__peer.current().join(contacts, timeout_seconds))
 
     def invite(self, days: int = 7) -> str:
         """Return an invitation: a line of text for `join_network(line)` or `p2p run --join -`.
@@ -266,32 +266,7 @@ class Network:
         node_thread = self.__peer.current()
         return outcome(node_thread.call_sync(page_server(node_thread, port, host, folder, origins)))
 
-    # --- identity and membership
-
-    @property
-    def peer(self) -> str:
-        """This peer's id: 64 hex digits. It changes with each start, unless the peer has a data directory."""
-        return self.__peer.current().node.peer
-
-    @property
-    def port(self) -> int:
-        """The port on which this peer listens."""
-        return self.__peer.current().node.port
-
-    @property
-    def nodes_in_network(self) -> list[dict[str, str | int]]:
-        """All members, including this peer, as [{"ip_addr", "port", "peer"}, ...]. Empty unless the peer is running."""
-        return self.__peer.entries(lambda node: node.nodes_in_network)
-
-    @property
-    def connections(self) -> list[dict[str, str | int]]:
-        """This peer's neighbours (directly connected peers), in the same format as `nodes_in_network`."""
-        return self.__peer.entries(lambda node: node.connections)
-
-    @property
-    def bans(self) -> list[Banned]:
-        """The peers and IP addresses that are temporarily banned for repeated protocol violations."""
-        return self.__peer.current().node.bans
+    # --- membership
 
     def lift(self, subject: str) -> bool:
         """Lift the ban on a peer or an IP address, and return whether it was banned.
@@ -300,14 +275,6 @@ class Network:
             DataDirError: the ban file cannot be written.
         """
         return outcome(self.__peer.current().call_sync(lambda node: node.lift(subject)))
-
-    def about(self, peer: str) -> dict[str, str]:
-        """Return the metadata that a peer has published about itself, or {} if it has none or is unknown.
-
-        Raises:
-            TypeError, ValueError: `peer` is not a peer id.
-        """
-        return self.__peer.current().node.about(peer)
 
     def set_about(self, about: Mapping[str, str]) -> None:
         """Publish metadata about this peer, replacing the previous metadata. It also applies after the next `start`.
@@ -629,50 +596,3 @@ class Network:
             node_thread, lambda node: node.all_messages(with_own, about, reports.append), timeout_seconds
         )
         return Messages(reading, reports, progress)
-
-    def on_message(self, callback: Callable[[Message], object], topic: str | None = None) -> None:
-        """Subscribe `callback` to the broadcasts of other peers (pub/sub), on all topics or on one.
-
-        The callback receives a `Message`, and can be added at any time. If it raises an exception, the exception is
-        logged and delivery continues.
-
-        A peer with `data_dir` or `join` receives messages as soon as it starts. Until you call `join_network` or
-        `when_caught_up`, or remove a message callback, it holds up to 10,000 messages (8 MiB) that match no callback,
-        and delivers them when you add one. If more arrive, a warning is logged at that time.
-        """
-        check_callback("on_message", callback)
-        self.__peer.add_callback(Message, callback, read_topic_filter(topic))
-
-    def on_change(self, callback: Callable[[Changed], object]) -> None:
-        """Call `callback` with a `Changed` for each membership change.
-
-        It is called when a peer joins, leaves or fails, when the neighbours change, and when this peer has joined.
-        """
-        check_callback("on_change", callback)
-        self.__peer.add_callback(Changed, callback)
-
-    def on_gap(self, callback: Callable[[Gap], object]) -> None:
-        """Call `callback` with a `Gap` when messages are lost because no peer retains them.
-
-        A gap also occurs if the callbacks are too slow. Once 100,000 messages or 64 MiB are queued for them, further
-        messages are dropped until the queue has drained, and the Gap is delivered after it.
-        """
-        check_callback("on_gap", callback)
-        self.__peer.add_callback(Gap, callback)
-
-    def on_fork(self, callback: Callable[[Fork], object]) -> None:
-        """Call `callback` with a `Fork` when a peer has signed two bundles with the same number, once per stream.
-
-        Either two processes use that peer's key, for example from copies of one data directory, or the peer is
-        malicious. Each peer keeps the bundle that it received first, so other peers may have delivered a different
-        bundle.
-        """
-        check_callback("on_fork", callback)
-        self.__peer.add_callback(Fork, callback)
-
-    def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
-        """Unregister `callback` from every `on_...` method, and return whether it was registered.
-
-        A call that has already started in another thread runs to completion.
-        """
-        return self.__peer.callbacks.remove(callback)

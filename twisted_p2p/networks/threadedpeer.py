@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
@@ -19,9 +19,6 @@ from twisted_p2p.networks.standardlog import use_standard_log
 from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import PeerSettings, Settings
-
-if TYPE_CHECKING:
-    from twisted_p2p.networks.network import Network
 
 running: dict[ThreadedPeer, None] = {}
 """The peers that are running in this process, in start order."""
@@ -59,7 +56,7 @@ class ThreadedPeer:
         self.settings = Settings.read(settings, interface="127.0.0.1" if interface == "localhost" else interface)
         self.callbacks = CallbackRegistry()
         self.node_thread: NodeThread | None = None
-        self.facade: Network | None = None
+        self.facade: object = None
         self._make_caller = make_caller
         self._last: NodeThread | None = None
         """The most recent run, until it has stopped completely."""

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import concurrent.futures
-import contextlib
 import queue
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import Future
 from math import inf
 from typing import Any, TypeVar
 
-from twisted_p2p.core.invitation import Invitation
-from twisted_p2p.errors import NotRunning
 from twisted_p2p.networks import interruptible
-from twisted_p2p.networks.joining import JoinTracker
 from twisted_p2p.networks.reactorthread import PendingCall
 from twisted_p2p.system import machine
 
@@ -69,18 +65,3 @@ def follow(begin: Callable[[Callable[[P], object]], PendingCall[T]], progress: C
         cancel()
         raise
     return future.result()
-
-
-def wait_to_join(joins: JoinTracker, contacts: Sequence[tuple[str, int]] | Invitation, timeout: float | None) -> None:
-    """Join a network through any of `contacts`, and block until the join ends. Raises JoinError."""
-    joining = joins.begin(contacts)
-    try:
-        if is_done_within(joining.future, timeout):
-            joining.future.result()
-        else:
-            joins.give_up(joining, timeout).result()
-    except BaseException:
-        if not joining.future.done():
-            with contextlib.suppress(NotRunning, SystemExit):
-                joins.give_up(joining, timeout)
-        raise

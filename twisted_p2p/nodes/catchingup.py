@@ -2,26 +2,26 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.completion import Completion
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.direct import Direct, DirectMessaging
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.reader import LogWaiters
 from twisted_p2p.nodes.summaries import ask_summary
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.components import NodeComponents
 
 __all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]
 
@@ -41,13 +41,19 @@ class CatchingUp:
         neighbours: the first step of every wait, which dictionaries also use.
     """
 
-    def __init__(self, parts: NodeComponents) -> None:
-        self._parts, self._shell = parts, parts.shell
-        self.neighbours = NeighbourWait(parts)
-        self._completion = Completion(parts, self.neighbours, self._start_round)
+    def __init__(
+        self,
+        shell: IPeerShell,
+        directs: DirectMessaging,
+        puller: Puller,
+        readers: LogWaiters,
+        neighbours: NeighbourWait,
+    ) -> None:
+        self._shell, self._puller, self.neighbours = shell, puller, neighbours
+        self._completion = Completion(shell, puller, neighbours, self._start_round)
         self._settled_at = 0.0
-        parts.directs.set_internal_handler(TOPIC, self._answer)
-        parts.readers.wait().addCallback(self._on_started)  # the readers are first woken when the log is opened
+        directs.set_internal_handler(TOPIC, self._answer)
+        readers.wait().addCallback(self._on_started)  # the readers are first woken when the log is opened
 
     @property
     def skipped(self) -> dict[str, str]:
@@ -83,7 +89,7 @@ class CatchingUp:
 
     def _start_round(self) -> Round:
         poll = request_positions(self._shell.core.positions), PositionsPage
-        return self._parts.puller.round(JOB, self._follow_member, poll=poll)
+        return self._puller.round(JOB, self._follow_member, poll=poll)
 
     async def _follow_member(self, source: Source) -> bool:
         """Wait until this peer has reached the positions of one member. Return whether that is a complete holder."""

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotCaughtUp, NotRunning
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.job import RoundResult, describe
+from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.round import Round
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.components import NodeComponents
 
 ADVANCING = 2.0
 """A new round waits while an earlier one has made progress within this many seconds: both would fetch the same data."""
@@ -59,12 +58,13 @@ class Completion:
 
     def __init__(
         self,
-        parts: NodeComponents,
+        shell: IPeerShell,
+        puller: Puller,
         neighbours: NeighbourWait,
         start_round: Callable[[], Round],
         find_missed: Callable[[], Coroutine[Any, Any, Mapping[str, str]]] = _none_missed,
     ) -> None:
-        self._parts, self._neighbours, self._clock = parts, neighbours, parts.shell.clock
+        self._shell, self._puller, self._neighbours, self._clock = shell, puller, neighbours, shell.clock
         self._start_round, self._find_missed = start_round, find_missed
         self.skipped: dict[str, str] = {}
         self._rounds: list[_SharedRound] = []
@@ -115,13 +115,13 @@ class Completion:
                 self.skipped = failed
                 return
             if self._neighbours.is_cut_off:
-                self.skipped = failed | dict.fromkeys(self._parts.puller.members(), CUT_OFF)
+                self.skipped = failed | dict.fromkeys(self._puller.members(), CUT_OFF)
                 return
             result = await self._within(Deferred.fromCoroutine(self._join_while_linked()), until, subject)
             if result is None:
                 linked_within = 0.0
                 continue
-            core = self._parts.shell.core
+            core = self._shell.core
             newly_failed = dict.fromkeys(filter(core.membership.has_failed, result.departed), FAILED)
             failed = {peer: FAILED for peer in failed if peer not in result.merged} | newly_failed
             if not result.complete_holders:
@@ -138,7 +138,7 @@ class Completion:
             return
 
     async def _join_while_linked(self) -> RoundResult | None:
-        """Return the result of a new round; None once this peer has had no link and no progress for `FIRST_LINK_TIMEOUT`."""
+        """Return the result of a new round; None after `FIRST_LINK_TIMEOUT` without a link and without progress."""
         waiter, linked_at, is_abandoned = self._join(), self._clock.seconds(), False
         timer: IDelayedCall
 

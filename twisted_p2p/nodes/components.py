@@ -21,6 +21,7 @@ from twisted_p2p.nodes.files.files import FileManager
 from twisted_p2p.nodes.files.serving import FILE, FileServer
 from twisted_p2p.nodes.listeners import MessageDelivery
 from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.neighbourwait import NeighbourWait
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pendingqueries import PendingQueries
 from twisted_p2p.nodes.pull.puller import Puller
@@ -63,7 +64,10 @@ class NodeComponents:
         self.puller = Puller(shell, self.directs, self.inquiries)
         self.files = FileManager(shell, self.puller, call, self.serving)
         self.dictionaries: DictionaryRegistry | None = None
-        self.catching_up = CatchingUp(self)
+        neighbours = NeighbourWait(
+            shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
+        )
+        self.catching_up = CatchingUp(shell, self.directs, self.puller, self.readers, neighbours)
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self._is_stopping = False

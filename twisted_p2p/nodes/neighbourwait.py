@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -10,11 +10,9 @@ from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.components import NodeComponents
 
 CHECK_INTERVAL = 0.05
 """Seconds between checks of the peer's state while a call is waiting."""
@@ -58,12 +56,14 @@ class NeighbourWait:
     """Polls the state of one peer for as long as any call is waiting.
 
     Messages that are broadcast after the call do not count, because a busy network always has new ones.
+
+    Args:
+        is_joining: returns whether the peer has not started yet, or is still trying to join.
+        is_surely_alone: returns whether all other peers have certainly stopped.
     """
 
-    def __init__(self, parts: NodeComponents) -> None:
-        self._shell = parts.shell
-        self._is_joining = lambda: parts.is_joining or not parts.is_listening
-        self._is_surely_alone = lambda: parts.contacts.search.is_surely_alone
+    def __init__(self, shell: IPeerShell, is_joining: Callable[[], bool], is_surely_alone: Callable[[], bool]) -> None:
+        self._shell, self._is_joining, self._is_surely_alone = shell, is_joining, is_surely_alone
         self._waiting: list[_PendingWait] = []
         self._next: IDelayedCall | None = None
 

@@ -38,7 +38,7 @@ from twisted_p2p.nodes.pull.sources import PAGE_MAX
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.node import Node
+    from twisted_p2p.nodes.interfaces import LocalNode
 
 JOB = PullJob(ARCHIVE, "history", TOPIC, refusals={ARCHIVE_BAD_REQUEST: UnsupportedRequest}, is_serial=True, hedge=4.0)
 """Hedging waits for twice the time that a page should take, because another archive has to start at its first page."""
@@ -68,7 +68,7 @@ def size_of(bundles: Sequence[SignedBundle]) -> int:
 class ArchiveClient:
     """The client side of the archive protocol, for the work functions of the puller. Requests raise SourceError."""
 
-    node: Node
+    node: LocalNode
     _bundle_bytes: float = attrs.field(default=1_024.0, init=False)
     """The average size on the wire of a bundle in the last page."""
 

@@ -28,7 +28,7 @@ from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.usertext import is_same_name
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.node import Node
+    from twisted_p2p.nodes.interfaces import LocalNode
     from twisted_p2p.nodes.reader import Item, MessageReader
 
 __all__ = ["BadArchive", "HistoryProgress", "HistoryReader", "NoArchive"]
@@ -57,7 +57,7 @@ class HistoryProgress(msgspec.Struct, frozen=True):
         return f"{self.done:,} of {self.total:,} ({self.done / max(1, self.total):.0%})"
 
 
-def before_log(node: Node) -> list[BundleRange]:
+def before_log(node: LocalNode) -> list[BundleRange]:
     """Return, for each stream that the node knows, the range of bundles that precedes its log."""
     core = node.shell.core
     begins = core.log.history(0.0, _UNLIMITED_AGE, None)
@@ -78,7 +78,7 @@ class HistoryReader:
 
     log = Logger()  # public API, for subclasses
 
-    _node: Node
+    _node: LocalNode
     _own: bool
     _topic: str | None
     _progress: Callable[[HistoryProgress], object]

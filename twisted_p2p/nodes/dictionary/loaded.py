@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -12,9 +12,7 @@ from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.rounds import DictionaryRounds
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
 from twisted_p2p.nodes.files.waiting import pause
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.components import NodeComponents
+from twisted_p2p.nodes.neighbourwait import NeighbourWait
 
 T = TypeVar("T")
 
@@ -29,9 +27,9 @@ class LoadedDictionary:
         was_borrowed: whether a request has used it since the latest turn of anti-entropy.
     """
 
-    def __init__(self, replica: Replica, parts: NodeComponents, follower: LogFollower) -> None:
+    def __init__(self, replica: Replica, neighbours: NeighbourWait, follower: LogFollower) -> None:
         self.replica, self.server, self._follower = replica, DictionaryServer(replica), follower
-        self.rounds = DictionaryRounds(replica, self.server, parts)
+        self.rounds = DictionaryRounds(replica, self.server, neighbours)
         self.is_pinned = self.is_loaded = self.was_borrowed = False
         self.borrowers = 0
         self._facades: dict[type, Any] = {}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -24,9 +24,10 @@ from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.components import NodeComponents
     from twisted_p2p.nodes.direct import Direct
-    from twisted_p2p.nodes.node import Node
+    from twisted_p2p.nodes.interfaces import LocalNode
+    from twisted_p2p.nodes.neighbourwait import NeighbourWait
+    from twisted_p2p.nodes.reader import LogWaiters
 
 ANTI_ENTROPY_INTERVAL = 60.0
 """Seconds between two turns of anti-entropy, on average."""
@@ -57,13 +58,21 @@ class DictionaryRegistry:
 
     _log = Logger()
 
-    def __init__(self, node: Node, parts: NodeComponents) -> None:
-        self._node, self._parts, self._clock = node, parts, node.shell.clock
+    def __init__(
+        self,
+        node: LocalNode,
+        encode: Callable[[Any], bytes],
+        date: Callable[[], float],
+        readers: LogWaiters,
+        neighbours: NeighbourWait,
+    ) -> None:
+        self._node, self._clock = node, node.shell.clock
+        self._encode, self._date, self._neighbours = encode, date, neighbours
         self._opened: dict[str, LoadedDictionary] = {}
         self._stored: dict[str, str] | None = None
         """The names in the store, each with the root that it had when it was last closed, or ""."""
-        self._follower = LogFollower(parts.readers)
-        self._anti_entropy = DictionaryAntiEntropy(node.shell, parts.puller, self.list_open, self._catalogue)
+        self._follower = LogFollower(readers)
+        self._anti_entropy = DictionaryAntiEntropy(node.shell, node.puller, self.list_open, self._catalogue)
         self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
         self._timer: IDelayedCall | None = None
         self._turn: Deferred[None] | None = None
@@ -132,7 +141,7 @@ class DictionaryRegistry:
         return {name: count for name, count in counts if count}
 
     def _find(self, name: object) -> LoadedDictionary:
-        known, node, parts = read_name(name), self._node, self._parts
+        known, node = read_name(name), self._node
         if self._is_stopped:
             raise NotRunning(STOPPED)
         if known not in self._opened:
@@ -141,8 +150,8 @@ class DictionaryRegistry:
                 raise ValueError(
                     f"Dictionaries need a message_max of at least {MESSAGE_MIN:,} bytes; this peer has {limit:,}."
                 )
-            replica = Replica(node, known, parts.encoder.encode, parts.date, node.shell.dictionaries)
-            self._opened[known] = LoadedDictionary(replica, parts, self._follower)
+            replica = Replica(node, known, self._encode, self._date, node.shell.dictionaries)
+            self._opened[known] = LoadedDictionary(replica, self._neighbours, self._follower)
             self._schedule_turn()
         return self._opened[known]
 

@@ -21,7 +21,7 @@ from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
 from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, Prepared
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.node import Node
+    from twisted_p2p.nodes.interfaces import LocalNode
     from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 SENT_MAX = 10_000
@@ -56,7 +56,7 @@ class Replica:
 
     def __init__(
         self,
-        node: Node,
+        node: LocalNode,
         name: str,
         encode: Callable[[Any], bytes],
         date: Callable[[], float],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import attrs
 import msgspec
@@ -20,13 +20,11 @@ from twisted_p2p.nodes.dictionary.entries import LwwMap
 from twisted_p2p.nodes.dictionary.exchange import ReplicaExchange, job_for
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
+from twisted_p2p.nodes.neighbourwait import NeighbourWait
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaries import ask_summary
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.components import NodeComponents
 
 BACKGROUND_STALL = 30.0
 """Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""
@@ -71,10 +69,12 @@ class DictionaryRounds:
         skipped: the members that the latest successful round did not merge, with the reason.
     """
 
-    def __init__(self, replica: Replica, answering: DictionaryServer, parts: NodeComponents) -> None:
-        self._replica, self._answering, self._puller = replica, answering, parts.puller
+    def __init__(self, replica: Replica, answering: DictionaryServer, neighbours: NeighbourWait) -> None:
+        self._replica, self._answering, self._puller = replica, answering, replica.node.puller
         self._job = job_for(replica, replica.name)
-        self._completion = Completion(parts, parts.catching_up.neighbours, self._start_round, self._find_unsampled)
+        self._completion = Completion(
+            replica.node.shell, self._puller, neighbours, self._start_round, self._find_unsampled
+        )
         self.holders: dict[str, None] = {}
         self.skipped: dict[str, str] = {}
         self._unmerged: dict[str, str] = {}
