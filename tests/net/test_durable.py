@@ -362,7 +362,8 @@ class DiskFailureTests(DurableCase):
         self.patch(type(self.one.core), "is_outdated", lambda core, now: core is first)
         first = self.one.core
         self.break_disk()
-        # The service replaces an outdated core only at the start of a turn. Start one: timers are jittered.
+        # The service looks for an outdated core at the start of a turn, once a second. Force that: timers are jittered.
+        self.one._time.next_check = 0.0
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.assertIsNot(self.one.core, first)
         self.assertIsNotNone(self.one.failure)
