@@ -1,9 +1,9 @@
-"""A bot in a Twisted program: it answers the messages !time, and !echo with some words.
+"""A chat bot that uses the Twisted API. It replies to the commands `!time` and `!echo TEXT`.
 
     python docs/examples/bot.py [HOST:PORT]
 
-It joins the network "bot" through HOST:PORT, or through any peer on this machine. To talk to it, type into
-`p2p run --network bot`. Ctrl-C leaves the network.
+The bot joins the network "bot" through HOST:PORT, or through any peer on this machine. To send it commands, type them
+into `p2p run --network bot`. Press Ctrl-C to leave the network.
 """
 
 import sys
@@ -12,13 +12,13 @@ from datetime import datetime, timezone
 from twisted_p2p import Node
 
 
-def answer_to(text):
-    """The answer to a message; None: there is none."""
-    command, _, words = text.partition(" ")
+def reply_to(text):
+    """Return the reply to a command, or None if the text is not a command."""
+    command, _, argument = text.partition(" ")
     if command == "!time":
         return f"It is {datetime.now(timezone.utc):%H:%M} UTC."
-    if command == "!echo" and words:
-        return f"Echo: {words}"
+    if command == "!echo" and argument:
+        return f"Echo: {argument}"
     return None
 
 
@@ -27,17 +27,17 @@ def main(address=None):
 
     node = Node(reactor, network="bot")
 
-    def heard(message):
-        answer = answer_to(message.value) if isinstance(message.value, str) else None
-        if answer is not None:
-            node.broadcast(answer)
+    def on_message(message):
+        reply = reply_to(message.value) if isinstance(message.value, str) else None
+        if reply is not None:
+            node.broadcast(reply)
 
-    def joined(_):
+    def on_joined(_):
         print(f"Joined; there are {len(node.nodes_in_network)} peers.", flush=True)
 
-    node.on_message(heard)
+    node.on_message(on_message)
     node.startService()
-    node.join_network(address).addCallback(joined)
+    node.join_network(address).addCallback(on_joined)
     reactor.addSystemEventTrigger("before", "shutdown", node.stopService)
     reactor.run()
 

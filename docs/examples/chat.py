@@ -1,12 +1,12 @@
-"""A chat: each line that you type is sent to everybody, and the messages of the others are printed.
+"""A terminal chat: broadcast each line of input, and print the messages of other peers.
 
-    python docs/examples/chat.py --lan              talk with all who do the same in your local network
-    python docs/examples/chat.py PORT               start a network on this machine, at PORT (0: any free port)
-    python docs/examples/chat.py PORT HOST:PORT     join the network of the peer at HOST:PORT
-    NICK=ann python docs/examples/chat.py --lan     the same with a name, which everybody sees
-    DATA=ann python docs/examples/chat.py --lan     the same, and a crash loses nothing: the folder "ann" keeps all
+    python docs/examples/chat.py --lan              discover other chat peers on the LAN
+    python docs/examples/chat.py PORT               create a network on this machine, on PORT (0: any free port)
+    python docs/examples/chat.py PORT HOST:PORT     join the network through the peer at HOST:PORT
+    NICK=ann python docs/examples/chat.py --lan     use a nickname
+    DATA=ann python docs/examples/chat.py --lan     store the identity and log in the folder "ann", to survive crashes
 
-The network is named "chat", so `p2p run --network chat` joins it. The end of the input (Ctrl-D) leaves the network.
+The network is named "chat", so `p2p run --network chat` can join it. Press Ctrl-D to leave the network.
 """
 
 import os
@@ -15,8 +15,8 @@ import sys
 from twisted_p2p import MessageTooBig, Network, NotJSON, P2PError
 
 
-def readable(value):
-    """Remove characters that could control the terminal: anybody may have sent this text."""
+def sanitise(value):
+    """Replace control characters, so that untrusted text cannot manipulate the terminal."""
     return "".join(c if c.isprintable() else "?" for c in str(value))
 
 
@@ -28,18 +28,18 @@ def main():
 
     def show(message):
         name = peer.about(message.origin).get("nick", message.origin[:8])
-        print(f"<{readable(name)}>", readable(message.value), flush=True)
+        print(f"<{sanitise(name)}>", sanitise(message.value), flush=True)
 
     peer.on_message(show)
     peer.start(0 if is_lan else sys.argv[1])
-    with peer:  # this leaves the network in any case
+    with peer:  # leaves the network on exit, even after an exception
         if is_lan:
-            peer.join_network()  # finds the others
-            print(f"You are <{peer.peer[:8]}>, and others find you.", flush=True)
+            peer.join_network()  # LAN discovery
+            print(f"You are <{peer.peer[:8]}>. Peers on the LAN can discover you.", flush=True)
         else:
             if len(sys.argv) > 2:
                 peer.join_network(sys.argv[2], timeout=10)
-            print(f"You are <{peer.peer[:8]}>, and others may join you at 127.0.0.1:{peer.port}.", flush=True)
+            print(f"You are <{peer.peer[:8]}>. Other peers can join at 127.0.0.1:{peer.port}.", flush=True)
         for line in sys.stdin:
             if line.strip():
                 try:

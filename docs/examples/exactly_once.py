@@ -1,14 +1,14 @@
-"""A ledger: it adds up the numbers that others broadcast, each exactly once, even if it is killed again and again.
+"""A ledger that adds each broadcast number to a total exactly once, even if the process is killed repeatedly.
 
     python docs/examples/exactly_once.py FILE [HOST:PORT]
 
-FILE is an SQLite database with the total. FILE.peer, beside it, is the data directory of the peer. Both are created if
-necessary. HOST:PORT is a peer of the network "ledger"; without it, the program looks for one on this machine. To send
-numbers, type them into `p2p run --network ledger`. Ctrl-C leaves the network.
+FILE is an SQLite database that holds the total, and FILE.peer is the peer's data directory. Both are created if
+necessary. HOST:PORT is a member of the network "ledger"; without it, the program looks for one on this machine. To send
+numbers, type them into `p2p run --network ledger`. Press Ctrl-C to leave the network.
 
-The total is exact because it changes in the same transaction as the cursor of the last message. So the cursor always
-says which messages are in the total. `messages(after=cursor)` returns all others from the log in the data directory,
-also those that were broadcast while this program was not running.
+The total and the cursor of the last processed message are updated in one transaction, so the cursor always identifies
+the messages that the total includes. `messages(after=cursor)` reads the remaining messages from the peer's log,
+including those that were broadcast while this program was not running.
 """
 
 import re
@@ -27,19 +27,19 @@ def open_ledger(path):
 
 
 def read(ledger):
-    """Return the total, and the cursor of the last message in it."""
+    """Return the total and the cursor of the last processed message."""
     return ledger.execute("SELECT total, cursor FROM ledger").fetchone()
 
 
-def enter(ledger, item):
-    """Add a message to the total, or go on behind a gap."""
+def process(ledger, item):
+    """Add a message's amount to the total and advance the cursor. A gap only advances the cursor."""
     amount = 0 if isinstance(item, Gap) else amount_in(item.value)
-    with ledger:  # a transaction
+    with ledger:  # one transaction
         ledger.execute("UPDATE ledger SET total = total + ?, cursor = ?", (amount, item.cursor))
 
 
 def amount_in(value):
-    """Return the number in a message, or 0. This must not raise an exception: the same message would come again."""
+    """Return the number in a message, or 0. Never raise, or every restart would fail on the same message."""
     return int(value) if re.fullmatch("-?[0-9]{1,9}", str(value)) else 0
 
 
@@ -52,8 +52,8 @@ def main(path, *address):
         print("Joined.", flush=True)
         for item in peer.messages(after=cursor):
             if isinstance(item, Gap):
-                print("Some messages can't be had any more: the total is without them.", flush=True)
-            enter(ledger, item)
+                print("Some messages are no longer available, so the total excludes them.", flush=True)
+            process(ledger, item)
             print(f"The total is {read(ledger)[0]}.", flush=True)
 
 

@@ -1,8 +1,8 @@
-"""Three peers on this machine find each other and say hello.
+"""Start three peers in one process, and broadcast a greeting from each.
 
     python docs/examples/hello.py
 
-It ends by itself, within a second or two.
+The program exits after a second or two.
 """
 
 import queue
@@ -20,15 +20,15 @@ def main():
         peer.start()
     for name in NAMES[1:]:
         peers[name].join_network("127.0.0.1", peers["alice"].port)
-    print(f"{NAMES[-1]} knows {len(peers[NAMES[-1]].nodes_in_network)} peers, itself included.")
+    print(f"{NAMES[-1]} knows {len(peers[NAMES[-1]].nodes_in_network)} peers, including itself.")
 
     for name, peer in peers.items():
         peer.broadcast(f"Hello from {name}")
-    heard = {name: [] for name in NAMES}
+    greetings = {name: [] for name in NAMES}
     for _ in range(len(NAMES) * (len(NAMES) - 1)):
         name, text = received.get(timeout=30)
-        heard[name].append(text)
-    for name, texts in heard.items():
+        greetings[name].append(text)
+    for name, texts in greetings.items():
         print(f"{name} received: {', '.join(sorted(texts))}")
 
     for peer in peers.values():

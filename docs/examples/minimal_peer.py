@@ -1,10 +1,12 @@
-"""A peer without twisted_p2p: it joins a network, sends a message, and prints those of others. See docs/internals/protocol/core.md.
+"""A minimal peer that does not use twisted_p2p. It joins a network, broadcasts a message, and prints what it receives.
 
     python docs/examples/minimal_peer.py HOST:PORT [TEXT]
 
-HOST:PORT is a genesis, or any other peer, of a network without encryption (--plaintext). It needs only PyNaCl (pip
-install pynacl). Ctrl-C leaves the network.
-It has no log, and only one neighbour, so it can't help other peers to catch up.
+HOST:PORT is any member of an unencrypted network (--plaintext). The only dependency is PyNaCl (pip install pynacl).
+Press Ctrl-C to leave the network.
+
+This peer has no log and only one neighbour, so it cannot help other peers to catch up. The protocol is specified in
+docs/internals/protocol/core.md.
 """
 
 import json
@@ -25,7 +27,7 @@ def sign(*parts):
     return KEY.sign("\n".join(map(str, parts)).encode()).signature.hex()
 
 
-def check(peer, sig, *parts):
+def verify(peer, sig, *parts):
     VerifyKey(bytes.fromhex(peer)).verify("\n".join(map(str, parts)).encode(), bytes.fromhex(sig))
 
 
@@ -40,7 +42,7 @@ def send(link, title, **fields):
 
 
 def frames(link, dialled):
-    """Do the handshake, answer pings, and yield each frame with its title and its line."""
+    """Perform the handshake, reply to pings, and yield (title, frame, raw line) for each frame."""
     hello = {"version": 1, "network": NETWORK, "record": record(START, "alive"), "nonce": secrets.token_hex(16)}
     if dialled:
         send(link, "#HELLO", **hello)
@@ -52,14 +54,14 @@ def frames(link, dialled):
                 send(link, "#HELLO", **hello)
             send(link, "#PROOF", sig=sign("p2p proof", NETWORK, ME, peer, *nonces))
         elif frame["title"] == "#PROOF":
-            check(peer, frame["sig"], "p2p proof", NETWORK, peer, ME, *reversed(nonces))
+            verify(peer, frame["sig"], "p2p proof", NETWORK, peer, ME, *reversed(nonces))
         elif frame["title"] == "#PING":
             send(link, "#PONG", n=frame["n"])
         yield frame["title"], frame, line.rstrip("\n")
 
 
 def serve(link):
-    """Answer a peer that connects to us. It checks that we are alive, or looks for peers or for a neighbour."""
+    """Handle an incoming connection: a liveness probe, a request for peers, or a neighbour request."""
     for title, _, _ in frames(link, dialled=False):
         if title == "#ASK_NODES_TO_CONNECT":
             send(link, "#CONNECTABLE_NODES", nodes=[neighbour])
@@ -72,7 +74,7 @@ def listen():
         threading.Thread(target=serve, args=[listener.accept()[0]], daemon=True).start()
 
 
-def say(link, seq, text):
+def broadcast(link, seq, text):
     group = {"id": secrets.token_hex(32), "time": round(time.time(), 3), "values": [text]}
     body = json.dumps([group])
     sig = sign("p2p bundle", NETWORK, ME, START, seq, sha256(body.encode()).hexdigest())
@@ -83,14 +85,14 @@ def say(link, seq, text):
 def show(bundle, line):
     origin, body = bundle["origin"], line.partition('"messages":')[2][:-1]
     digest = sha256(body.encode()).hexdigest()
-    check(origin, bundle["sig"], "p2p bundle", NETWORK, origin, bundle["epoch"], bundle["seq"], digest)
+    verify(origin, bundle["sig"], "p2p bundle", NETWORK, origin, bundle["epoch"], bundle["seq"], digest)
     for group in bundle["messages"]:
         for value in group["values"]:
             print(f"{origin[:8]}: {json.dumps(value)}", flush=True)
 
 
 host, _, port = sys.argv[1].rpartition(":")
-text = sys.argv[2] if len(sys.argv) > 2 else "hello from a small peer"
+text = sys.argv[2] if len(sys.argv) > 2 else "hello from a minimal peer"
 link = socket.create_connection((host.strip("[]"), int(port)))
 listener = socket.create_server((link.getsockname()[0], 0), family=link.family)
 neighbour = None
@@ -104,14 +106,14 @@ try:
         elif title == "#NODE_CONN_ANSWER":
             send(link, "#DIGEST", of="streams", buckets={})
         elif title == "#POSITIONS":
-            send(link, **frame)  # we want only what comes after the positions of the neighbour
+            send(link, **frame)  # adopt the neighbour's positions, to receive only later bundles
         elif title == "#BROADCAST":
             show(frame, line)
         elif title == "#BYE":
-            sys.exit(f"{sys.argv[1]} ends the link: {frame['reason']}")
+            sys.exit(f"{sys.argv[1]} closed the link: {frame['reason']}")
         empty = title == "#DIGEST" and frame["of"] == "streams" and not frame["buckets"]
-        if empty or (title == "#POSITIONS" and not frame["more"]):  # now bundles follow
+        if empty or (title == "#POSITIONS" and not frame["more"]):  # the initial comparison is complete
             send(link, "#JOINED_IN_NETWORK", record=record(START, "alive"))
-            say(link, 1, text)
+            broadcast(link, 1, text)
 except KeyboardInterrupt:
     send(link, "!DISCONNECT", record=record(int(time.time() * 1000), "left"))

@@ -1,12 +1,11 @@
-"""A shopping list for a family: everybody has it on a web page of their own, which also works offline.
+"""A shopping list in a shared dictionary (CRDT). Each user runs a peer with a local web page, which works offline.
 
     pip install fastapi uvicorn
-    python docs/examples/shopping.py PORT --lan           the page's port; share with your local network
-    python docs/examples/shopping.py PORT [HOST:PORT]     the page's port, and a peer to join; then open
-    http://127.0.0.1:PORT
+    python docs/examples/shopping.py PORT --lan           discover peers on the LAN
+    python docs/examples/shopping.py PORT [HOST:PORT]     join through the peer at HOST:PORT
 
-Without HOST:PORT it joins whoever is on this machine.
-What you write while your laptop is away reaches the others once it is back. The folder shopping-PORT keeps the list.
+Then open http://127.0.0.1:PORT. Without HOST:PORT, the program looks for peers on this machine. Offline changes are
+merged when the peer reconnects. The list is stored in the folder shopping-PORT.
 """
 
 import asyncio
@@ -21,21 +20,21 @@ from fastapi.responses import HTMLResponse, StreamingResponse
 from twisted_p2p import AsyncNetwork, JoinError
 
 PAGE = """<!doctype html><meta charset="utf-8"><meta name="viewport" content="width=device-width">
-<title>Shopping</title><form><input autofocus> <button>Add</button></form>Click on what is bought:<ul></ul>
+<title>Shopping</title><form><input autofocus> <button>Add</button></form>Click an item to remove it:<ul></ul>
 <script>
 const input = document.querySelector("input"), headers = {"Content-Type": "application/json"}
-const set = (thing, there) => fetch("set", {method: "POST", headers, body: JSON.stringify({thing, there})})
+const set = (item, needed) => fetch("set", {method: "POST", headers, body: JSON.stringify({item, needed})})
 document.querySelector("form").onsubmit = event => {
     event.preventDefault()
     if (input.value.trim()) set(input.value.trim(), true)
     input.value = ""
 }
 const show = event => document.querySelector("ul").replaceChildren(
-    ...JSON.parse(event.data).map(thing => {
-        const item = document.createElement("li")
-        item.textContent = thing
-        item.onclick = () => set(thing, false)
-        return item
+    ...JSON.parse(event.data).map(item => {
+        const row = document.createElement("li")
+        row.textContent = item
+        row.onclick = () => set(item, false)
+        return row
     }))
 // EventSource does not reconnect after an error status, such as a proxy's 502 while this program restarts.
 function follow() {
@@ -51,8 +50,8 @@ follow()
 async def lifespan(app):
     is_lan = sys.argv[2:] == ["--lan"]
     async with AsyncNetwork(network="shopping", lan=is_lan, data_dir=f"shopping-{sys.argv[1]}") as peer:
-        app.things = await peer.dictionary("shopping")
-        with contextlib.suppress(JoinError):  # the others are away: the list works all the same
+        app.shopping_list = await peer.dictionary("shopping")
+        with contextlib.suppress(JoinError):  # the list also works while the other peers are offline
             await peer.join_network(*([] if is_lan else sys.argv[2:]), timeout=5)
         yield
 
@@ -66,22 +65,22 @@ async def page():
 
 
 @app.post("/set")
-async def change(thing: str = Body(), there: bool = Body()):
-    app.things.update({thing: True}) if there else app.things.pop(thing, None)
+async def change(item: str = Body(), needed: bool = Body()):
+    app.shopping_list.update({item: True}) if needed else app.shopping_list.pop(item, None)
 
 
 @app.get("/list")
-async def things():
-    async def lists():
+async def stream_list():
+    async def snapshots():
         shown = None
         while True:
-            if shown != [*app.things]:
-                shown = [*app.things]
+            if shown != [*app.shopping_list]:
+                shown = [*app.shopping_list]
                 yield f"data: {json.dumps(shown)}\n\n"
             await asyncio.sleep(0.2)
 
-    # Without this header, nginx keeps the lists until it has many.
-    return StreamingResponse(lists(), media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
+    # Without this header, nginx buffers the stream.
+    return StreamingResponse(snapshots(), media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 
 
 if __name__ == "__main__":

@@ -1,13 +1,11 @@
-"""A web page that shows the messages of the network as they arrive, and can send some.
+"""A FastAPI application with an `AsyncNetwork`. Its page shows live messages, and can broadcast new ones.
 
     pip install fastapi uvicorn
-    python docs/examples/web.py PORT --lan            the page's port; join your local network
-    python docs/examples/web.py PORT [HOST:PORT]      the page's port, and a peer to join; then open
-    http://127.0.0.1:PORT
+    python docs/examples/web.py PORT --lan            discover peers on the LAN
+    python docs/examples/web.py PORT [HOST:PORT]      join through the peer at HOST:PORT
 
-Without HOST:PORT it joins the network "web" on this machine, such as `p2p run --network web` in another terminal.
-
-This is an ordinary FastAPI program with an `AsyncNetwork`.
+Then open http://127.0.0.1:PORT. Without HOST:PORT, the program joins the network "web" on this machine; start another
+member with `p2p run --network web`.
 """
 
 import contextlib
@@ -22,12 +20,12 @@ from pydantic import BaseModel
 from twisted_p2p import AsyncNetwork, Gap
 
 PAGE = """<!doctype html><meta charset="utf-8"><title>Messages</title>
-<form><input autofocus maxlength="1000"> <button>Say</button></form><ul></ul>
+<form><input autofocus maxlength="1000"> <button>Send</button></form><ul></ul>
 <script>
 const input = document.querySelector("input"), list = document.querySelector("ul")
 function show(text) { const item = document.createElement("li"); item.textContent = text; list.prepend(item) }
 function receive(event) {
-    const value = JSON.parse(event.data)  // what was sent: a text, a number, an object, ...
+    const value = JSON.parse(event.data)  // any JSON value
     show(typeof value === "string" ? value : JSON.stringify(value))
 }
 // EventSource does not reconnect after an error status, such as a proxy's 502 while this program restarts.
@@ -42,12 +40,12 @@ document.querySelector("form").onsubmit = async event => {
     const text = input.value
     input.value = ""
     const headers = {"Content-Type": "application/json"}
-    const said = await fetch("say", {method: "POST", body: JSON.stringify({text}), headers})
-    show(`${text} (${(await said.json()).receipt})`)
+    const response = await fetch("send", {method: "POST", body: JSON.stringify({text}), headers})
+    show(`${text} (${(await response.json()).receipt})`)
 }
 </script>"""
 
-options = sys.argv[2:] if __name__ == "__main__" else []  # the command `uvicorn` has options of its own
+options = sys.argv[2:] if __name__ == "__main__" else []  # under `uvicorn`, the arguments are not ours
 is_lan = options == ["--lan"]
 peer = AsyncNetwork(network="web", lan=is_lan)
 
@@ -62,7 +60,7 @@ async def lifespan(app):
 app = FastAPI(lifespan=lifespan)
 
 
-class Said(BaseModel):
+class SendRequest(BaseModel):
     text: str
 
 
@@ -71,29 +69,29 @@ async def page():
     return PAGE
 
 
-@app.post("/say")
-async def say(said: Said):
-    return {"receipt": str(await peer.who_has(await peer.broadcast(said.text), timeout=3))}
+@app.post("/send")
+async def send(request: SendRequest):
+    return {"receipt": str(await peer.who_has(await peer.broadcast(request.text), timeout=3))}
 
 
 @app.get("/messages")
 async def messages():
-    items = peer.messages()  # from now on
+    items = peer.messages()  # new messages only
 
     async def lines():
         async for item in items:
             if not isinstance(item, Gap):
                 yield f"data: {json.dumps(item.value)}\n\n"
 
-    # Without this header, nginx keeps the messages until it has many.
+    # Without this header, nginx buffers the stream.
     return StreamingResponse(lines(), media_type="text/event-stream", headers={"X-Accel-Buffering": "no"})
 
 
 class Server(uvicorn.Server):
-    """Ends at Ctrl-C, also while pages are open.
+    """A server that exits on Ctrl-C even while pages are open.
 
-    uvicorn waits until all answers are complete, and `/messages` never is while the peer runs. The command `uvicorn`
-    needs `--timeout-graceful-shutdown 1` for this.
+    uvicorn waits for all responses to finish, but `/messages` streams until the peer stops, so stop the peer first.
+    With the `uvicorn` command, use `--timeout-graceful-shutdown 1` instead.
     """
 
     async def shutdown(self, sockets=None):
