@@ -1,10 +1,10 @@
-"""What single steps cost: framing, decoding, signatures, the core's turn, the log.
+"""Microbenchmarks for framing, decoding, signatures, core turns and the log.
 
     python tests/bench/micro.py [--fast] [-o FILE.json] [--inherit-environ PYTHONPATH]
     python -m pyperf compare_to BEFORE.json AFTER.json --table
 
-Each name says for how much its time is: a chunk of 64 KiB, a bundle of 1 or 64 messages of 100 bytes, a turn with so
-many bundles. `pyperf` runs each in many processes, and warns where the machine was not quiet.
+Each name gives the unit of work: a 64 KiB chunk, a bundle of 1 or 64 messages of 100 bytes, or a turn with that many
+bundles. `pyperf` runs each benchmark in many processes, and warns if the machine is noisy.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.net.link import LineSplitter
-from twisted_p2p.nodes.messages import Encoder, decode
+from twisted_p2p.nodes.messages import MessageEncoder, decode
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
+from twisted_p2p.store.log.memorylog import MemoryLog
 from twisted_p2p.store.log.sqlitelog import SqliteLog
-from twisted_p2p.store.log.streamlog import MemoryLog
 
 TEXT = "x" * 100
 SIZES = (1, 64)
@@ -40,8 +40,8 @@ SIGNER = Ed25519Signer.from_seed(b"micro".ljust(32))
 
 
 def bundles(messages: int, count: int, signed: bool = True) -> list[bytes]:
-    """The first lines of a stream, with so many messages in each."""
-    encoder = Encoder(LAN.message_max, LAN.bundle_bytes)
+    """Return the first `count` bundles of a stream, each with `messages` messages."""
+    encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
     lines = []
     for seq in range(1, count + 1):
         array = b"[%b]" % b",".join(encoder.groups(encoder.prepare(TEXT, 1.7e9) for _ in range(messages)))
@@ -51,39 +51,38 @@ def bundles(messages: int, count: int, signed: bool = True) -> list[bytes]:
 
 
 def timed(call: Callable[[Any], object], inputs: Sequence[Any]) -> float:
-    """Seconds for a call with each of them."""
+    """Return the total seconds needed to call `call` with each input."""
     begin = time.perf_counter()
     for each in inputs:
         call(each)
     return time.perf_counter() - begin
 
 
-class Trusting:
-    """Checks nothing."""
+class NullVerifier:
+    """A verifier that accepts every signature."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Always."""
         return True
 
 
 def linked(verifier: Any) -> tuple[PeerCore, int, float]:
-    """A core with one neighbour, the number of that link, and the time."""
+    """Return a core with one neighbour, the id of that link, and the current time."""
     pair = Pair(met=True)
     pair.dial_each_other()
     while pair.choices:
         pair.step(pair.choices[0])
     end = pair.ends[0]
-    end.core.spread.verifier = verifier
-    [number] = [flow.link.id for flow in end.core.spread.flows.values() if flow.live]
+    end.core.eager_push.verifier = verifier
+    [number] = [flow.link.id for flow in end.core.eager_push.flows.values() if flow.live]
     return end.core, number, pair.now
 
 
 def core_in(messages: int, verifier: Any) -> Callable[[int], float]:
-    """Bundles that a core receives, each in a chunk of its own."""
+    """Return a benchmark in which a core receives bundles, one per read."""
 
     def run(loops: int) -> float:
         core, number, now = linked(verifier)
-        lines = bundles(messages, loops, signed=not isinstance(verifier, Trusting))
+        lines = bundles(messages, loops, signed=not isinstance(verifier, NullVerifier))
         taken = timed(lambda line: core.lines_received(number, [line], now), lines)
         assert core.positions.of((SIGNER.peer, EPOCH)) == loops + 1
         return taken
@@ -92,35 +91,35 @@ def core_in(messages: int, verifier: Any) -> Callable[[int], float]:
 
 
 def core_out(messages: int) -> Callable[[int], float]:
-    """Bundles that a core makes, signs and writes to one link."""
+    """Return a benchmark in which a core creates, signs and writes bundles to one link."""
 
     def run(loops: int) -> float:
-        core, _, now = linked(Trusting())
-        core.spread.signer = SIGNER
-        encoder = Encoder(LAN.message_max, LAN.bundle_bytes)
+        core, _, now = linked(NullVerifier())
+        core.eager_push.signer = SIGNER
+        encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
         turns = [encoder.groups(encoder.prepare(TEXT, 1.7e9) for _ in range(messages)) for _ in range(loops)]
         return timed(lambda turn: core.broadcast(turn, now), turns)
 
     return run
 
 
-def appending(make: Callable[[Path], Any], a_turn: int) -> Callable[[int], float]:
-    """Turns that append so many bundles of one message, with their position, and commit."""
+def appending(make: Callable[[Path], Any], per_turn: int) -> Callable[[int], float]:
+    """Return a benchmark of turns that each append `per_turn` single-message bundles and commit."""
 
     def run(loops: int) -> float:
         stream = (SIGNER.peer, EPOCH)
         [line] = bundles(1, 1)
 
         def turn(first: int) -> None:
-            for seq in range(first, first + a_turn):
+            for seq in range(first, first + per_turn):
                 log.append(stream, seq, line, 1.7e9)
-            log.move(stream, first + a_turn)
+            log.move(stream, first + per_turn)
             log.commit()
 
         with tempfile.TemporaryDirectory() as folder:
             log = make(Path(folder) / "log.sqlite")
             log.load()
-            taken = timed(turn, range(1, loops * a_turn + 1, a_turn))
+            taken = timed(turn, range(1, loops * per_turn + 1, per_turn))
             log.close()
         return taken
 
@@ -128,7 +127,7 @@ def appending(make: Callable[[Path], Any], a_turn: int) -> Callable[[int], float
 
 
 def benchmarks() -> Iterator[tuple[str, Callable[[int], float]]]:
-    """All: a name, and what takes a number of loops and returns how many seconds they took."""
+    """Yield each benchmark's name, and a function that runs a number of loops and returns the seconds."""
 
     def repeated(call: Callable[[], object]) -> Callable[[int], float]:
         return lambda loops: timed(lambda _: call(), range(loops))
@@ -142,13 +141,15 @@ def benchmarks() -> Iterator[tuple[str, Callable[[int], float]]]:
     yield "decode a FRONTIER of 8", repeated(lambda: wire.decode(frontier))
     for size in SIZES:
         yield from _of_bundle(size, repeated)
-    for size, (name, verifier) in itertools.product(SIZES, (("", Ed25519Verifier()), (", not checked", Trusting()))):
+    for size, (name, verifier) in itertools.product(
+        SIZES, (("", Ed25519Verifier()), (", not checked", NullVerifier()))
+    ):
         yield f"core: a bundle of {size} in{name}", core_in(size, verifier)
     for size in SIZES:
         yield f"core: a bundle of {size} out", core_out(size)
-    for a_turn in SIZES:
-        yield f"memory log: a turn of {a_turn}", appending(lambda path: MemoryLog(LAN), a_turn)
-        yield f"SQLite log: a turn of {a_turn}", appending(lambda path: SqliteLog(path, LAN), a_turn)
+    for per_turn in SIZES:
+        yield f"memory log: a turn of {per_turn}", appending(lambda path: MemoryLog(LAN), per_turn)
+        yield f"SQLite log: a turn of {per_turn}", appending(lambda path: SqliteLog(path, LAN), per_turn)
 
 
 def _of_bundle(
@@ -158,7 +159,7 @@ def _of_bundle(
     frame = wire.decode(line)
     assert isinstance(frame, wire.Broadcast)
     data = wire.bundle_bytes(NETWORK, *frame.stream, frame.seq, bytes(frame.messages))
-    verifier, encoder = Ed25519Verifier(), Encoder(LAN.message_max, LAN.bundle_bytes)
+    verifier, encoder = Ed25519Verifier(), MessageEncoder(LAN.message_max, LAN.bundle_bytes)
     bundle = Bundle(*frame.stream, frame.seq, frame.messages, 1, False)
     yield (
         f"encode messages, {size}",

@@ -1,4 +1,4 @@
-"""A network of processes on this machine, seen from outside."""
+"""Controls a network of peer processes on this machine."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from typing import Any
 import attrs
 
 from tests.bench.meters import loopback_bytes, memory
-from tests.bench.peer import LATE
+from tests.bench.peer import FIRST_LATE_PEER
 from tests.bench.systems import System
 from tests.bench.workers import Worker
 
-PATIENCE = 30.0
-"""Seconds in which nothing more comes to a peer; then what it lacks counts as lost."""
-POLL = 0.02
-"""Seconds from one look at a peer to the next."""
+STALL_TIMEOUT = 30.0
+"""Seconds without a delivery after which a peer's missing messages count as lost."""
+POLL_INTERVAL = 0.02
+"""Seconds between polls of a peer's counters."""
 
 
 @attrs.frozen
 class Usage:
-    """What all peers together have used, and counted, so far."""
+    """The cumulative resource usage and counters of all peers."""
 
     at: float
     cpu: float
@@ -33,10 +33,10 @@ class Usage:
 
 
 class Network:
-    """So many peers of a system, each in a process of its own. A context manager: at the end they are ended.
+    """Runs `peers` peers of one system, each in its own process. As a context manager, it kills them on exit.
 
     Args:
-        folder: for their logs, on the disk to be measured.
+        folder: The directory for their logs, on the disk to be measured.
     """
 
     def __init__(self, system: System, peers: int, folder: str | None = None) -> None:
@@ -46,7 +46,7 @@ class Network:
         self.ports: list[int] = []
         try:
             self.workers = [self._start(number) for number in range(peers)]
-            self.ports = [worker.hear("port")["port"] for worker in self.workers]
+            self.ports = [worker.receive("port")["port"] for worker in self.workers]
         except BaseException:
             self.end()
             raise
@@ -62,44 +62,46 @@ class Network:
         self.end()
 
     def end(self) -> None:
-        """End all processes, and forget their logs."""
+        """Kill all processes, and delete their logs."""
         for worker in self.workers:
             worker.kill()
         self._folder.cleanup()
 
     def join(self) -> float:
-        """Seconds from all processes up to all knowing all."""
+        """Join all peers, and return the seconds until each knows all others."""
         begin = time.monotonic()
         for worker in self.workers:
-            worker.tell(do="join", ports=self.ports)
-        return max(worker.hear("join")["join"] for worker in self.workers) - begin
+            worker.send(do="join", ports=self.ports)
+        return max(worker.receive("join")["join"] for worker in self.workers) - begin
 
     def join_late(self) -> Worker:
-        """One more process, which is told to join, and what it was handed is counted from its start."""
-        worker = self._start(LATE)
+        """Start one more peer, which requests the full history when it joins."""
+        worker = self._start(FIRST_LATE_PEER)
         self.workers.append(worker)
-        self.ports.append(worker.hear("port")["port"])
+        self.ports.append(worker.receive("port")["port"])
         return worker
 
     def usage(self) -> Usage:
-        """Of all of them."""
+        """Return the totals for all peers."""
         for worker in self.workers:
-            worker.tell(do="usage")
-        said = [worker.hear("usage") for worker in self.workers]
+            worker.send(do="usage")
+        reports = [worker.receive("usage") for worker in self.workers]
         names = ("cpu", "bundles", "frames", "duplicates")
-        return Usage(at=time.monotonic(), wire=loopback_bytes(), **{n: sum(one[n] for one in said) for n in names})
+        return Usage(at=time.monotonic(), wire=loopback_bytes(), **{n: sum(one[n] for one in reports) for n in names})
 
     def memory(self) -> float:
-        """MiB a peer."""
+        """Return the mean memory per peer, in MiB."""
         return sum(memory(worker.process.pid) for worker in self.workers) / len(self.workers)
 
     def publish(self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0) -> dict[str, Any]:
-        """Let the peers in `plan` publish so many messages each, and wait until they are everywhere.
+        """Make each peer in `plan` publish its number of messages, and wait until all are delivered.
 
         Args:
-            rate: messages a second of each; 0: as fast as the network takes them.
+            rate: Messages per second for each publisher, or 0 for as fast as backpressure allows.
+
         Returns:
-            What was measured; `p50_ms`, `p99_ms`, to the last peer, only where one publishes at a rate.
+            The measurements. `p50_ms` and `p99_ms`, to the last peer, are present only for one publisher at a fixed
+            rate.
         """
         total = sum(plan.values())
         timed = bool(rate) and len(plan) == 1
@@ -107,7 +109,7 @@ class Network:
             worker.ask(do="reset", timed=timed)
         before, begin = self.usage(), time.monotonic()
         for number, count in plan.items():
-            self.workers[number].tell(do="publish", count=count, size=size, burst=burst, rate=rate)
+            self.workers[number].send(do="publish", count=count, size=size, burst=burst, rate=rate)
         due = [total - plan.get(number, 0) for number in range(len(self.workers))]
         reports = wait(self.workers, due)
         after = self.usage()
@@ -129,7 +131,7 @@ class Network:
         return found
 
     def _latency(self) -> dict[str, float]:
-        """Of the last run, milliseconds from the publisher to the last peer that had a message."""
+        """Return the last run's latency percentiles, in milliseconds from the publisher to the last receiver."""
         worst: dict[str, float] = {}
         for worker in self.workers:
             for number, delay in worker.ask(do="delays")["delays"].items():
@@ -139,20 +141,20 @@ class Network:
 
 
 def wait(workers: Sequence[Worker], due: Sequence[int]) -> list[dict[str, Any]]:
-    """Until each has got so many texts, or nothing more comes; the last that each said of itself."""
+    """Wait until each worker has received its due count or has stalled, and return their last reports."""
     reports = []
     for worker, count in zip(workers, due, strict=True):
         got, end = -1, 0.0
         while (report := worker.ask(do="usage"))["got"] < count:
             if report["got"] > got:
-                got, end = report["got"], time.monotonic() + PATIENCE
+                got, end = report["got"], time.monotonic() + STALL_TIMEOUT
             elif time.monotonic() > end:
                 break
-            time.sleep(POLL)
+            time.sleep(POLL_INTERVAL)
         reports.append(report)
     return reports
 
 
 def percentile(values: list[float], percent: float) -> float:
-    """Of sorted values, the one that so many per cent are not above."""
+    """Return a percentile of sorted values."""
     return values[min(len(values) - 1, int(len(values) * percent / 100))]

@@ -1,4 +1,4 @@
-"""The files of a durable log, after something was changed in it: a peer goes on with it, or says that it is damaged."""
+"""Fuzzes the files of a durable log: a peer must either run on them or report the corruption."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ COLUMNS = {
     "forgotten": ("id",),
 }
 VALUES = (None, 0, 1, -1, 2**63 - 1, 0.5, "", "x", "rests x y", b"", b"{}", b"\xff", "80" * 32, "network other")
-"""What may stand in any column: SQLite does not hold them to their types."""
+"""Values that may appear in any column, because SQLite does not enforce column types."""
 
 
 def _core(log: SqliteLog, config: Config = SMALL) -> PeerCore:
@@ -43,7 +43,7 @@ def _core(log: SqliteLog, config: Config = SMALL) -> PeerCore:
 
 @functools.cache
 def whole_log() -> dict[str, bytes]:
-    """The files of a peer that has said and heard something, and was killed."""
+    """Return the log files of a peer that sent and received messages, and was then killed."""
     with scratch() as folder:
         log, alice = SqliteLog(folder / "log", SMALL), Puppet(0x10)
         core = _core(log)
@@ -59,12 +59,12 @@ def whole_log() -> dict[str, bytes]:
             log.commit()
             if seq == 3:
                 log.history(BEGINNING, None, 1)
-        log._let_go()
+        log._close_files()
         return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
 def fuzz_log_file(data: bytes) -> None:
-    """Bytes, or values of some columns, are others; then a peer starts on it, says something, and is asked."""
+    """Corrupt some bytes or column values, then start a peer on the log, broadcast, and read from it."""
     choices = Choices(data)
     with scratch() as folder:
         path = folder / "log"
@@ -87,7 +87,7 @@ def fuzz_log_file(data: bytes) -> None:
 
 
 def _use_repaired(log: SqliteLog) -> None:
-    """What is found while a log is open is repaired when it is opened again; else it can't be opened."""
+    """Check that reopening the log either repairs the corruption that was detected, or fails cleanly."""
     try:
         log.load()
         with contextlib.suppress(LogError):
@@ -102,7 +102,7 @@ def _use_repaired(log: SqliteLog) -> None:
 def _read_all(log: SqliteLog) -> None:
     numbers = [entry.number for entry in log.entries(0, 1 << 30)]
     assert numbers == sorted(set(numbers)), numbers
-    for stream, held in [*log._holdings.streams.items()]:
+    for stream, held in [*log._summary.streams.items()]:
         if 0 < held.floor < held.next:
             found = log.read(stream, held.floor, 1 << 30)
             assert len(found) == held.next - held.floor, (stream, held.floor, held.next, len(found))
@@ -114,7 +114,7 @@ def _use(log: SqliteLog) -> None:
     log.commit()
     core.broadcast([message("more")], BEGINNING + 11)
     log.commit()
-    streams: list[Stream] = [Puppet(0x10).stream, core.spread.own, (OWN, FIRST)]
+    streams: list[Stream] = [Puppet(0x10).stream, core.eager_push.own, (OWN, FIRST)]
     for stream in streams:
         log.read(stream, 1, 1 << 20)
     log.entries(0, 1 << 20)

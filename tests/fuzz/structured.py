@@ -1,4 +1,4 @@
-"""Frames and bundles that were right before something was changed in them."""
+"""Structure-aware fuzzing: mutates valid frames and bundles."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from tests.fuzz.bodies import fuzz_bodies
 from tests.fuzz.choices import Choices
 from tests.fuzz.decoding import fuzz_decoding
 from tests.fuzz.mutation import mutated
-from tests.fuzz.values import TITLES, Values
+from tests.fuzz.values import TITLES, FrameGenerator
 from twisted_p2p.core import wire
 
 _ID = b'"' + b"0" * 64 + b'"'
@@ -27,13 +27,13 @@ TEXTS = (
     b"[" * 300 + b"]" * 300,
     b'"x"',
 )
-"""Values of messages: what JSON can say, and what a terminal would obey."""
+"""Message values: JSON edge cases and terminal control sequences."""
 
 
 def fuzz_frames(data: bytes) -> None:
-    """A frame, changed, and read."""
+    """Generate a frame, and decode it before and after mutation."""
     choices = Choices(data)
-    values = Values(choices)
+    values = FrameGenerator(choices)
     title = choices.pick(TITLES)
     line = values.bundle() if title == "#BROADCAST" else wire.encode(values.frame(title))
     fuzz_decoding(line)
@@ -41,7 +41,7 @@ def fuzz_frames(data: bytes) -> None:
 
 
 def fuzz_messages(data: bytes) -> None:
-    """Messages of an application, changed, and shown."""
+    """Generate application messages, optionally mutate them, and render them."""
     choices = Choices(data)
     texts = list[bytes]()
     while choices.left and len(texts) < 20:

@@ -1,4 +1,4 @@
-"""Messages and questions to one peer, on sockets: what plain and asyncio programs see, also of one that is killed."""
+"""Direct messages and requests on real sockets, from blocking and asyncio programs, including peer failures."""
 
 from __future__ import annotations
 
@@ -28,24 +28,23 @@ with peer:
 
 @pytest.fixture
 def peer() -> Iterator[Network]:
-    """A peer that others may join."""
+    """Provide a running peer for other peers to join."""
     with Network(config=TEST) as one:
         yield one
 
 
 def start_other(peers: Peers, peer: Network) -> tuple[Process, str]:
-    """A peer in a process of its own, which sleeps for as long as it is asked to; and its id."""
+    """Start a peer process whose handler sleeps for the requested seconds. Return the process and its peer id."""
 
     def find() -> list[str]:
         ids = [str(node["peer"]) for node in peer.nodes_in_network]
         return [other for other in ids if peer.about(other) == {"nick": "other"}]
 
     process = peers.process(sys.executable, "-c", PROGRAM, str(peer.port), name="other")
-    return process, process.wait_for(find, "its join")[0]
+    return process, process.wait_for(find, "the peer to join")[0]
 
 
-def test_killed(peers: Peers, peer: Network) -> None:
-    """Who is killed over a question may have had it, and is away from then on; both is known within seconds."""
+def test_peer_killed_during_request_raises_peer_lost_then_peer_away(peers: Peers, peer: Network) -> None:
     process, other = start_other(peers, peer)
     assert peer.ask(other, 0) == "awake"
     threading.Thread(target=lambda: process.wait_output("asked\nasked\n") and process.popen.kill()).start()
@@ -55,80 +54,76 @@ def test_killed(peers: Peers, peer: Network) -> None:
         peer.ask(other, 0)
 
 
-def test_frozen(peers: Peers, peer: Network) -> None:
-    """Who stands still does not answer in time; once it goes on it does, and what was withdrawn is not acted on."""
+def test_request_to_suspended_peer_times_out_and_succeeds_after_it_resumes(peers: Peers, peer: Network) -> None:
     process, other = start_other(peers, peer)
     process.send_signal(signal.SIGSTOP)
     with pytest.raises(NoAnswer):
         peer.ask(other, 0, timeout=0.3)
     process.send_signal(signal.SIGCONT)
-    assert wait_until(lambda: answer_of(peer, other), "an answer") == "awake"
+    assert wait_until(lambda: try_request(peer, other), "a response") == "awake"
 
 
-def answer_of(peer: Network, other: str) -> Any:
+def try_request(peer: Network, other: str) -> Any:
     try:
         return peer.ask(other, 0, timeout=TIMEOUT)
     except (PeerAway, PeerLost, NoAnswer):
         return None
 
 
-def test_callbacks_that_ask(peer: Network) -> None:
-    """Two callbacks that ask each other get their answers, while a third one takes its time, and messages arrive."""
+def test_nested_requests_and_broadcasts_proceed_while_another_handler_blocks(peer: Network) -> None:
     with Network(config=TEST) as other, Network(config=TEST) as slow:
-        heard, is_over = [], threading.Event()
+        received, is_over = [], threading.Event()
         for each in (other, slow):
             each.join_network("127.0.0.1", peer.port)
-        peer.on_message(lambda message: heard.append(message.message))
-        peer.on_direct(lambda question: is_over.wait(60), topic="slow")
-        peer.on_direct(lambda question: [peer.ask(question.origin, question.message, "plain")], topic="back")
-        other.on_direct(lambda question: question.message + 1, topic="plain")
+        peer.on_message(lambda message: received.append(message.message))
+        peer.on_direct(lambda request: is_over.wait(60), topic="slow")
+        peer.on_direct(lambda request: [peer.ask(request.origin, request.message, "plain")], topic="back")
+        other.on_direct(lambda request: request.message + 1, topic="plain")
         waiting = threading.Thread(target=lambda: slow.ask(peer.peer, None, "slow", timeout=None))
         waiting.start()
         assert other.ask(peer.peer, 1, "back") == [2]
         other.broadcast("hello")
-        wait_until(lambda: heard == ["hello"], "the message")
+        wait_until(lambda: received == ["hello"], "the message")
         is_over.set()
         waiting.join(60)
         assert not waiting.is_alive()
 
 
-def test_nobody_listens(peer: Network) -> None:
-    """Whoever sends a message that no callback takes is told so, as whoever asks, also by an asyncio program."""
+def test_send_and_ask_raise_if_recipient_has_no_handler(peer: Network) -> None:
+    """This holds for both blocking and asyncio recipients."""
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as other:
             await other.join_network("127.0.0.1", peer.port)
-            [face] = [each for each in Network.running() if each.peer == other.peer]
-            for sender, to in ((peer, other.peer), (face, peer.peer)):
+            [facade] = [each for each in Network.running() if each.peer == other.peer]
+            for sender, to in ((peer, other.peer), (facade, peer.peer)):
                 for say in (sender.send, sender.ask):
                     with pytest.raises(AskError, match="has no handler"):
                         await asyncio.to_thread(say, to, "hello", "orders")
-            heard: list[Any] = []
-            other.on_direct(heard.append, topic="orders")
+            received: list[Any] = []
+            other.on_direct(received.append, topic="orders")
             await asyncio.to_thread(peer.send, other.peer, "hello", "orders")
             with pytest.raises(AskError, match="has no handler"):
                 await asyncio.to_thread(peer.send, other.peer, "hello", "prices")
-            while not heard:
+            while not received:
                 await asyncio.sleep(0)
-            assert heard[0].message == "hello"
+            assert received[0].message == "hello"
 
     asyncio.run(asyncio.wait_for(main(), 60))
 
 
-def test_much(peer: Network) -> None:
-    """20 MB of answers between two peers leave the log of a third one as it was."""
+def test_large_responses_do_not_reach_the_log_of_a_third_peer(peer: Network) -> None:
     with Network(config=TEST) as other, Network(config=TEST) as third:
         for each in (other, third):
             each.join_network("127.0.0.1", peer.port)
-        other.on_direct(lambda question: str(question.message) * 200_000)
+        other.on_direct(lambda request: str(request.message) * 200_000)
         log = threaded(third).current().node.shell.core.log
         before = len(log)
         assert [peer.ask(other.peer, n % 10)[-1] for n in range(100)] == [str(n % 10) for n in range(100)]
         assert len(log) == before
 
 
-def test_asyncio(peer: Network) -> None:
-    """In a loop thousands are asked at once, answers may be coroutines, and a wait that is cancelled is withdrawn."""
+def test_asyncio_supports_concurrent_requests_coroutine_handlers_and_cancellation(peer: Network) -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as one, AsyncNetwork(config=TEST) as other:

@@ -1,4 +1,4 @@
-"""Files on real sockets: plain programs, asyncio, and a peer that is killed in the middle of it."""
+"""File transfer over real sockets: blocking and asyncio APIs, interrupted downloads, and NAT traversal."""
 
 import asyncio
 import os
@@ -13,142 +13,143 @@ from pathlib import Path
 import pytest
 
 from tests.fakenode import threaded
-from tests.live.homes import Homes, available
+from tests.live.homes import NatLab, available
 from tests.live.processes import Host, Peers, Process, wait_until
 from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, FileError, Network, Progress, Receipt
-from twisted_p2p.store.offers import FileOnDisk
+from twisted_p2p.store.sharedfiles import FileOnDisk
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 SIZE = 30_000_001
 
 
 @pytest.fixture
 def trio() -> Iterator[list[Network]]:
-    """Three peers of one network."""
+    """Yield three connected peers."""
     with together(3) as running:
         yield running
 
 
 @pytest.fixture
 def film(tmp_path: Path) -> Path:
-    """A film of 30 MB."""
+    """Create a 30 MB file."""
     path = tmp_path / "film.mkv"
     path.write_bytes(os.urandom(SIZE))
     return path
 
 
-def test_plain(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """It arrives by links for pieces, whole, from whoever has it; `progress` is called in the thread that waits."""
+def test_file_arrives_intact_from_any_holder_over_piece_links(trio: list[Network], film: Path, tmp_path: Path) -> None:
+    """`progress` is called in the waiting thread."""
     alice, bob, carol = trio
-    said = alice.share(film)
-    told: list[Progress] = []
+    announcement = alice.share(film)
+    updates: list[Progress] = []
     folder = tmp_path / "bob"
     folder.mkdir()
-    place = bob.fetch(said, folder, PATIENCE, told.append)
+    place = bob.fetch(announcement, folder, WAIT_TIMEOUT, updates.append)
     assert Path(place) == folder / "film.mkv"
     assert Path(place).read_bytes() == film.read_bytes()
-    assert told[-1].done == SIZE
-    with pytest.raises(FileError, match="is there already"):
-        bob.fetch(said, folder)
+    assert updates[-1].done == SIZE
+    with pytest.raises(FileError, match="already exists"):
+        bob.fetch(announcement, folder)
     alice.stop()
-    assert carol.fetch(said, timeout=PATIENCE) == film.read_bytes()
+    assert carol.fetch(announcement, timeout=WAIT_TIMEOUT) == film.read_bytes()
 
     def links() -> list[bool]:
-        """Whether each link is for pieces."""
+        """Return, for each link, whether it is a piece link."""
         shells = [threaded(peer).current().node.shell for peer in (bob, carol)]
-        return [bool(link.taker) for shell in shells for link in [*shell.connections.links.values()]]
+        return [bool(link.handler) for shell in shells for link in [*shell.connections.links.values()]]
 
-    wait_until(lambda: not any(links()), "the links for pieces to go, since nothing more is wanted")
+    wait_until(lambda: not any(links()), "the idle piece links to close")
 
 
-def test_who_has(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """Whoever shares a film sees who has all of it, also if a friend's program ends as soon as it has it."""
+def test_who_has_lists_a_downloader_that_stopped_right_after_fetching(
+    trio: list[Network], film: Path, tmp_path: Path
+) -> None:
     alice, bob, carol = trio
-    said, id_of_bob = alice.share(film), bob.peer
-    bob.fetch(said, tmp_path / "bob", PATIENCE)
+    announcement, id_of_bob = alice.share(film), bob.peer
+    bob.fetch(announcement, tmp_path / "bob", WAIT_TIMEOUT)
     bob.stop()
-    receipt = alice.who_has(said, timeout=0)
+    receipt = alice.who_has(announcement, timeout=0)
     assert (receipt.has, receipt.waiting) == ((id_of_bob,), (carol.peer,))
-    told = list[Receipt]()
+    updates = list[Receipt]()
     with ThreadPoolExecutor() as pool:
-        asked = pool.submit(alice.who_has, said, None, told.append)
-        wait_until(lambda: told, "what is known at once")
+        asked = pool.submit(alice.who_has, announcement, None, updates.append)
+        wait_until(lambda: updates, "the initial receipt")
         assert not asked.done()
-        carol.fetch(said, tmp_path / "carol", PATIENCE)
-        assert asked.result(PATIENCE).has == (id_of_bob, carol.peer)
+        carol.fetch(announcement, tmp_path / "carol", WAIT_TIMEOUT)
+        assert asked.result(WAIT_TIMEOUT).has == (id_of_bob, carol.peer)
 
 
-def test_asyncio(trio: list[Network], film: Path) -> None:
-    """`AsyncNetwork` has the same; cancelled, it leaves what has come for later."""
-    said = trio[0].share(film)
+def test_asyncio_fetch_resumes_after_an_interruption(trio: list[Network], film: Path) -> None:
+    announcement = trio[0].share(film)
 
     async def fetch() -> None:
         async with AsyncNetwork(config=TEST) as peer:
             await peer.join_network("127.0.0.1", trio[0].port)
-            path, told = film.with_name("copy"), list[Progress]()
+            path, updates = film.with_name("copy"), list[Progress]()
 
             async def note(progress: Progress) -> None:
-                told.append(progress)
-                if len(told) == 1:
+                updates.append(progress)
+                if len(updates) == 1:
                     raise KeyError
 
             with pytest.raises(KeyError):
-                await peer.fetch(said, path, progress=note)
+                await peer.fetch(announcement, path, progress=note)
             assert not path.exists()
-            wait = asyncio.get_running_loop().time() + PATIENCE
+            wait = asyncio.get_running_loop().time() + WAIT_TIMEOUT
             while True:
                 try:
-                    assert await peer.fetch(said, path, PATIENCE, note) == str(path)
+                    assert await peer.fetch(announcement, path, WAIT_TIMEOUT, note) == str(path)
                     break
-                except FileError:  # the first one is still letting go of it
+                except FileError:  # the first fetch is still releasing the file
                     assert asyncio.get_running_loop().time() < wait
             assert path.read_bytes() == film.read_bytes()
-            assert await peer.unshare(said)
+            assert await peer.unshare(announcement)
             assert await peer.share(b"x") == {"file": (await peer.share(b"x"))["file"], "size": 1}
 
     asyncio.run(fetch())
 
 
-def test_restarted(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """A peer on a data directory shares after a restart what it has shared before."""
+def test_shared_files_survive_a_restart_with_a_data_directory(trio: list[Network], film: Path, tmp_path: Path) -> None:
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
-        said = peer.share(film)
+        announcement = peer.share(film)
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
-        assert peer.shared == [said | {"path": str(film)}]
+        assert peer.shared == [announcement | {"path": str(film)}]
         peer.join_network("127.0.0.1", trio[0].port)
-        assert trio[1].fetch(said, timeout=PATIENCE) == film.read_bytes()
-        assert peer.unshare(said)
+        assert trio[1].fetch(announcement, timeout=WAIT_TIMEOUT) == film.read_bytes()
+        assert peer.unshare(announcement)
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
         assert peer.shared == []
 
 
-def test_sleeping_disk(trio: list[Network], film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While the disk of one file wakes up its holder gives others, and hears what is said; then the file comes, too."""
+def test_stalled_disk_read_blocks_neither_other_files_nor_requests(
+    trio: list[Network], film: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The stalled file arrives once the disk responds."""
     alice, bob, carol = trio
     asleep = alice.share(film)
     awake = film.with_name("awake")
     awake.write_bytes(b"awake" * 500_000)
-    said, read, woken, reading = alice.share(awake), FileOnDisk.read, threading.Event(), threading.Event()
+    announcement, read, woken, reading = alice.share(awake), FileOnDisk.read, threading.Event(), threading.Event()
 
     def wait_and_read(offer: FileOnDisk, begin: int, length: int) -> bytes | None:
         if offer.path == str(film):
             reading.set()
-            woken.wait(PATIENCE)
+            woken.wait(WAIT_TIMEOUT)
         return read(offer, begin, length)
 
     monkeypatch.setattr(FileOnDisk, "read", wait_and_read)
     with ThreadPoolExecutor() as threads:
         try:
-            fetching = threads.submit(bob.fetch, asleep, timeout=PATIENCE)
-            assert reading.wait(PATIENCE)
-            assert carol.fetch(said, timeout=PATIENCE) == awake.read_bytes()
+            fetching = threads.submit(bob.fetch, asleep, timeout=WAIT_TIMEOUT)
+            assert reading.wait(WAIT_TIMEOUT)
+            assert carol.fetch(announcement, timeout=WAIT_TIMEOUT) == awake.read_bytes()
             alice.on_direct(lambda direct: "I am.")
-            assert carol.ask(alice.peer, "Are you there?", timeout=PATIENCE) == "I am."
+            assert carol.ask(alice.peer, "Are you there?", timeout=WAIT_TIMEOUT) == "I am."
             assert not fetching.done()
         finally:
             woken.set()
-        assert fetching.result(PATIENCE) == film.read_bytes()
+        assert fetching.result(WAIT_TIMEOUT) == film.read_bytes()
 
 
 FETCH = """
@@ -162,21 +163,20 @@ with Network(config=TEST) as peer:
 """
 
 
-def test_killed(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """Who is killed in the middle of it goes on from what was there."""
-    said, copy = trio[0].share(film), tmp_path / "copy"
-    command = [sys.executable, "-c", FETCH, str(trio[0].port), said["file"], str(copy)]
+def test_killed_download_resumes_from_the_partial_file(trio: list[Network], film: Path, tmp_path: Path) -> None:
+    announcement, copy = trio[0].share(film), tmp_path / "copy"
+    command = [sys.executable, "-c", FETCH, str(trio[0].port), announcement["file"], str(copy)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as first:
         part = copy.with_name("copy.part")
         wait_until(lambda: part.exists() and part.stat().st_blocks * 512 > 2**20, "some pieces")
         first.send_signal(signal.SIGKILL)
     assert not copy.exists()
-    ended = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=PATIENCE)
+    ended = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=WAIT_TIMEOUT)
     assert int(ended.stdout.split()[1]) > 0
     assert copy.read_bytes() == film.read_bytes()
 
 
-AT_HOME = """
+NAT_PEER_PROGRAM = """
 import sys, time
 from tests.fakenode import threaded
 from twisted_p2p import Network
@@ -189,7 +189,7 @@ with peer:
     print("shared", peer.share(path)["file"], flush=True)
     for line in sys.stdin:
         if line == "wait\\n":
-            while not threaded(peer).current().node.shell.core.between_homes.direct:
+            while not threaded(peer).current().node.shell.core.direct_links.link_count:
                 time.sleep(0.1)
             print("direct", flush=True)
             continue
@@ -203,21 +203,22 @@ with peer:
 """
 
 
-@pytest.mark.parametrize("draws_ports", [False, True], ids=["directly", "through the door"])
-def test_homes(peers: Peers, tmp_path: Path, draws_ports: bool) -> None:
-    """Peers behind routers give what they have to public ones, and to each other: directly, or through a public one."""
+@pytest.mark.parametrize("symmetric_nat", [False, True], ids=["directly", "through the relay"])
+def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
+    peers: Peers, tmp_path: Path, symmetric_nat: bool
+) -> None:
     why_not = available()
     if why_not:
         pytest.skip(why_not)
     sizes = {"public": 5_000_000, "ann": 5_000_001, "bob": 1_000_002}
     for name, size in sizes.items():
         (tmp_path / name).write_bytes(os.urandom(size))
-    with Homes(public=1, machines=[1, 1]) as lab:
-        for home in range(2) if draws_ports else ():
-            lab.draw_ports(home)
+    with NatLab(public=1, machines=[1, 1]) as lab:
+        for home in range(2) if symmetric_nat else ():
+            lab.make_symmetric(home)
 
         def start(host: Host, name: str, *join: str) -> Process:
-            command = (*host.command, sys.executable, "-c", AT_HOME, host.address, tmp_path / name, *join)
+            command = (*host.command, sys.executable, "-c", NAT_PEER_PROGRAM, host.address, tmp_path / name, *join)
             return peers.process(*command, name=name)
 
         def file_of(process: Process) -> str:
@@ -226,16 +227,16 @@ def test_homes(peers: Peers, tmp_path: Path, draws_ports: bool) -> None:
 
         public = start(lab.public[0], "public")
         shared = {"public": file_of(public)}
-        homes = [start(lab.homes[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
-        if not draws_ports:
+        homes = [start(lab.lans[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
+        if not symmetric_nat:
             homes[0].say("wait")
             homes[0].wait_output("direct")
         shared |= {home.name: file_of(home) for home in homes}
-        for taker, giver in ((homes[0], "public"), (homes[0], "bob"), (public, "ann")):
-            taker.say(shared[giver])
-            taker.wait_output(f"fetched {sizes[giver]}\n")
-            print(taker.name, "from", giver, *taker.stderr.splitlines()[-1:])
+        for downloader, holder in ((homes[0], "public"), (homes[0], "bob"), (public, "ann")):
+            downloader.say(shared[holder])
+            downloader.wait_output(f"fetched {sizes[holder]}\n")
+            print(downloader.name, "from", holder, *downloader.stderr.splitlines()[-1:])
         public.say("relayed")
         public.wait_output("relayed ")
         relayed = int(public.stdout.rsplit("relayed ", 1)[1])
-        assert relayed > sizes["bob"] if draws_ports else relayed == 0
+        assert relayed > sizes["bob"] if symmetric_nat else relayed == 0

@@ -1,4 +1,4 @@
-"""What is at its limit: descriptors, the size of a message, what a network can take."""
+"""Behaviour at resource limits: file descriptors, message size and network capacity."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.live.conftest import Size
 from tests.live.network import LiveNetwork, Proxy
 from tests.live.processes import Peers, Process, TwistdPeer, wait_until
 from tests.live.siege import effort
-from tests.live.talk import Talk, numbers, spread
+from tests.live.talk import BackgroundTraffic, numbers, spread
 from twisted_p2p import LAN
 
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc and prlimit")
@@ -26,12 +26,11 @@ needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's 
 MIB = 2**20
 
 
-# --- descriptors
+# --- file descriptors
 
 
-class Crowd:
-    """Strangers who connect to a peer, say nothing, and come again when they are hung up on: they take every descriptor
-    that is free."""
+class SilentClients:
+    """Silent clients that reconnect whenever they are disconnected, and so use up every free descriptor."""
 
     COUNT = 20
     PAUSE = 0.1
@@ -40,11 +39,11 @@ class Crowd:
         self.hung_up = 0
         self._address = ("127.0.0.1", peer.port)
         self._ended = threading.Event()
-        self._threads = [threading.Thread(target=self._come, daemon=True) for _ in range(self.COUNT)]
+        self._threads = [threading.Thread(target=self._reconnect_loop, daemon=True) for _ in range(self.COUNT)]
         for thread in self._threads:
             thread.start()
 
-    def _come(self) -> None:
+    def _reconnect_loop(self) -> None:
         while not self._ended.is_set():
             with socket.create_connection(self._address) as client:
                 client.settimeout(self.PAUSE)
@@ -59,15 +58,15 @@ class Crowd:
             self.hung_up += 1
             self._ended.wait(self.PAUSE)
 
-    def go(self) -> None:
-        """All go away."""
+    def disconnect(self) -> None:
+        """Disconnect all clients."""
         self._ended.set()
         for thread in self._threads:
             thread.join()
 
 
 def allow_descriptors(peer: TwistdPeer, count: int) -> int:
-    """From now on it may have only so many open. Returns how many it could have before."""
+    """Limit the peer to `count` open descriptors, and return the previous limit."""
     import resource
 
     before, hard = resource.prlimit(peer.popen.pid, resource.RLIMIT_NOFILE)
@@ -76,44 +75,43 @@ def allow_descriptors(peer: TwistdPeer, count: int) -> int:
 
 
 @needs_linux
-def test_no_descriptor_left(network: LiveNetwork, size: Size) -> None:
-    """A peer may open no file any more, while strangers come and it would dial others: its links go on, it
-    computes no more than it has to, and nobody is taken for dead. Once it may again, newcomers join through it."""
+def test_peer_without_free_descriptors_keeps_its_links_and_recovers(network: LiveNetwork, size: Size) -> None:
+    """The peer does not busy-loop, no other peer is declared failed, and newcomers can join through it afterwards."""
     genesis = network.start("--genesis", "--port", "0")
     network.start_many(size.peers - 1, genesis)
     network.wait_settled()
-    poor = network.alive[-1]
-    descriptors = len(os.listdir(f"/proc/{poor.popen.pid}/fd"))
-    before = allow_descriptors(poor, 1 + max(map(int, os.listdir(f"/proc/{poor.popen.pid}/fd"))))
-    crowd = Crowd(poor)
+    starved = network.alive[-1]
+    descriptors = len(os.listdir(f"/proc/{starved.popen.pid}/fd"))
+    before = allow_descriptors(starved, 1 + max(map(int, os.listdir(f"/proc/{starved.popen.pid}/fd"))))
+    crowd = SilentClients(starved)
     try:
-        with Talk(network, spread(network.alive)) as talk:
+        with BackgroundTraffic(network, spread(network.alive)) as talk:
             talk.go_on()
-            begin, used = time.monotonic(), cpu_seconds(poor.popen.pid)
+            begin, used = time.monotonic(), cpu_seconds(starved.popen.pid)
             while time.monotonic() < begin + size.pause:
                 talk.go_on()
-            busy = (cpu_seconds(poor.popen.pid) - used) / (time.monotonic() - begin)
-            crowd.go()
-            allow_descriptors(poor, before)
+            busy = (cpu_seconds(starved.popen.pid) - used) / (time.monotonic() - begin)
+            crowd.disconnect()
+            allow_descriptors(starved, before)
             restored = time.monotonic()
-            talk.joined(network.start("--join", poor.address))
+            talk.joined(network.start("--join", starved.address))
     finally:
-        crowd.go()
-    talk.wait_quiet(f"no descriptor left for {restored - begin:.0f} s, {crowd.hung_up} hung up on", restored)
-    assert crowd.hung_up > Crowd.COUNT * size.pause, "there were descriptors left"
+        crowd.disconnect()
+    talk.wait_converged(
+        f"no descriptor left for {restored - begin:.0f} s, {crowd.hung_up} clients disconnected", restored
+    )
+    assert crowd.hung_up > SilentClients.COUNT * size.pause, "there were descriptors left"
     assert busy < 5_000 * effort()
     few = "its descriptors are free again"
-    wait_until(lambda: len(os.listdir(f"/proc/{poor.popen.pid}/fd")) < descriptors + LAN.active_max, few)
-    # Whoever would probe it can't get in, and may take it for dead; it refutes that, by the links that it has.
-    assert {event["peer"] for peer in network.alive for event in peer.find("failed")} <= {poor.peer}
+    wait_until(lambda: len(os.listdir(f"/proc/{starved.popen.pid}/fd")) < descriptors + LAN.active_max, few)
+    # Probes cannot connect, so the peer may be declared failed. It refutes that over its existing links.
+    assert {event["peer"] for peer in network.alive for event in peer.find("failed")} <= {starved.peer}
 
 
-# --- the size of a message
+# --- message size
 
 
-def test_oversized_line(peers: Peers) -> None:
-    """A line that makes too large a message is refused at once, with the limit in the text, and nothing of it
-    is sent: what is typed next is the first that the other one hears."""
+def test_oversized_line_is_rejected_with_the_limit_and_not_sent(peers: Peers) -> None:
     genesis = peers.genesis()
     other = peers.peer(join=genesis)
     other.wait("ready")
@@ -123,7 +121,7 @@ def test_oversized_line(peers: Peers) -> None:
     assert [(event["message"], event["seq"]) for event in other.find("message")] == [("next", 1)]
 
 
-# --- what a network can take
+# --- network capacity
 
 
 PUBLISHER = """
@@ -162,24 +160,23 @@ reactor.run()
 
 @pytest.fixture
 def narrow() -> Iterator[Proxy]:
-    """A way that takes 1 MiB a second."""
+    """Yield a proxy limited to 1 MiB/s."""
     proxy = Proxy(0, rate=MIB)
     yield proxy
     proxy.close()
 
 
 @needs_linux
-def test_publisher_above_capacity(peers: Peers, narrow: Proxy) -> None:
-    """A program would publish ten times what its only way to the others takes. Its Deferreds fire late, its
-    memory holds what it has published and no more, and all of that arrives, once and in order."""
+def test_backpressure_slows_a_publisher_at_ten_times_the_link_capacity(peers: Peers, narrow: Proxy) -> None:
+    """Deferreds fire late, memory grows only with the published data, and everything arrives once and in order."""
     size, seconds, rate = 8192, 6, 10 * MIB
     publisher = peers.process(sys.executable, "-c", PUBLISHER, *map(str, (narrow.port, rate, size, seconds)))
-    narrow.target = answer(publisher, 0)["port"]
+    narrow.target = read_json_line(publisher, 0)["port"]
     before = memory(publisher.popen.pid)
     reader = peers.peer("--join", f"127.0.0.1:{narrow.port}", "--no-console")
     reader.wait("ready")
     publisher.say("go")
-    done = answer(publisher, 1)
+    done = read_json_line(publisher, 1)
     grown = memory(publisher.popen.pid) - before
     said = done["said"]
     reader.wait_for(lambda: len(reader.find("message")) >= said, f"all {said} messages")
@@ -196,8 +193,8 @@ def test_publisher_above_capacity(peers: Peers, narrow: Proxy) -> None:
     assert grown < 2 * published + 8
 
 
-def answer(process: Process, number: int) -> dict[str, Any]:
-    """Line `number` of what a program prints: one JSON object each."""
+def read_json_line(process: Process, number: int) -> dict[str, Any]:
+    """Wait for line `number` of the process's output, and parse it as a JSON object."""
 
     def line() -> str:
         lines = process.stdout.split("\n")[:-1]

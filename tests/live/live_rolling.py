@@ -1,7 +1,7 @@
-"""An update of all peers one after another, as Kubernetes does it: the commands of docs/operate, on hosts of their own.
+"""A Kubernetes-style rolling update, using the commands in docs/operate with one host per peer.
 
-Each host is a network namespace, where one name stands for all. Without these the test is skipped. Two peers; with
---full six, as in docs/operate/kubernetes.yaml.
+Each host is a network namespace in which one name resolves to all hosts. The test is skipped without namespaces. It
+uses two peers, or with --full six, as in docs/operate/kubernetes.yaml.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ import pytest
 
 from tests.live.netlab import Lab, available
 from tests.live.processes import ROOT, Host, Peers, Process, wait_until
-from twisted_p2p.cli.client import NoPeer, Peer, Refused
+from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
 
 OPERATE = ROOT / "docs" / "operate"
 NETNS = Path("/etc/netns")
-"""What `ip netns exec` shows in place of the files in /etc."""
+"""The files that `ip netns exec` mounts over those in /etc."""
 
 
 @attrs.define
 class Pod:
-    """One peer with the host and the folder that it always has."""
+    """A peer with a fixed host and data directory."""
 
     name: str
     host: Host
@@ -38,7 +38,7 @@ class Pod:
 
     @property
     def command(self) -> list[str]:
-        """That of the container and the StatefulSet."""
+        """The command line from the Containerfile and the StatefulSet."""
         (entry,) = re.findall(r"^ENTRYPOINT (.+)$", (OPERATE / "Containerfile").read_text(), re.MULTILINE)
         (more,) = re.findall(r"^ +args: (.+)$", (OPERATE / "kubernetes.yaml").read_text(), re.MULTILINE)
         program, *words = [*json.loads(entry), *json.loads(more)]
@@ -50,24 +50,24 @@ class Pod:
         return [*self.host.command, sys.executable, "-m", "twisted_p2p", *words]
 
     @property
-    def peer(self) -> Peer:
-        return Peer(self.folder)
+    def peer(self) -> ControlClient:
+        return ControlClient(self.folder)
 
     def is_ready(self) -> bool:
-        """As the probe of Kubernetes finds it."""
+        """Return the result of the Kubernetes readiness probe."""
         try:
-            return bool(self.peer.ask("GET", "/readyz"))
-        except (NoPeer, Refused):
+            return bool(self.peer.request("GET", "/readyz"))
+        except (PeerUnavailable, RequestRejected):
             return False
 
     def knows(self, count: int) -> bool:
-        """Whether so many peers are in its network."""
-        return bool(self.peer.ask("GET", "/api/status")["peers"] == count)
+        """Return whether the peer's network has `count` peers."""
+        return bool(self.peer.request("GET", "/api/status")["peers"] == count)
 
 
 @pytest.fixture
 def pods(request: pytest.FixtureRequest, tmp_path: Path, peers: Peers) -> Iterator[list[Pod]]:
-    """Hosts that find all of them by the name p2p."""
+    """Yield pods on hosts where the name p2p resolves to all of them."""
     why_not = available()
     if why_not:
         pytest.skip(why_not)
@@ -88,29 +88,29 @@ def pods(request: pytest.FixtureRequest, tmp_path: Path, peers: Peers) -> Iterat
                 shutil.rmtree(folder)
 
 
-@pytest.mark.real_start  # by `ip netns exec`, which shows them their names
-def test_rolling_update(pods: list[Pod], peers: Peers) -> None:
-    """Each peer is started anew once the one before is ready. Nobody misses a message, or gets one twice."""
+@pytest.mark.real_start  # `ip netns exec` provides the hosts file
+def test_rolling_update_loses_and_duplicates_no_message(pods: list[Pod], peers: Peers) -> None:
+    """Each peer restarts once the previous peer is ready."""
     for pod in pods:
         pod.process = peers.process(*pod.command, name=pod.name)
     for pod in pods:
         wait_until(lambda pod=pod: pod.is_ready() and pod.knows(len(pods)), pod.name)
-    said = []
+    sent = []
     for i, pod in enumerate(pods):
         assert pod.process is not None
         other = pods[(i + 1) % len(pods)].peer
-        pod.peer.ask("POST", "/api/messages", {"value": f"{i} before"})
+        pod.peer.request("POST", "/api/messages", {"value": f"{i} before"})
         pod.process.send_signal(signal.SIGTERM)
         assert pod.process.wait_end() == 0
-        other.ask("POST", "/api/messages", {"value": f"{i} meanwhile"})
+        other.request("POST", "/api/messages", {"value": f"{i} meanwhile"})
         pod.process = peers.process(*pod.command, name=f"{pod.name}-again")
         wait_until(pod.is_ready, f"{pod.name} again")
-        said += [f"{i} before", f"{i} meanwhile"]
+        sent += [f"{i} before", f"{i} meanwhile"]
     for pod in pods:
-        heard: list[str] = []
+        received: list[str] = []
         for line in pod.peer.events("/api/events?after=0&own=1"):
             event = json.loads(line)
-            heard += [event["message"]] if event["event"] == "message" else []
-            if len(heard) == len(said):
+            received += [event["message"]] if event["event"] == "message" else []
+            if len(received) == len(sent):
                 break
-        assert sorted(heard) == sorted(said), pod.name
+        assert sorted(received) == sorted(sent), pod.name

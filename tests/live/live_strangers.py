@@ -1,4 +1,4 @@
-"""What strangers may do to a peer's port: sit on it, speak something else, send junk, claim to be another."""
+"""Unauthenticated clients on a peer's port: idle connections, other protocols, junk and impersonation."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from tests.live.network import RawPeer
 from tests.live.processes import TIMEOUT, Peers, TwistdPeer
 from twisted_p2p import LAN, Network
 from twisted_p2p.core import wire
-from twisted_p2p.net.boundedlog import LINES
+from twisted_p2p.net.boundedlog import MAX_LINES
 
 MEGABYTE = 1_000_000
 
 
 def connect(peer: TwistdPeer) -> socket.socket:
-    """A stranger's connection to a peer; whatever takes long on it fails."""
+    """Open a raw connection to the peer, with a timeout on every operation."""
     return socket.create_connection(("127.0.0.1", peer.port), TIMEOUT)
 
 
-def rest_of(client: socket.socket) -> bytes:
-    """All that comes until the other end closes; then it is closed at this end, too."""
+def read_to_end(client: socket.socket) -> bytes:
+    """Read until the remote end closes, then close the socket and return the data."""
     data = b""
     with contextlib.suppress(ConnectionError):
         while more := client.recv(65536):
@@ -40,7 +40,7 @@ def rest_of(client: socket.socket) -> bytes:
 
 
 def drip(client: socket.socket) -> bytes:
-    """Send a byte each half second until the other end closes. Returns what came."""
+    """Send a byte every half second until the remote end responds or closes. Return the data received."""
     client.settimeout(0.5)
     while True:
         try:
@@ -50,12 +50,12 @@ def drip(client: socket.socket) -> bytes:
 
 
 def is_silent(client: socket.socket) -> bool:
-    """Whether nothing has come, and the other end has not closed."""
+    """Return whether the connection is still open and has received nothing."""
     return not select.select([client], [], [], 0)[0]
 
 
 def seconds_to_join(peer: Network, genesis: TwistdPeer) -> float:
-    """How long a join takes."""
+    """Join the genesis, and return the duration in seconds."""
     begun = time.monotonic()
     peer.join_network(port=genesis.port, timeout=TIMEOUT)
     took = time.monotonic() - begun
@@ -64,7 +64,7 @@ def seconds_to_join(peer: Network, genesis: TwistdPeer) -> float:
 
 
 def open_sockets(peer: TwistdPeer) -> int:
-    """How many sockets a process has open, the one that listens included."""
+    """Return the number of open sockets in the process, including the listening socket."""
     count = 0
     for descriptor in Path(f"/proc/{peer.popen.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
@@ -73,17 +73,17 @@ def open_sockets(peer: TwistdPeer) -> int:
 
 
 def memory(peer: TwistdPeer) -> int:
-    """The bytes that a process has had in memory at most."""
+    """Return the peak resident memory of the process in bytes."""
     status = Path(f"/proc/{peer.popen.pid}/status").read_text()
     return int(re.findall(r"VmHWM:\s+(\d+) kB", status)[0]) * 1024
 
 
 PLAIN = "--plaintext"
-"""Strangers without TLS get furthest with a peer that speaks none either."""
+"""Clients without TLS get furthest against a plaintext peer."""
 
 
-def still_good(peer: TwistdPeer, is_plain: bool = True) -> None:
-    """A peer goes on, and whoever comes is served at once."""
+def assert_still_serving(peer: TwistdPeer, is_plain: bool = True) -> None:
+    """Assert that the peer is running and serves a new connection promptly."""
     if is_plain:
         friend = RawPeer(peer.port)
         friend.shake_hands()
@@ -101,10 +101,10 @@ needs_proc = pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="
 
 @needs_proc
 @pytest.mark.parametrize("is_plain", [True, False])
-def test_silent_clients(peers: Peers, is_plain: bool) -> None:
-    """500 clients connect and never introduce themselves: a peer joins at once all the same. The eldest go at once for
-    those who come after them, the last ones at the deadline of the handshake, also who says a byte now and then; each
-    is told why, but for TLS where that was expected. It takes little memory, and leaves nothing open."""
+def test_500_silent_clients_do_not_delay_a_join_or_leak_resources(peers: Peers, is_plain: bool) -> None:
+    """The oldest clients are evicted at once for newer ones. The rest are closed at the handshake timeout, even if they
+    send an occasional byte. In plaintext mode each receives the reason.
+    """
     genesis = peers.genesis(*[PLAIN] * is_plain)
     genesis.wait("ready")
     genesis.wait_output("/control'")
@@ -118,27 +118,27 @@ def test_silent_clients(peers: Peers, is_plain: bool) -> None:
         client.sendall(b"{" if is_plain else b"\x16")
     with Network(plaintext=is_plain) as peer:
         assert seconds_to_join(peer, genesis) < 5 * usual + LAN.handshake_timeout / 2
-        # The peer that joined may have taken the place of some more of them.
+        # The joining peer may have evicted a few more clients.
         early, late = clients[: -LAN.max_handshakes], clients[8 - LAN.max_handshakes :]
-        ends = [rest_of(client) for client in early]
-        # On a slow machine the deadline of the first ones may come before the last ones do.
+        ends = [read_to_end(client) for client in early]
+        # On a slow machine, the first clients may time out before the last ones connect.
         is_late = time.monotonic() - start > LAN.handshake_timeout - 1
         assert is_silent(late[-1]) or time.monotonic() - crowded > LAN.handshake_timeout - 1
         if is_plain:
             reasons = {json.loads(end)["reason"] for end in ends}
             assert "too-many-links" in reasons and reasons <= {"too-many-links", *["handshake-timeout"] * is_late}
-        ends = [drip(late[0]) if is_plain else rest_of(late[0])]
+        ends = [drip(late[0]) if is_plain else read_to_end(late[0])]
         assert LAN.handshake_timeout - 1 < time.monotonic() - start
-        ends += [rest_of(client) for client in late[1:]]
+        ends += [read_to_end(client) for client in late[1:]]
         if is_plain:
             assert {json.loads(end)["reason"] for end in ends} == {"handshake-timeout"}
         assert [entry["peer"] for entry in peer.connections] == [genesis.peer]
     assert memory(genesis) - bytes_before < (32 if is_plain else 64) * MEGABYTE
     genesis.wait_for(lambda: open_sockets(genesis) <= sockets, "all of them are closed")
-    still_good(genesis, is_plain)
+    assert_still_serving(genesis, is_plain)
 
 
-SPOKEN = {
+FOREIGN_GREETINGS = {
     "HTTP, not p2p": b"GET /\x1b[2J HTTP/1.1\r\nHost: x\r\n\r\n",
     "TLS, not p2p": bytes.fromhex("160301002f0100002b0303") + bytes(32) + bytes.fromhex("0000021301010000"),
     "SSH, not p2p": b"SSH-2.0-OpenSSH_9.6\x07\r\n",
@@ -147,44 +147,44 @@ SPOKEN = {
 
 
 @pytest.mark.parametrize("is_plain", [True, False])
-def test_other_protocols(peers: Peers, is_plain: bool) -> None:
-    """Who speaks HTTP, TLS, SSH or our own first version is hung up on at once, in the middle of a line too; one line
-    in the log says who spoke what, and nothing that it sent is in it. TLS without our key in it is not ours either."""
+def test_client_with_another_protocol_is_disconnected_at_once_and_logged(peers: Peers, is_plain: bool) -> None:
+    """This applies even in the middle of a line. One log line names the client and its protocol, without quoting its
+    data.
+    """
     genesis = peers.genesis(*[PLAIN] * is_plain)
     genesis.wait("ready")
-    for spoke, said in SPOKEN.items():
+    for spoke, greeting in FOREIGN_GREETINGS.items():
         if not is_plain and spoke.startswith("TLS"):
             continue
         start = time.monotonic()
         client = connect(genesis)
         host, port = client.getsockname()
-        client.sendall(said)
-        assert not is_plain or json.loads(rest_of(client))["reason"] == "bad-frame"
-        assert is_plain or rest_of(client) == b""
+        client.sendall(greeting)
+        assert not is_plain or json.loads(read_to_end(client))["reason"] == "bad-frame"
+        assert is_plain or read_to_end(client) == b""
         assert time.monotonic() - start < LAN.handshake_timeout
-        shown = genesis.wait_output(f"A client at {host} port {port} spoke {spoke}")
+        shown = genesis.wait_output(f"Closed the connection from {host} port {port}: the client used {spoke}")
         [line] = [line for line in shown.splitlines() if f"port {port}" in line]
-        assert line.endswith(": hung up.") and line.isprintable()
+        assert line.endswith((f"{spoke}.", f"{spoke}, which is no longer supported.")) and line.isprintable()
     assert set(genesis.stdout) & {chr(code) for code in range(32)} <= {"\n"}
-    still_good(genesis, is_plain)
+    assert_still_serving(genesis, is_plain)
 
 
-def test_many_of_other_protocols(peers: Peers) -> None:
-    """Who comes again and again does not fill the log."""
+def test_repeated_wrong_protocol_client_does_not_flood_the_log(peers: Peers) -> None:
     genesis = peers.genesis(PLAIN)
     genesis.wait("ready")
-    for _ in range(10 * LINES):
+    for _ in range(10 * MAX_LINES):
         client = connect(genesis)
-        client.sendall(SPOKEN["HTTP, not p2p"])
-        rest_of(client)
-    still_good(genesis)
-    # One that comes all the time, as a health check does, is told once an hour.
-    assert genesis.stdout.count("hung up") == 1
+        client.sendall(FOREIGN_GREETINGS["HTTP, not p2p"])
+        read_to_end(client)
+    assert_still_serving(genesis)
+    # A client that keeps returning, such as a health check, is logged once an hour.
+    assert genesis.stdout.count("Closed the connection") == 1
 
 
 JUNK = [
-    b"x" * 4 * MEGABYTE,  # one line without an end
-    b"[" * 4 * MEGABYTE,  # the same, and it could be JSON
+    b"x" * 4 * MEGABYTE,  # one unterminated line
+    b"[" * 4 * MEGABYTE,  # the same, but a valid JSON prefix
     b"".join(
         b'{"title":"#NEW","junk":"%b"}\n' % (b"x" * MEGABYTE) for _ in range(4)
     ),  # unknown frames, which are ignored
@@ -193,7 +193,7 @@ JUNK = [
 
 
 def send_junk(port: int, sent: list[int]) -> None:
-    """20 times 4 MB, half of it as a stranger and half of it on an open link."""
+    """Send 4 MB twenty times, alternately before and after a handshake."""
     for number in range(20):
         sender = RawPeer(port)
         with contextlib.suppress(ConnectionError):
@@ -204,9 +204,8 @@ def send_junk(port: int, sent: list[int]) -> None:
         sent.append(number)
 
 
-def test_junk(peers: Peers) -> None:
-    """Others send 80 times 4 MB of junk, by four connections at a time: meanwhile a neighbour's 20 pings are answered,
-    and it stays connected."""
+def test_neighbour_stays_connected_and_gets_pongs_during_a_junk_flood(peers: Peers) -> None:
+    """Four concurrent connections send 80 × 4 MB."""
     genesis = peers.genesis(PLAIN)
     friend = RawPeer(genesis.port)
     friend.become_neighbour()
@@ -218,11 +217,10 @@ def test_junk(peers: Peers) -> None:
         genesis.wait_for(lambda n=n: len(sent) >= 4 * n, f"{4 * n} times 4 MB")
     friend.ping(21)
     assert genesis.find("link-down") == []
-    still_good(genesis)
+    assert_still_serving(genesis)
 
 
-def test_claimed_id(peers: Peers) -> None:
-    """Who shows another peer's record, and does not have its key, is refused; that peer's own link is not touched."""
+def test_impersonator_is_refused_without_affecting_the_real_peers_link(peers: Peers) -> None:
     genesis = peers.genesis(PLAIN)
     other = peers.peer(PLAIN, join=genesis)
     genesis.wait("link-up", peer=other.peer)

@@ -1,4 +1,4 @@
-"""Receipts in a simulated network: whoever is named has the message, whatever happens, and it costs little."""
+"""Tests that receipts are accurate under faults, and cheap."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import RELEASES
 from tests.released.peers import add_released, released
 from tests.scale import sized
-from twisted_p2p.core.actions import Receipt, Write
+from twisted_p2p.core.actions import Receipt, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import answers, streams
 from twisted_p2p.sim.paper.network import PAPER
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 
 class ReceiptCase(SynchronousTestCase):
-    """A network in which peers ask who has what they have said."""
+    """Base class for a network in which peers request receipts."""
 
     def setUp(self) -> None:
         self.world = World(5)
@@ -28,9 +28,9 @@ class ReceiptCase(SynchronousTestCase):
         self.bytes: Counter[str] = Counter()
 
     def count(self) -> None:
-        """From now on, what is written."""
+        """Count the frames and bytes written from now on."""
 
-        def written(action: Write) -> None:
+        def written(action: WriteLines) -> None:
             for line in action.lines:
                 title = line[10 : line.index(b'"', 10)].decode()
                 self.frames[title] += 1
@@ -39,14 +39,14 @@ class ReceiptCase(SynchronousTestCase):
         self.world.on_write = written
 
     def talk(self, *peers: SimPeer, seconds: int = 8) -> None:
-        """So that there is a tree."""
+        """Broadcast for a while, so that a tree forms."""
         for _ in range(seconds):
-            say(peers)
+            broadcast_from(peers)
             self.world.run(1)
 
     def receipt(self, peer: SimPeer, limit: float = 30.0) -> Receipt:
-        """Who has the last thing that this peer has said; as soon as that is complete."""
-        caller = peer.ask_who_has(peer.said[-1][1], limit)
+        """Return the receipt for the peer's last message, as soon as it is complete."""
+        caller = peer.ask_who_has(peer.sent[-1][1], limit)
 
         def is_complete() -> bool:
             receipt = peer.seen[caller]
@@ -59,11 +59,10 @@ class ReceiptCase(SynchronousTestCase):
 
 
 class CostTests(ReceiptCase):
-    """A receipt costs a wave and an echo for each peer."""
+    """A receipt costs one wave and one echo per peer."""
 
-    def test_quiet(self) -> None:
-        """In a quiet network each peer is asked once, and answers once: 300 bytes, and 0.2 s until all have."""
-        # Where each knows a few others, and nobody probes, a large network costs no more than it has to.
+    def test_receipt_in_idle_network_costs_300_bytes_per_peer_and_0_2_seconds(self) -> None:
+        # Sampled directories and no probes keep a large network cheap to simulate.
         self.world = World(5, attrs.evolve(PAPER, active_target=LAN.active_target, active_max=LAN.active_max))
         speaker = self.world.genesis()
         others = sized(60, 1_000) - 1
@@ -72,10 +71,10 @@ class CostTests(ReceiptCase):
             self.world.run(0.01)
         self.world.run(3)
         self.talk(speaker)
-        say([speaker])
+        broadcast_from([speaker])
         self.count()
         began = self.world.now
-        caller = speaker.ask_who_has(speaker.said[-1][1], 10.0)
+        caller = speaker.ask_who_has(speaker.sent[-1][1], 10.0)
 
         def have_all() -> bool:
             receipt = speaker.seen[caller]
@@ -87,8 +86,7 @@ class CostTests(ReceiptCase):
         self.assertLessEqual(self.bytes["#WAVE"] + self.bytes["#ECHO"], 300 * others)
         self.assertLess(took, 0.2)
 
-    def test_unasked(self) -> None:
-        """Who does not ask pays nothing."""
+    def test_broadcast_without_receipt_sends_no_waves(self) -> None:
         peers = build(self.world, 8)
         self.count()
         self.talk(*peers)
@@ -96,7 +94,7 @@ class CostTests(ReceiptCase):
 
 
 class FaultTests(ReceiptCase):
-    """Whoever is missing is named; whoever is named as having it has it."""
+    """Receipts list the missing peers, and list only real recipients as having the message."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -104,15 +102,13 @@ class FaultTests(ReceiptCase):
         self.talk(*self.peers[:2], seconds=4)
 
     def assertHold(self) -> None:
-        self.assertEqual(answers.receipts_true(self.world, self.world.honest), [])
+        self.assertEqual(answers.receipts_accurate(self.world, self.world.honest), [])
 
-    def test_killed(self) -> None:
-        """A quarter is killed while the message is on its way: all others are named at once, the rest once it is found
-        out."""
-        say(self.peers[:1])
+    def test_receipt_lists_survivors_at_once_and_crashed_peers_once_detected(self) -> None:
+        broadcast_from(self.peers[:1])
         for peer in self.peers[-4:]:
             peer.kill()
-        caller = self.peers[0].ask_who_has(self.peers[0].said[-1][1], 60.0)
+        caller = self.peers[0].ask_who_has(self.peers[0].sent[-1][1], 60.0)
         self.world.run(4)
         receipt = self.peers[0].seen[caller]
         assert receipt is not None
@@ -121,12 +117,11 @@ class FaultTests(ReceiptCase):
         self.assertEqual(str(self.peers[0].seen[caller]), "11 of 15 have it, 4 gone")
         self.assertHold()
 
-    def test_split(self) -> None:
-        """In a network in two halves the sender's half is named; the others follow once it is one again."""
+    def test_receipt_lists_senders_half_and_completes_after_partition_heals(self) -> None:
         near, far = self.peers[:8], self.peers[8:]
         self.world.partition(near, far)
-        say(near[:1])
-        caller = near[0].ask_who_has(near[0].said[-1][1], 60.0)
+        broadcast_from(near[:1])
+        caller = near[0].ask_who_has(near[0].sent[-1][1], 60.0)
         self.world.run(10)
         receipt = near[0].seen[caller]
         assert receipt is not None
@@ -137,13 +132,12 @@ class FaultTests(ReceiptCase):
         self.assertEqual(str(near[0].seen[caller]), "15 of 15 have it")
         self.assertHold()
 
-    def test_churn(self) -> None:
-        """Peers come and go all the time: nobody who came later is ever named."""
+    def test_receipt_never_lists_peers_that_joined_later(self) -> None:
         for step in range(12):
             speaker = self.peers[step % 4]
-            say([speaker])
+            broadcast_from([speaker])
             there = {peer.peer for peer in self.world.peers}
-            speaker.ask_who_has(speaker.said[-1][1], 20.0)
+            speaker.ask_who_has(speaker.sent[-1][1], 20.0)
             self.world.newcomer()
             victim = self.peers[4 + step]
             victim.kill()
@@ -158,10 +152,9 @@ class FaultTests(ReceiptCase):
 
 
 class ReleasedTests(ReceiptCase):
-    """Half of the peers are of a release."""
+    """Half of the peers run an earlier release."""
 
-    def test_half(self) -> None:
-        """None of them is sent what it does not know, and the receipt says who is silent, as the first release is."""
+    def test_peers_without_wave_support_are_sent_none_and_listed_as_silent(self) -> None:
         for release in RELEASES:
             self.world = World(5)
             peers, old = [self.world.genesis()], list[SimPeer]()
@@ -174,7 +167,7 @@ class ReleasedTests(ReceiptCase):
                     peers.append(self.world.newcomer())
             self.world.run(10)
             self.talk(*peers[:2], *old[:2])
-            say(peers[:1])
+            broadcast_from(peers[:1])
             receipt = self.receipt(peers[0])
             is_first = not hasattr(released(release, "core.wire"), "Wave")
             silent = old if is_first else []
@@ -183,4 +176,4 @@ class ReleasedTests(ReceiptCase):
             self.assertEqual(str(receipt), "7 of 15 have it, 8 silent" if is_first else "15 of 15 have it")
             for peer in old:
                 self.assertEqual(peer.core.turn.counts["unknown_title"], 0)
-                self.assertIn(peers[0].said[-1][1], streams.delivered(peer)[peers[0].stream])
+                self.assertIn(peers[0].sent[-1][1], streams.delivered(peer)[peers[0].stream])

@@ -1,4 +1,4 @@
-"""A flood pushes out what its origin has said, and not what others have."""
+"""Tests that a flood evicts only its own origin's messages from the logs."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -9,18 +9,17 @@ PEERS = 12
 
 
 class FloodTests(SynchronousTestCase):
-    """One peer says so much that every log is full several times over."""
+    """One peer broadcasts enough to fill every log several times."""
 
-    def test_who_was_away(self) -> None:
-        """Who was away meanwhile gets all that the others have said, and has a gap only in the stream of that one."""
+    def test_restarted_peer_has_a_gap_only_in_the_flooders_stream(self) -> None:
         for seed in range(sized(2, 5)):
             outcome = play("flood-while-away", PEERS, seed)
             self.assertEqual(outcome.violations, [], report("flood-while-away", PEERS, seed, outcome))
             peers = outcome.world.peers
-            flooder = max(peers, key=lambda peer: len(peer.said))
+            flooder = max(peers, key=lambda peer: len(peer.sent))
             [away] = [peer for peer in peers if peer.lives > 1]
             self.assertEqual({gap.origin for peer in peers for gap in peer.gaps}, {flooder.peer})
-            said = [message for peer in peers if peer not in (flooder, away) for _, message in peer.said]
-            heard = [bundle for bundle in away.received if bundle.origin != flooder.peer]
-            self.assertEqual((len(heard), len(said)), (3 * (PEERS - 2), 3 * (PEERS - 2)))
+            sent = [message for peer in peers if peer not in (flooder, away) for _, message in peer.sent]
+            received = [bundle for bundle in away.received if bundle.origin != flooder.peer]
+            self.assertEqual((len(received), len(sent)), (3 * (PEERS - 2), 3 * (PEERS - 2)))
             self.assertTrue(all(len(peer.log) <= peer.config.retention_count for peer in peers))

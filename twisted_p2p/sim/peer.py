@@ -1,4 +1,4 @@
-"""The shell of one simulated peer, and what may happen to its process."""
+"""The shell of a simulated peer, with fault injection for its process, disk and clock."""
 
 from __future__ import annotations
 
@@ -17,74 +17,74 @@ from zope.interface import implementer
 
 from twisted_p2p.core.actions import (
     Actions,
-    Answered,
-    Asked,
+    AdmissionRefused,
     Banned,
     Bundle,
     Changed,
     Deliver,
     Dial,
-    Fault,
     Finished,
     Fork,
     Gap,
     HandOver,
     Hangup,
-    Pause,
+    JoinCircuit,
+    OpenTunnel,
+    PauseReading,
     Receipt,
-    Refused,
-    Relay,
-    Renew,
-    Seen,
-    Within,
-    Write,
-    around_commit,
+    ReceiptUpdate,
+    ReplaceCore,
+    RequestFault,
+    RequestOutcome,
+    RequestReceived,
+    WriteLines,
+    split_at_commit,
 )
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.direct.asking import Question
+from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.interfaces import ISigner, LogEntry, Stream
 from twisted_p2p.core.invitation import Invitation
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import IPeerShell, Tally, Told
+from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
-from twisted_p2p.sim.backlog import Backlog
+from twisted_p2p.sim.backlog import ReadBacklog
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
-from twisted_p2p.store.dictionarydb import KeptEntries
-from twisted_p2p.store.log.streamlog import MemoryLog
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
+from twisted_p2p.store.log.memorylog import MemoryLog
 
 if TYPE_CHECKING:
-    from twisted_p2p.sim.world import Call, Connection, World
+    from twisted_p2p.sim.world import SimConnection, SimDelayedCall, World
 
 Address = tuple[str, int]
-RETRY = 1.0
-"""Seconds after which a peer whose log has failed starts anew."""
+RESTART_DELAY = 1.0
+"""Seconds after which a peer restarts when its log has failed."""
 
 
-class Commit(enum.Enum):
-    """How a commit ends."""
+class CommitOutcome(enum.Enum):
+    """The outcome of a simulated commit."""
 
     WORKS = enum.auto()
     FAILS = enum.auto()
-    DIES_BEFORE = enum.auto()  # the process dies, and nothing is stored
-    DIES_AFTER = enum.auto()  # everything is stored, and then the process dies
+    DIES_BEFORE = enum.auto()  # the process crashes, and nothing is stored
+    DIES_AFTER = enum.auto()  # everything is stored, and then the process crashes
 
 
 @attrs.frozen
-class Snapshot:
-    """A copy of a peer's disk, made at the time `at`. `received`, `gaps`, `heard`: its application's data."""
+class DiskSnapshot:
+    """A copy of a peer's disk at time `at`. `received`, `gaps` and `request_counts` are the application's data."""
 
     at: float
     log: MemoryLog
     received: list[Bundle]
     gaps: list[Gap]
-    heard: Counter[tuple[str, int]]
+    request_counts: Counter[tuple[str, int]]
 
 
 @attrs.define
-class Traffic:
-    """How many lines and bytes have gone over the links of a peer."""
+class TrafficCounters:
+    """Counts the lines and bytes that a peer has sent and received."""
 
     lines_in: int = 0
     bytes_in: int = 0
@@ -92,104 +92,104 @@ class Traffic:
     bytes_out: int = 0
 
 
-class Mask(Protocol):
-    """Stands between the core of a hostile peer and the others."""
+class TrafficFilter(Protocol):
+    """Intercepts the traffic between a hostile peer's core and the network."""
 
     def out(self, link: int, lines: list[bytes]) -> list[bytes]:
-        """The lines that are sent in place of `lines`."""
+        """Return the lines to send instead of `lines`."""
 
     def into(self, link: int, lines: list[bytes]) -> list[bytes]:
-        """The lines that the core gets in place of `lines`."""
+        """Return the lines to pass to the core instead of `lines`."""
 
 
 @implementer(IPeerShell)
 class SimPeer:
-    """The shell of one simulated peer. What the application is told is kept: `received`, `gaps`, `changes`."""
+    """The shell of a simulated peer. Records application events in `received`, `gaps` and `changes`."""
 
     def __init__(self, world: World, name: str, address: Address, config: Config, signer: ISigner) -> None:
         self.world, self.name, self.address = world, name, address
         self.clock, self.port, self.config, self.signer = world, address[1], config, signer
         self._rng = random.Random(f"{world.seed} {name}")
         self.log = MemoryLog(config)
-        """The disk of the peer. It outlives the process."""
-        self.dictionaries = KeptEntries()
+        """The peer's disk, which survives restarts."""
+        self.dictionaries = DictionaryDatabase()
         self._history: History | None = None
         self._access = world.access
         self._about = ""
         self.verifier = CountingVerifier(world.verifier)
-        self.traffic = Traffic()
-        self.mask: Mask | None = None
-        """What makes the peer hostile; None for an honest peer."""
+        self.traffic = TrafficCounters()
+        self.mask: TrafficFilter | None = None
+        """The traffic filter of a hostile peer, or None for an honest peer."""
         self.core = self._make_core()
         self.peer = signer.peer
         self.near: list[Address] = []
-        """Addresses near this peer, where `look_around` finds peers of which this peer was not told."""
-        self.connections: dict[int, Connection] = {}
-        self.joined: dict[int, int] = {}
-        """For each link that this peer relays, the other link, on which it sends all that arrives."""
+        """The addresses on the peer's LAN at which `look_around` can discover peers."""
+        self.connections: dict[int, SimConnection] = {}
+        self.circuits: dict[int, int] = {}
+        """The relay circuits: maps each relayed link to the link on which its data is forwarded."""
         self.handed: list[HandOver] = []
-        """The links for pieces of files, and those that could not be made. The simulator sends nothing on them."""
-        self.listeners: list[Callable[[Told], object]] = []
+        """The links for file transfers, including failed attempts. The simulator sends nothing on them."""
+        self.listeners: list[Callable[[ApplicationEvent], object]] = []
         self.received: list[Bundle] = []
         self.gaps: list[Gap] = []
         self.forks: list[Fork] = []
         self.banned: list[Banned] = []
         self.changes: list[Changed] = []
-        self.refused: list[Refused] = []
+        self.refused: list[AdmissionRefused] = []
         self.asked: dict[int, str] = {}
-        """For each caller of `ask_who_has`, the id of the message."""
+        """The message id of each `ask_who_has` call, by caller number."""
         self.seen: dict[int, Receipt | None] = {}
-        """For each caller of `ask_who_has`, the last receipt that the caller was given."""
-        self.ends: dict[int, list[Answered]] = {}
-        """The results of this peer's questions to single peers, by key.
+        """The latest receipt of each `ask_who_has` call, by caller number."""
+        self.request_results: dict[int, list[RequestOutcome]] = {}
+        """The results of this peer's direct requests, by key.
 
-        A question that is open when the process ends never gets an answer. After the restart, its result is
-        `Fault.LOST`.
+        A request that is pending when the process exits never gets a response. After the restart, its result is
+        `RequestFault.LOST`.
         """
-        self.heard: Counter[tuple[str, int]] = Counter()
-        """How often this peer was handed each question, by the id of the peer that asks, and the question's number."""
-        self.on_asked: Callable[[Asked], object] = lambda asked: None
-        self.on_commit: Callable[[], Commit] = lambda: Commit.WORKS
-        """Says how the next commit ends."""
+        self.request_counts: Counter[tuple[str, int]] = Counter()
+        """How often each request was delivered to this peer, by requester id and request number."""
+        self.on_asked: Callable[[RequestReceived], object] = lambda asked: None
+        self.on_commit: Callable[[], CommitOutcome] = lambda: CommitOutcome.WORKS
+        """Decides the outcome of the next commit."""
         self._joins: dict[Address, bool] = {}
-        """The addresses through which this peer joins, each with the `genesis` that `join` was given."""
+        """The seed addresses, each with the `genesis` argument that was passed to `join`."""
         self._genesis = False
         self._epoch = 0
-        self._retry: Call | None = None
+        self._retry: SimDelayedCall | None = None
         self.lives = 1
-        """How many lives the peer has had, with the present one."""
+        """The number of processes that have run this peer, including the current one."""
         self._returns = False
         """Whether the peer was a member of the network before its last restart."""
         self.running = self.frozen = self.finished = False
         self.clock_error = 0.0
-        """Seconds by which the date of the peer is ahead of the true date. It may be changed at any time."""
-        self._told_error = 0.0
-        """The `clock_error` of which the core was told last."""
+        """Seconds by which the peer's wall clock is ahead of the true time. It may be changed at any time."""
+        self._reported_error = 0.0
+        """The `clock_error` that was last reported to the core."""
         self.steady = SteadyClock(world)
         self.read_rate = 0.0
-        """How many bytes the peer has the CPU to read in a second; 0: all that arrive."""
-        self.said: list[tuple[float, bytes]] = []
+        """Bytes per second that the peer has the CPU to read, or 0 for no limit."""
+        self.sent: list[tuple[float, bytes]] = []
         """The messages that the peer has broadcast, each with the time of its broadcast."""
         self.places: dict[bytes, tuple[Stream, range]] = {}
-        """For each message of this peer, its stream, and a range of seqs: one of these has the message."""
-        self.doubtful: dict[bytes, None] = {}
+        """For each message of this peer, its stream and a range of sequence numbers that contains it."""
+        self.maybe_lost: dict[bytes, None] = {}
         """The messages that the peer has broadcast, and that may be missing on its disk."""
         self.is_old_copy = False
-        """Whether the disk of the peer was replaced by an old copy of this disk."""
+        """Whether the peer's disk was restored from an old copy."""
         self.member_since: float | None = None
-        """When the peer became a member of the network, in the world's time."""
+        """The virtual time at which the peer became a member of the network."""
         self._since: float | None = None
-        self.backlog = Backlog(self)
+        self.backlog = ReadBacklog(self)
         self._is_due = False
         """Whether the core is to be woken once the event loop has read from all connections."""
         self.left: Deferred[None] = Deferred()
         self._waiting: list[Callable[[], object]] = []
-        self._timer: Call | None = None
+        self._timer: SimDelayedCall | None = None
 
     @property
     def stream(self) -> Stream:
         """The stream in which this peer broadcasts."""
-        return self.core.spread.own
+        return self.core.eager_push.own
 
     def __repr__(self) -> str:
         return f"<{self.name} {self.peer[:6]}>"
@@ -211,81 +211,81 @@ class SimPeer:
 
     @property
     def history(self) -> History | None:
-        """How many of the earlier messages the peer asks for when it joins. Set this before the start."""
+        """How much history the peer requests when it joins. Set this before `start`."""
         return self._history
 
     @history.setter
     def history(self, history: History) -> None:
         self._history = self.core.baseline.wanted = history
 
-    def admit(self, access: Access) -> None:
-        """Set the rules that say which peers may join, from now on."""
+    def admit(self, access: AccessRules) -> None:
+        """Replace the access rules, which decide which peers may join."""
         self._access = access
         if self.running:
             self.do(lambda now: self.core.admit(access, now))
         else:
             self.core = self._make_core()
 
-    # --- what an application does
+    # --- the application's interface
 
     def start(self) -> None:
-        """Listen, and be a network of one."""
+        """Start listening, as a network of one peer."""
         self.running = True
         self.world.listening[self.address] = self
         self.do(lambda now: self.core.start(self.address, now))
 
     def join(self, addresses: Sequence[Address], genesis: bool = False) -> None:
-        """Join through these addresses. `genesis`: this peer is one of several, and is ready alone, too."""
+        """Join through `addresses`. With `genesis`, the peer may also create the network, and is ready while alone."""
         self._joins = {address: genesis or self._joins.get(address, False) for address in addresses}
         self._genesis |= genesis
         self.do(lambda now: self.core.join(addresses, now, genesis))
 
     def look_around(self) -> Deferred[list[Address]]:
-        """The addresses that the test has put in `near`, and at which a peer listens."""
+        """Return the addresses in `near` at which a peer is listening."""
         return succeed([address for address in self.near if address in self.world.listening])
 
     def invitation(self, last_day: int, is_founder: bool) -> Invitation:
-        """What other peers need to join the network of this peer."""
+        """Return an invitation to this peer's network."""
         keys = self._access.keys
         return Invitation(self.core.reachable(0), self.core.network, keys[0] if keys else b"", last_day=last_day)
 
     def adopt(self, invitation: Invitation) -> None:
-        """Take the key of an invitation. All peers of a world are in one network, so only the key may be different."""
-        self.admit(Access(keys=(invitation.key,) if invitation.key else ()))
+        """Adopt the key of an invitation. A world has a single network name, so only the key can differ."""
+        self.admit(AccessRules(keys=(invitation.key,) if invitation.key else ()))
 
     def has_joined(self, invitation: Invitation) -> bool:
         """Return whether this peer has the key of an invitation."""
         return invitation.key in self._access.keys
 
     def withdraw(self, address: Address) -> None:
-        """Do not join through this address any more."""
+        """Stop trying to join through `address`."""
         self._joins.pop(address, None)
         self.do(lambda now: self.core.withdraw(address, now))
 
     def was_refused(self, address: Address) -> bool:
-        """No simulated machine says that nobody listens there."""
+        """Return False, because the simulator does not report refused connections."""
         return False
 
     @property
-    def tally(self) -> Tally:
-        """What has gone over the links of this peer, and which links were refused."""
+    def tally(self) -> ShellCounters:
+        """The peer's traffic counters, and the counts of refused links."""
         refused = Counter(refused.why for refused in self.refused)
-        return Tally(self.traffic.bytes_in, self.traffic.bytes_out, refused=refused)
+        return ShellCounters(self.traffic.bytes_in, self.traffic.bytes_out, refused=refused)
 
     def broadcast(self, encoded: Sequence[bytes]) -> None:
-        """Broadcast encoded messages. A stopped process broadcasts nothing."""
+        """Broadcast encoded messages. Do nothing if the process is down or paused."""
         if self.running and not self.frozen:
             stream = self.stream
             first = self.core.positions.of(stream)
             if self.do(lambda now: self.core.broadcast(list(encoded), now)):
-                self.said += [(self.world.now, message) for message in encoded]
+                self.sent += [(self.world.now, message) for message in encoded]
                 places = range(first, self.log.saved.positions[stream])
                 self.places.update(dict.fromkeys(encoded, (stream, places)))
 
     def ask_who_has(self, message: bytes, timeout: float) -> int:
-        """Find out which peers have a message that this peer has broadcast.
+        """Request a receipt for a message that this peer has broadcast.
 
-        Returns the number of the caller, under which `seen` has the receipt.
+        Returns the caller number, which is the key of the receipt in `seen`.
         """
         caller = len(self.asked) + 1
         identity = self.asked[caller] = message[GROUP_ID].decode()
@@ -293,10 +293,9 @@ class SimPeer:
         return caller
 
     def move(self, address: Address) -> None:
-        """Move to another local network, as a laptop does: the peer gets a new address, and its connections are dead.
+        """Move the peer to another LAN, like a laptop: it gets a new address, and its connections go dead.
 
-        Both ends of each connection are closed, so that nothing gets through. No peer is told that a connection has
-        ended.
+        Both directions of each connection stop carrying data, and neither end is notified.
         """
         for connection in self.connections.values():
             for pipe in connection.ends:
@@ -307,15 +306,15 @@ class SimPeer:
         self.do(lambda now: self.core.moved(address, now))
 
     def mapped(self, address: Address | None) -> None:
-        """The router of this peer lets others in at this address; None: no more."""
+        """Report that the router forwards `address` to this peer, or with None that the mapping is gone."""
         self.do(lambda now: self.core.mapped(address, now))
 
     def secret(self, purpose: str) -> bytes:
-        """The secret of this peer for a purpose. In the simulator, anybody could compute it."""
+        """Return this peer's secret for `purpose`. Simulated secrets are derived from public data."""
         return hashlib.sha256(f"{purpose} {self.peer}".encode()).digest()
 
     def describe(self, about: str) -> None:
-        """Tell everybody what the application says of itself."""
+        """Publish the application's metadata."""
         self._about = about
         if self.running:
             self.do(lambda now: self.core.describe(about, now))
@@ -323,20 +322,24 @@ class SimPeer:
             self.core.membership.describe(about)
 
     def run(self, call: Callable[[PeerCore, float], Actions]) -> None:
-        """Call into the core, and perform its actions. This happens a moment later, since the core may be at work."""
+        """Schedule a call into the core, and perform its actions. The delay avoids re-entering the core."""
         self.world.callLater(0, lambda: self.do(lambda now: call(self.core, now)))
 
     def ask(self, peer: str, timeout: float | None) -> None:
-        """Ask a peer; `ends` gets the result.
+        """Send a request to `peer`, and record the result in `request_results`.
 
-        Without a time-out, this is a message instead of a question, and has no answer.
+        Without a timeout, send a direct message, which has no response.
         """
-        key = len(self.ends) + 1
-        self.ends[key] = []
-        self.run(lambda core, now: core.ask(peer, Question(key, b"%d" % key, answer=timeout is not None), timeout, now))
+        key = len(self.request_results) + 1
+        self.request_results[key] = []
+        self.run(
+            lambda core, now: core.ask(
+                peer, OutgoingRequest(key, b"%d" % key, answer=timeout is not None), timeout, now
+            )
+        )
 
     def reload(self) -> None:
-        """Do nothing: a simulated peer has no files with rules that it could read again. `admit` sets the rules."""
+        """Do nothing, because a simulated peer has no access files. Use `admit` to set the rules."""
 
     def leave(self) -> Deferred[None]:
         """Leave gracefully."""
@@ -344,20 +347,20 @@ class SimPeer:
         return self.left
 
     def bans(self) -> list[Banned]:
-        """The peers and addresses that are banned."""
-        return [ban for ban in self.banned if self.core.conduct.is_banned(ban.subject)]
+        """Return the current bans of peers and addresses."""
+        return [ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)]
 
     def lift(self, subject: str) -> bool:
-        """End a ban, and return whether there was one."""
+        """Lift a ban, and return whether there was one."""
         bans = {ban.subject: ban.until for ban in self.bans()}
         is_banned = bans.pop(subject, None) is not None
         self.do(lambda now: self.core.set_bans(bans, now))
         return is_banned
 
-    # --- what happens to a process
+    # --- process faults
 
     def kill(self) -> None:
-        """End the process, as kill -9 does: the kernel closes the sockets."""
+        """Kill the process, as SIGKILL does. The kernel closes its sockets."""
         if self._retry is not None and self._retry.active():
             self._retry.cancel()
         if not self.running:
@@ -369,7 +372,7 @@ class SimPeer:
         self.connections = {}
 
     def restart(self) -> None:
-        """Start again after a kill, with what was committed. The application reads on from where it was."""
+        """Restart a killed peer from its committed state. The application resumes from its last position."""
         if self.running or self.address in self.world.listening:
             return
         self.load()
@@ -378,45 +381,51 @@ class SimPeer:
             self.join([*self._joins], self._genesis and all(self._joins.values()))
 
     def load(self) -> None:
-        """Become a new process on the old disk. The new process is not started yet."""
-        self.dictionaries = self.dictionaries.handed_over()
+        """Create a new process on the existing disk, without starting it."""
+        self.dictionaries = self.dictionaries.hand_over()
         self.core = self._make_core()
         self.finished, self.left = False, Deferred()
         self.frozen, self.lives, self._since = False, self.lives + 1, None
         self._returns = bool(self.log.saved.values.get("member"))
         if not self._returns:
             self.member_since = None
-        self._told_error = 0.0
-        self.ends = {key: ends or [Answered(key, fault=Fault.LOST)] for key, ends in self.ends.items()}
-        self.backlog, self._is_due = Backlog(self), False
+        self._reported_error = 0.0
+        self.request_results = {
+            key: ends or [RequestOutcome(key, fault=RequestFault.LOST)] for key, ends in self.request_results.items()
+        }
+        self.backlog, self._is_due = ReadBacklog(self), False
         self._waiting.clear()
         for entry in self.log.entries(self._number(), sys.maxsize):
             self._read(entry)
 
-    def snapshot(self) -> Snapshot:
-        """A copy of the peer's disk, with what the application has stored there."""
-        return Snapshot(self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps], self.heard.copy())
+    def snapshot(self) -> DiskSnapshot:
+        """Return a copy of the peer's disk, including the application's data."""
+        return DiskSnapshot(
+            self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps], self.request_counts.copy()
+        )
 
-    def restore(self, snapshot: Snapshot) -> None:
-        """Replace the disk of the peer by an old copy. The peer must be down."""
+    def restore(self, snapshot: DiskSnapshot) -> None:
+        """Replace the peer's disk with an old copy. The peer must be down."""
         self.log, self.received, self.gaps = snapshot.log, snapshot.received, snapshot.gaps
-        # The log's record of recent questions is lost, too. Duplicates from before the restore are still reported.
-        self.heard = snapshot.heard | Counter({question: n for question, n in self.heard.items() if n > 1})
+        # The log's record of recent requests is lost too. Duplicates from before the restore are still reported.
+        self.request_counts = snapshot.request_counts | Counter(
+            {question: n for question, n in self.request_counts.items() if n > 1}
+        )
         self.is_old_copy = True
-        self.doubtful.update(dict.fromkeys(message for at, message in self.said if at >= snapshot.at))
+        self.maybe_lost.update(dict.fromkeys(message for at, message in self.sent if at >= snapshot.at))
 
     def forget(self) -> None:
-        """Let the application begin anew, as that of a newcomer. What it has broadcast before may not reach others."""
+        """Reset the application to that of a newcomer. Its earlier broadcasts may not reach other peers."""
         self.received, self.gaps, self._returns = [], [], False
         self.member_since = None if self.core.member_since is None else self.world.now
-        self.doubtful.update(dict.fromkeys(message for _, message in self.said))
+        self.maybe_lost.update(dict.fromkeys(message for _, message in self.sent))
 
     def _number(self) -> int:
-        """The number of the last log entry that the application has had."""
+        """Return the number of the last log entry that the application has received."""
         return max([each[-1].number for each in (self.received, self.gaps) if each], default=0)
 
     def _read(self, entry: LogEntry) -> None:
-        """Hand an entry of the log to the application."""
+        """Deliver a log entry to the application."""
         origin, epoch = entry.stream
         if origin == self.peer:
             return
@@ -427,15 +436,15 @@ class SimPeer:
             self.received.append(Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed))
 
     def freeze(self) -> None:
-        """Stop the process, as SIGSTOP does: connections stay, nothing is read, no timer fires."""
+        """Pause the process, as SIGSTOP does: connections stay open, but nothing is read and no timer fires."""
         self.frozen = True
 
     def when_thawed(self, call: Callable[[], object]) -> None:
-        """Make a call as soon as the stopped process goes on."""
+        """Schedule `call` for when the paused process resumes."""
         self._waiting.append(call)
 
     def thaw(self) -> None:
-        """Let the process go on, as SIGCONT does."""
+        """Resume the process, as SIGCONT does."""
         self.frozen = False
         waiting, self._waiting = self._waiting, []
         for call in waiting:
@@ -443,35 +452,35 @@ class SimPeer:
         self._set_timer()
 
     def drift(self, rate: float) -> None:
-        """From now on the steady clock of the peer gains `rate` seconds in each second."""
+        """Make the peer's monotonic clock gain `rate` seconds per second from now on."""
         self.steady.drift(rate)
         self._set_timer()
 
     # --- running the core
 
     def do(self, call: Callable[[float], Actions]) -> bool:
-        """Call into the core, and perform its actions. A frozen process does so later.
+        """Call into the core, and perform its actions. A paused process defers the call until it resumes.
 
-        Returns whether the log has stored what the core did in this call.
+        Returns whether the changes of this call were stored in the log.
         """
         if not self.running:
             return False
         if self.frozen:
             self.when_thawed(lambda: self.do(call))
             return False
-        if self.clock_error != self._told_error:
-            self._told_error = self.clock_error
+        if self.clock_error != self._reported_error:
+            self._reported_error = self.clock_error
             self.core.clock_set(self.clock_error)
         now = self.steady.seconds()
         if self.core.is_outdated(now):
             self._renew()
             return False
         actions = call(now)
-        before, after = around_commit(actions)
+        before, after = split_at_commit(actions)
         self._perform(before)
-        is_kept = not (actions or self.log.is_changed) or self._commit()
+        is_stored = not (actions or self.log.is_changed) or self._commit()
         if not self.running:
-            return is_kept
+            return is_stored
         self._note_republished()
         self._perform(after)
         if self.core.member_since != self._since:
@@ -479,7 +488,7 @@ class SimPeer:
             if not self._returns or self.member_since is None:
                 self.member_since = None if self._since is None else self.world.now
         self._set_timer()
-        return is_kept
+        return is_stored
 
     def _commit(self) -> bool:
         """Commit the log, and return whether the changes of this turn are stored.
@@ -487,24 +496,24 @@ class SimPeer:
         The process may end here, before the rest of the turn.
         """
         ends = self.on_commit()
-        if ends in (Commit.FAILS, Commit.DIES_BEFORE):
+        if ends in (CommitOutcome.FAILS, CommitOutcome.DIES_BEFORE):
             self.log.rollback()
         else:
             self.log.commit()
-        if ends is not Commit.WORKS:
+        if ends is not CommitOutcome.WORKS:
             self.kill()
-        if ends is Commit.FAILS:
+        if ends is CommitOutcome.FAILS:
             # A real shell also starts a new core, once the disk can be written again.
-            self._retry = self.world.callLater(RETRY, self.restart)
-        return ends in (Commit.WORKS, Commit.DIES_AFTER)
+            self._retry = self.world.callLater(RESTART_DELAY, self.restart)
+        return ends in (CommitOutcome.WORKS, CommitOutcome.DIES_AFTER)
 
     def _note_republished(self) -> None:
-        """Note the new places of the peer's own messages, if the core has published them again in a new stream."""
+        """Record the new positions of the peer's own messages if the core has republished them in a new stream."""
         epoch, before = self.log.saved.values.get("epoch", 0), self._epoch
         if epoch != before:
             self._epoch = epoch
-            # The core may have begun two new streams in this turn: one because its log lacks bundles that others have
-            # of its stream, and one because another process has its key.
+            # The core may have started two streams in this turn: one because its log lacks some of its own bundles that
+            # other peers have, and one because another process has its key.
             begun = [stream for stream in self.log.saved.positions if stream[0] == self.peer and stream[1] > before]
             for stream in dict.fromkeys([*begun, (self.peer, epoch)]):
                 for seq, line in enumerate(self.log.read(stream, 1, sys.maxsize), 1):
@@ -532,22 +541,19 @@ class SimPeer:
 
     @property
     def is_slow(self) -> bool:
-        """Whether the peer takes time to read what arrives.
-
-        This is so if the peer has too little CPU, or has not yet read what arrived before.
-        """
+        """Whether incoming data is queued, because the peer is CPU-bound or has not yet read earlier data."""
         return bool(self.read_rate) or self.backlog.is_busy
 
     def do_due(self) -> None:
-        """Wake the core, if this became due while the peer was reading."""
+        """Wake the core if its timer expired while the peer was reading."""
         if self._is_due:
             self._is_due = False
             self.do(lambda now: self.core.wake(now))
 
     def _perform(self, actions: Actions) -> None:
         for action in actions:
-            if isinstance(action, Write):
-                if action.link not in self.joined:
+            if isinstance(action, WriteLines):
+                if action.link not in self.circuits:
                     self.world.write(self, action if self.mask is None else self._masked(self.mask, action))
             elif isinstance(action, Dial):
                 self.world.dial(self, action)
@@ -555,39 +561,39 @@ class SimPeer:
                 connection = self.connections.pop(action.link, None)
                 if connection is not None:
                     self.world.close(connection, self, action.link)
-            elif isinstance(action, Pause):
+            elif isinstance(action, PauseReading):
                 self.world.pause(self, action)
             elif isinstance(action, Banned):
                 self.banned.append(action)
             elif isinstance(action, Finished):
                 self._finish()
-            elif isinstance(action, Renew):
+            elif isinstance(action, ReplaceCore):
                 self._renew()
-            elif isinstance(action, Refused):
+            elif isinstance(action, AdmissionRefused):
                 self.refused.append(action)
             elif isinstance(action, HandOver):
                 self.handed.append(action)
-            elif isinstance(action, Relay):
-                self.joined |= {action.link: action.other, action.other: action.link}
-            elif isinstance(action, Within):
-                self.world.go_on_within(self, action)
+            elif isinstance(action, JoinCircuit):
+                self.circuits |= {action.link: action.other, action.other: action.link}
+            elif isinstance(action, OpenTunnel):
+                self.world.open_circuit(self, action)
             else:
-                self._keep(action)
+                self._record_event(action)
                 for listener in self.listeners:
                     listener(action)
 
     def _renew(self) -> None:
-        """Go on with a new core. A real shell does so without losing its process."""
+        """Replace the core. A real shell does this without restarting its process."""
         self.kill()
         self.restart()
 
-    def _masked(self, mask: Mask, action: Write) -> Write:
-        return Write(action.link, mask.out(action.link, action.lines))
+    def _masked(self, mask: TrafficFilter, action: WriteLines) -> WriteLines:
+        return WriteLines(action.link, mask.out(action.link, action.lines))
 
     def receive(self, link: int, lines: list[bytes]) -> None:
         """Handle lines that have arrived on a link."""
-        if link in self.joined:
-            self.world.write(self, Write(self.joined[link], lines))
+        if link in self.circuits:
+            self.world.write(self, WriteLines(self.circuits[link], lines))
             return
         if self.mask is not None:
             lines = self.mask.into(link, lines)
@@ -599,19 +605,19 @@ class SimPeer:
         if not self.left.called:
             self.left.callback(None)
 
-    def _keep(self, told: Told) -> None:
-        if isinstance(told, Deliver):
-            self.received.extend(told.bundles)
-        elif isinstance(told, Gap):
-            self.gaps.append(told)
-        elif isinstance(told, Fork):
-            self.forks.append(told)
-        elif isinstance(told, Seen):
-            self.seen[told.caller] = told.receipt
-        elif isinstance(told, Answered) and told.key in self.ends:
-            self.ends[told.key].append(told)
-        elif isinstance(told, Asked):
-            self.heard[told.peer, told.number] += 1
-            self.on_asked(told)
-        elif isinstance(told, Changed):
-            self.changes.append(told)
+    def _record_event(self, event: ApplicationEvent) -> None:
+        if isinstance(event, Deliver):
+            self.received.extend(event.bundles)
+        elif isinstance(event, Gap):
+            self.gaps.append(event)
+        elif isinstance(event, Fork):
+            self.forks.append(event)
+        elif isinstance(event, ReceiptUpdate):
+            self.seen[event.caller] = event.receipt
+        elif isinstance(event, RequestOutcome) and event.key in self.request_results:
+            self.request_results[event.key].append(event)
+        elif isinstance(event, RequestReceived):
+            self.request_counts[event.peer, event.number] += 1
+            self.on_asked(event)
+        elif isinstance(event, Changed):
+            self.changes.append(event)

@@ -12,8 +12,8 @@ from twisted.internet.defer import Deferred
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from tests.nodes.pull.misbehaviours import CASES, Misbehaviour
 from twisted_p2p import LAN, AskError, NoAnswer
-from twisted_p2p.nodes.archive.asking import JOB, Asker
 from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
+from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.selection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.writer import HEAD_START
 from twisted_p2p.nodes.files.waiting import pause
@@ -42,7 +42,7 @@ class TableTests(ArchiveCase):
         # The order of the directory depends on the ids, so a short penalty sets the order instead.
         self.last = healthy.peer if is_first else faulty.peer
 
-    def test_history_reader(self) -> None:
+    def test_history_reader_completes_beside_a_faulty_archive(self) -> None:
         """The messages arrive within seconds, and the reader goes live after one timeout at most."""
 
         def check(add_sources: Callable[[], None]) -> None:
@@ -97,7 +97,7 @@ class ReaderTests(ArchiveCase):
 
         def busy(request: Any) -> Any:
             if self.network.world.seconds() < free_at:
-                raise AskError("This archive is busy: ask again in a moment.")
+                raise AskError("The archive is busy. Try again in a moment.")
             return self.dialect.honest(request)
 
         free_at = self.network.world.seconds() + 200
@@ -141,10 +141,10 @@ class ReaderTests(ArchiveCase):
 
     def test_unused_numbers_do_not_end_the_history(self) -> None:
         """A small page that covers only unused numbers looks like the last page."""
-        self.history._ask("UPDATE p2p_archive SET last = 5000")
+        self.history._execute("UPDATE p2p_archive SET last = 5000")
         self.send(COUNT)
         source = self.sender.puller.source(JOB, self.mock().peer)
-        bundles, _ = self.network.result(Asker(self.sender).page(source, COUNT))
+        bundles, _ = self.network.result(ArchiveClient(self.sender).page(source, COUNT))
         self.assertEqual(bundles[0][1].seq, COUNT + 1)
 
     def test_close_ends_a_waiting_read(self) -> None:

@@ -1,4 +1,4 @@
-"""Archives come and go, lack some, and lie: whoever reads gets all that any of them has, and so does each of them."""
+"""Tests that readers and archives obtain the union of several incomplete, restarting or dishonest archives."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ import attrs
 from twisted.internet.defer import Deferred, execute
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.archive.test_newcomer import Taking
+from tests.nodes.archive.test_historyreader import HistoryCollector
 from twisted_p2p import LAN, AskError, Node
 from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack
-from twisted_p2p.nodes.archive.writer import Writer
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.testing import MemoryNetwork
 
@@ -26,18 +26,18 @@ NOTHING = pack([])
 
 
 def empty(_: Direct) -> dict[str, Any]:
-    """An archive that has nothing, whatever it is asked for."""
+    """Reply as an archive that has nothing."""
     return {"last": 0, "total": 0, "size": len(NOTHING), "data": base64.b64encode(NOTHING).decode(), "held": []}
 
 
 def endless(direct: Direct) -> dict[str, Any]:
-    """One that always has more, and never gives it."""
+    """Reply as an archive that always promises more and never delivers."""
     after = direct.message.get("after", 0)
     return empty(direct) | {"last": after + 1, "total": after + 9, "held": [["f" * 64, 1, after + 1, 2**40]]}
 
 
 def boastful(direct: Direct) -> dict[str, Any]:
-    """One that says without an end what it has, and has nothing of it."""
+    """Reply as an archive with an endless inventory and no bundles."""
     (peer, epoch, _) = direct.message.get("behind", [0, 0, 0])
     return empty(direct) | {
         "last": 0 if "after" in direct.message else 1,
@@ -46,26 +46,26 @@ def boastful(direct: Direct) -> dict[str, Any]:
 
 
 def silent(_: Direct) -> Deferred[Any]:
-    """One that never answers."""
+    """Never reply."""
     return Deferred()
 
 
 SEEDS = range(4)
-"""Each is another course of events, and takes a second. For a longer search, take more."""
+"""Each seed is a different schedule, and takes a second. Widen the range for a longer search."""
 LIARS: list[Callable[[Direct], Any]] = [empty, endless, boastful, silent]
 
 
 @attrs.define
 class Archive:
-    """One that is killed and started again, on one database and one data directory."""
+    """An archive that can be killed and restarted with the same database and data directory."""
 
     network: MemoryNetwork
     node: Node
     path: str
     cleanup: Callable[..., object]
-    writer: Writer = attrs.field(init=False)
+    writer: ArchiveWriter = attrs.field(init=False)
     is_old: bool = False
-    """It knows only the questions that the first version knew."""
+    """Whether it supports only the requests of the first protocol version."""
 
     def __attrs_post_init__(self) -> None:
         self.begin()
@@ -73,7 +73,7 @@ class Archive:
     def begin(self) -> None:
         database = open_sqlite(self.path, "p2p")
         self.cleanup(database.close)
-        self.writer = Writer(self.node, database, self.network.world, lambda f: execute(f), print)
+        self.writer = ArchiveWriter(self.node, database, self.network.world, lambda f: execute(f), print)
         server = PageServer(database, lambda f: execute(f), lambda: self.writer.is_filling)
 
         def answer(direct: Direct) -> Any:
@@ -81,7 +81,7 @@ class Archive:
                 raise AskError(pages.ARCHIVE_BAD_REQUEST)
             return server.answer(direct)
 
-        self.node.directs.answer_own(TOPIC, answer)
+        self.node.directs.set_internal_handler(TOPIC, answer)
         self.writer.start()
         self.cleanup(self.writer.stop)
 
@@ -94,71 +94,70 @@ class Archive:
         self.begin()
 
     def numbers(self) -> list[int]:
-        """What it has, in the order of the sender."""
+        """Return the archived numbers in the sender's order."""
         with contextlib.closing(sqlite3.connect(self.path)) as database:
             return [int(value) for (value,) in database.execute("SELECT value FROM p2p_messages ORDER BY epoch, seq")]
 
 
-class SeveralTests(SynchronousTestCase):
-    """Ann says numbers, of which the logs keep the last five."""
+class MultipleArchiveTests(SynchronousTestCase):
+    """Ann broadcasts numbers, of which the logs retain the last five."""
 
     def setUp(self) -> None:
         self.patch(pages, "PAGE_BYTES", 2_000)
-        self.said = 0
+        self.sent = 0
 
     def begin(self, seed: int = 0) -> None:
         self.network = MemoryNetwork(seed, config=attrs.evolve(LAN, retention_count=5))
-        self.ann, self.said = self.network.node(), 0
+        self.ann, self.sent = self.network.node(), 0
 
     def archive(self) -> Archive:
         node = self.network.node(about={"roles": "archive"})
         self.network.settle()
         return Archive(self.network, node, self.mktemp(), self.addCleanup)
 
-    def say(self, count: int) -> None:
+    def send(self, count: int) -> None:
         for _ in range(count):
-            self.ann.broadcast(self.said)
-            self.said += 1
+            self.ann.broadcast(self.sent)
+            self.sent += 1
             self.network.advance(0.05)
 
     def read(self, seconds: float = 120.0) -> list[Any]:
-        """What a newcomer gets."""
-        taking = Taking(self.network.node().all_messages())
+        """Return the history that a newcomer reads."""
+        collector = HistoryCollector(self.network.node().all_messages())
         self.network.advance(seconds)
-        self.assertEqual(taking.errors, [])
-        return taking.items
+        self.assertEqual(collector.errors, [])
+        return collector.items
 
     def two_halves(self) -> tuple[Archive, Archive]:
-        """Each has been down while the other one was up; none has the numbers 30 to 39."""
+        """Return two archives that were down at different times. Neither has the numbers 30 to 39."""
         self.begin()
         first, second = self.archive(), self.archive()
         second.kill()
-        self.say(30)
+        self.send(30)
         first.kill()
         self.network.advance(60)
-        self.say(20)
+        self.send(20)
         second.restart()
         self.network.advance(60)
-        self.say(10)
+        self.send(10)
         return first, second
 
-    def test_halves(self) -> None:
-        """A newcomer gets from each of two archives what the other one lacks, and a gap for what none has."""
+    def test_reader_merges_two_archives_and_reports_what_both_lack_as_a_gap(self) -> None:
         first, second = self.two_halves()
         lost = [number for number in range(60) if number not in {*first.numbers(), *second.numbers()}]
         self.assertGreater(len(lost), 5)
-        second.writer._mender.stop()
+        second.writer._backfill.stop()
         first.restart()
-        first.writer._mender.stop()
+        first.writer._backfill.stop()
         self.network.settle()
         expected = [*range(lost[0]), (lost[0] + 1, lost[-1] + 1), *range(lost[-1] + 1, 60)]
         self.assertEqual(self.read(), expected)
-        # So it is where one of them is of the first version.
+        # The reader also copes with an archive of the first protocol version.
         first.is_old = True
         self.assertEqual(self.read()[-10:], [*range(50, 60)])
 
-    def test_mended(self) -> None:
-        """Each of the two gets from the other one what it has missed; a newcomer then gets all from either of them."""
+    def test_two_archives_backfill_each_other(self) -> None:
+        """Either archive can then serve the whole history."""
         first, second = self.two_halves()
         both = sorted({*first.numbers(), *second.numbers()})
         first.restart()
@@ -172,20 +171,18 @@ class SeveralTests(SynchronousTestCase):
         self.network.advance(60)
         self.assertEqual([number for number in self.read() if isinstance(number, int)], both)
 
-    def test_liars(self) -> None:
-        """Whoever says that it is an archive, and has nothing or never answers, keeps nobody from the messages."""
+    def test_dishonest_archive_does_not_keep_a_reader_from_the_history(self) -> None:
         for liar in LIARS:
             for seed in range(3):
                 self.begin(seed)
                 node = self.network.node(about={"roles": "archive"})
-                node.directs.answer_own(TOPIC, liar)
+                node.directs.set_internal_handler(TOPIC, liar)
                 self.archive()
                 self.network.advance(60)
-                self.say(40)
+                self.send(40)
                 self.assertEqual(self.read(200), [*range(40)], f"{liar.__name__} {seed}")
 
-    def test_boastful(self) -> None:
-        """An archive that is told of bundles without an end, and gets none of them, asks no more."""
+    def test_archive_stops_asking_a_peer_with_an_invented_inventory(self) -> None:
         self.begin()
         node, asked = self.network.node(about={"roles": "archive"}), list[Direct]()
 
@@ -193,19 +190,18 @@ class SeveralTests(SynchronousTestCase):
             asked.append(direct)
             return boastful(direct)
 
-        node.directs.answer_own(TOPIC, answer)
+        node.directs.set_internal_handler(TOPIC, answer)
         self.archive()
         self.network.advance(500)
         self.assertLess(len(asked), 10)
 
-    def test_come_and_go(self) -> None:
-        """Whatever archives were up when, and who lies: a newcomer gets each message that one of them has, once and in
-        order."""
+    def test_reader_gets_the_union_of_all_archives_under_random_outages(self) -> None:
+        """Each message arrives once and in order, even beside a dishonest archive."""
         for seed in SEEDS:
             self.begin(seed)
             chance = random.Random(seed)
             if seed % 2:
-                self.network.node(about={"roles": "archive"}).directs.answer_own(TOPIC, chance.choice(LIARS))
+                self.network.node(about={"roles": "archive"}).directs.set_internal_handler(TOPIC, chance.choice(LIARS))
             archives = [self.archive() for _ in range(3)]
             down = list[Archive]()
             for _ in range(8):
@@ -215,17 +211,17 @@ class SeveralTests(SynchronousTestCase):
                     down.append(chance.choice([each for each in archives if each not in down]))
                     down[-1].kill()
                 self.network.advance(chance.choice([0, 1, 70]))
-                self.say(chance.randrange(12))
+                self.send(chance.randrange(12))
             for each in down:
                 each.restart()
-            # A new archive waits for a silent one for half a minute, and gives nothing before.
+            # A new archive waits half a minute for a silent archive, and serves nothing until then.
             self.network.advance(chance.choice([70 if seed % 2 else 5, 200]))
             before = {number for each in archives for number in each.numbers()}
             found = self.read(300)
-            # Meanwhile the archives may have got more from the logs.
+            # The archives may have received more from the logs meanwhile.
             after = {number for each in archives for number in each.numbers()}
             numbers = [item for item in found if isinstance(item, int)]
             self.assertEqual(numbers, sorted({*numbers}), f"seed {seed}")
             self.assertTrue(before <= {*numbers} <= after, f"seed {seed}: {before - {*numbers}}, {numbers}")
             lost = {number for gap in found if isinstance(gap, tuple) for number in range(gap[0] - 1, gap[1])}
-            self.assertEqual(lost, {*range(self.said)} - {*numbers}, f"seed {seed}")
+            self.assertEqual(lost, {*range(self.sent)} - {*numbers}, f"seed {seed}")

@@ -6,7 +6,7 @@ from tests.nodes.dictionary.play import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import AskError, DataDirError, NotCaughtUp
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -58,7 +58,7 @@ class OfflineTests(SynchronousTestCase):
         self.assertEqual(dict(copy), {"ann": 1})
 
     def test_peer_that_restarts_offline_continues_alone(self):
-        """The machines of the other members do not answer."""
+        """The machines of the other members do not respond."""
         network, node, *others = network_of(6)
         network.kill(node)
         for other in others:
@@ -91,11 +91,11 @@ class IndirectMemberTests(SynchronousTestCase):
     def test_member_that_misses_the_first_poll_is_polled_again(self):
         """A direct request can never reach it."""
         self.network.advance(100)
-        self.far.directs.answer_own("p2p.dictionary.new", failing(AskError(DICTIONARY_BUSY)))
+        self.far.directs.set_internal_handler("p2p.dictionary.new", failing(AskError(DICTIONARY_BUSY)))
         copy = self.node.dictionary("new")
         done = copy.when_complete()
         self.network.advance(4)
-        self.far.directs.remove_own("p2p.dictionary.new")
+        self.far.directs.remove_internal_handler("p2p.dictionary.new")
         self.network.result(done)
         self.assertEqual(copy.skipped, {})
 
@@ -134,7 +134,7 @@ class UnreadableStoreTests(SynchronousTestCase):
         holder.dictionary("d")["ann"] = 1
         holder.dictionary("d").close()
         network.advance(100)
-        unreadable = self.patch(KeptEntries, "read", failing(DataDirError("Too many open files.")))
+        unreadable = self.patch(DictionaryDatabase, "read", failing(DataDirError("Too many open files.")))
         copy = network.node().dictionary("d")
         done = copy.when_complete()
         network.advance(8)

@@ -1,4 +1,4 @@
-"""Adds to an archive what other archives have and it lacks, as after it was down for longer than the logs keep."""
+"""Backfills missing bundles from other archives, for example after an outage that outlasted the logs' retention."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.asking import JOB, RANGE_BYTES, Asker, Signed, size_of
-from twisted_p2p.nodes.archive.database import Database
-from twisted_p2p.nodes.archive.worker import Call
+from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
+from twisted_p2p.nodes.archive.database import ArchiveDatabase
+from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.job import Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.source import Source
 
 START_DELAY = 60.0
@@ -33,33 +33,33 @@ IDLE_FACTOR = 20
 """The pause after a comparison that found nothing, as a multiple of its duration. This bounds the load on large
 databases."""
 PARALLEL_MAX = 8
-"""Comparisons that run at a time."""
+"""The maximum number of concurrent comparisons."""
 
 _log = Logger(namespace="p2p")
 
 
 @attrs.define(eq=False)
-class Mender:
-    """Compares an archive with each other one, periodically and independently, so that none can block the others.
+class ArchiveBackfill:
+    """Compares this archive with each other archive, periodically and independently, so that none blocks the rest.
 
     Args:
-        call: calls what waits for the database.
+        call: runs a blocking database function outside the reactor's thread.
     """
 
     node: Node
-    database: Database
-    call: Call
-    _asker: Asker = attrs.field(init=False)
+    database: ArchiveDatabase
+    call: BlockingCall
+    _asker: ArchiveClient = attrs.field(init=False)
     _due: dict[str, float] = attrs.field(factory=dict, init=False)
     """When each archive is compared next. An archive that is not listed is due."""
     _running: dict[str, Deferred[Any]] = attrs.field(factory=dict, init=False)
     _timer: IDelayedCall | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._asker = Asker(self.node)
+        self._asker = ArchiveClient(self.node)
 
     def start(self, delay: float = START_DELAY) -> None:
-        """Begin after `delay` seconds."""
+        """Start the periodic checks after `delay` seconds."""
         self._timer = self.node.shell.clock.callLater(delay, self._check)
 
     def stop(self) -> None:
@@ -70,7 +70,7 @@ class Mender:
             running.cancel()
 
     def compare_again(self) -> None:
-        """Something is missing, which any other archive may have."""
+        """Make all comparisons due, because bundles are missing that any other archive may have."""
         self._due.clear()
 
     def _check(self) -> None:
@@ -106,18 +106,16 @@ class Mender:
         elif isinstance(outcome, Unknown) and not outcome.invalid:
             delay = TIMEOUT
         elif isinstance(outcome, Obtained) and outcome.value:
-            self.node.puller.health.log(
-                f"{outcome.value} bundles that were missing here have come from another archive."
-            )
+            self.node.puller.health.log(f"Backfilled {outcome.value} missing bundles from another archive.")
         elif isinstance(outcome, Obtained):
             delay = max(PERIOD, IDLE_FACTOR * (now - began))
         if archive in self._due:  # else `compare_again` was called meanwhile
             self._due[archive] = now + delay
 
     async def _compare(self, source: Source) -> int:
-        """Add what the source has and this archive lacks. Returns the number of new bundles."""
+        """Store the bundles that the source has and this archive lacks, and return their number."""
         count = 0
-        async for held in self._asker.held(source):
+        async for held in self._asker.inventory(source):
             left = await self.call(partial(self.database.lacking, held))
             if left != held:
                 # The inventory advances through bundles that are stored here, so this kind of progress is finite.
@@ -129,16 +127,16 @@ class Mender:
                 source.progress(size_of(found))
                 is_there = is_there or bool(found)
             if not is_there:
-                # Else it could go on like that for ever.
+                # Otherwise an invented inventory could prolong the comparison forever.
                 raise BadReply("none of the bundles that its inventory lists")
         return count
 
 
-def _job_for(archive: str) -> Job:
+def _job_for(archive: str) -> PullJob:
     return attrs.evolve(JOB, name=f"repair from {archive[:8]}")
 
 
-def _as_line(signed: Signed) -> Message:
-    """A bundle as `Node.lines` gives it."""
+def _as_line(signed: SignedBundle) -> Message:
+    """Convert a bundle to the form that `Node.lines` returns."""
     line, bundle = signed
     return Message(line, 0.0, bundle.origin, bundle.epoch, bundle.seq, "", replayed=True)

@@ -10,11 +10,11 @@ from typing import Any
 import attrs
 
 RECORDS_MAX = 4_096
-"""Peers that are remembered per feature."""
+"""The maximum number of peers that are remembered per feature."""
 PENALTY_FIRST, PENALTY_MAX = 1.0, 300.0
 """Seconds for which a source is asked last, after its first failure and at most. The time doubles."""
 PAGE_MIN, PAGE_FIRST, PAGE_MAX = 4_096, 16_384, 262_144
-"""Bytes of a page. The first one takes two seconds at 64 kbit/s."""
+"""The minimum, initial and maximum page size in bytes. The initial page takes two seconds at 64 kbit/s."""
 PAGE_SECONDS = 2.0
 """The time that one page should take, so that it does not delay the pings on its link."""
 _GROWTH = 4
@@ -23,7 +23,7 @@ _SMALL_REPLY = 1_024
 
 
 @attrs.define
-class _Record:
+class _SourceStats:
     page_size: int = PAGE_FIRST
     round_trip: float = inf
     delay: float = 0.0
@@ -39,7 +39,7 @@ class SourceTable:
 
     _clock: Any
     _rng: random.Random
-    _features: dict[str, dict[str, _Record]] = attrs.field(factory=dict)
+    _features: dict[str, dict[str, _SourceStats]] = attrs.field(factory=dict)
 
     def promote(self, feature: str, peer: str) -> None:
         """Record that a source has delivered verified data. This halves its next penalty, and ends the current one."""
@@ -92,12 +92,12 @@ class SourceTable:
         record = self._update(feature, peer)
         record.page_size, record.delay = max(PAGE_MIN, record.page_size // _GROWTH), 0.0
 
-    def _get(self, feature: str, peer: str) -> _Record:
-        return self._features.get(feature, {}).get(peer) or _Record()
+    def _get(self, feature: str, peer: str) -> _SourceStats:
+        return self._features.get(feature, {}).get(peer) or _SourceStats()
 
-    def _update(self, feature: str, peer: str) -> _Record:
+    def _update(self, feature: str, peer: str) -> _SourceStats:
         records = self._features.setdefault(feature, {})
-        record = records[peer] = records.pop(peer) if peer in records else _Record()
+        record = records[peer] = records.pop(peer) if peer in records else _SourceStats()
         if len(records) > RECORDS_MAX:
             del records[next(iter(records))]
         return record

@@ -8,8 +8,18 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.sim.paper.network import CYCLE, FLOOD, HOP, Graph, Network, apart, distances, pieces, reconfigure
-from twisted_p2p.sim.paper.tables import Cell, Table
+from twisted_p2p.sim.paper.network import (
+    CYCLE,
+    FLOOD,
+    HOP,
+    Graph,
+    PaperNetwork,
+    components,
+    distances,
+    reconfigure,
+    run_forked,
+)
+from twisted_p2p.sim.paper.tables import Cell, ResultTable
 from twisted_p2p.sim.peer import SimPeer
 
 SOURCE = "Leitao, Pereira, Rodrigues: HyParView, DI-FCUL TR-07-13, DSN 2007"
@@ -23,31 +33,32 @@ PAPER_RELIABILITY: dict[int, tuple[float | None, ...]] = {
     90: (99.7, 0.0, 0.0, 0.0),
     95: (90.9, 0.0, 0.0, 0.0),
 }
-"""By the percentage of failed peers: the percentage of living peers reached, for each of `RIVALS`.
+"""The percentage of surviving peers that each of `RIVALS` reaches, by percentage of failed peers.
 
-Read from the bars of figure 2, within 0.3."""
+Read from the bars of figure 2, to within 0.3.
+"""
 PAPER_HEALING = {10: 1, 30: 1, 50: 1, 70: 2, 80: 2, 90: 4, 95: None}
 """Cycles until the overlay is healed, by the percentage of failed peers; section 5.4."""
 MESSAGES = 1_000
-"""Broadcasts that follow a failure, within one cycle."""
+"""The number of broadcasts after a failure, all within one cycle."""
 SAMPLES = 300
-"""Peers from which distances are measured."""
+"""The number of peers from which distances are measured."""
 PAUSE = CYCLE / MESSAGES
 """Seconds from one broadcast to the next."""
 HOPS = 50
 """Hops within which a flood reaches every peer that it can reach."""
-HEALED = 5
-"""Cycles for which healing is watched, unless a flood reaches every living peer before."""
+MAX_HEALING_CYCLES = 5
+"""The maximum number of cycles to observe healing. It ends early once a flood reaches every survivor."""
 
 
-def properties(network: Network) -> Table:
-    """The graph of the overlay."""
+def properties(network: PaperNetwork) -> ResultTable:
+    """Measure the graph properties of the overlay."""
     graph = network.graph()
     degrees = Counter(len(others) for others in graph.values())
     starts = network.rng.sample(list(graph), min(SAMPLES, len(graph)))
     found = [distances(graph, start) for start in starts]
     paths = [hops for reached in found for hops in reached.values() if hops]
-    floods = [network.broadcast(network.anyone(), HOPS) for _ in range(10)]
+    floods = [network.broadcast(network.random_peer(), HOPS) for _ in range(10)]
     full = 100 * degrees[FLOOD.active_target] / len(graph)
     rows: list[Sequence[Cell]] = [
         ("average shortest path", 6.385, sum(paths) / len(paths)),
@@ -58,21 +69,21 @@ def properties(network: Network) -> Table:
         ("payload received a flood", None, sum(flood.payload for flood in floods) / len(floods)),
         ("twice the links, less the others", None, sum(map(len, graph.values())) - len(graph) + 1),
     ]
-    return Table(
+    return ResultTable(
         "hyparview_graph",
         f"The overlay of {len(graph):,} peers",
         f"{SOURCE}, section 5.3 and table 1",
         ("", "paper", "ours"),
         rows,
         (
-            "The paper says that almost all peers have 5 neighbours.",
+            "In the paper, almost all peers have 5 neighbours.",
             "In a flood, a peer sends the message on all its links, except the one on which it arrived first.",
         ),
     )
 
 
 def _clustering(others: Sequence[SimPeer], graph: Graph) -> float:
-    """The share of the pairs of a peer's neighbours that are neighbours of each other."""
+    """Return the clustering coefficient: the fraction of pairs of a peer's neighbours that are linked."""
     near = set(others)
     if len(near) < 2:
         return 0.0
@@ -80,16 +91,16 @@ def _clustering(others: Sequence[SimPeer], graph: Graph) -> float:
 
 
 @attrs.frozen
-class Aftermath:
-    """What became of a network in which a share of the peers died at once.
+class MassFailureResult:
+    """The measurements after a mass failure.
 
     Attributes:
-        first: reliability of the first broadcast after the failure, by push alone.
-        mean: mean reliability of all 1,000 broadcasts before the next cycle, by push alone.
-        connected: the share of the living peers that is in the largest piece of the overlay after healing.
-        quiet: the share of the broadcasts of this piece's members that its members have once the network is at rest.
-        last: the most seconds that a broadcast took to reach a peer.
-        healing: the first cycle at whose end a flood reached as many living peers as at the end of any cycle.
+        first: The reliability of the first broadcast after the failure, by push alone.
+        mean: The mean reliability of all 1,000 broadcasts before the next cycle, by push alone.
+        connected: The fraction of survivors in the largest component of the overlay after healing.
+        quiet: The fraction of that component's broadcasts that its members have once the network has settled.
+        last: The longest delivery latency, in seconds.
+        healing: The first cycle after which a flood reached as many survivors as after any cycle.
     """
 
     first: float
@@ -100,12 +111,12 @@ class Aftermath:
     healing: int
 
 
-def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Table, Table]:
-    """How many living peers a broadcast reaches after a share of the peers died at once, and how soon this heals."""
+def reliability(network: PaperNetwork, progress: Callable[[str], None]) -> tuple[ResultTable, ResultTable]:
+    """Measure the broadcast reliability and the healing time after mass failures."""
     reconfigure(network, FLOOD)
     rows, healing = list[Sequence[Cell]](), list[Sequence[Cell]]()
     for percent, paper in PAPER_RELIABILITY.items():
-        after = apart(lambda share=percent / 100: _aftermath(network, share))  # type: ignore[misc]
+        after = run_forked(lambda share=percent / 100: _aftermath(network, share))  # type: ignore[misc]
         progress(f"{percent} % failed: {after}")
         rows.append(
             (percent, *paper, *(100 * x for x in (after.first, after.mean, after.connected, after.quiet)), after.last)
@@ -121,77 +132,80 @@ def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Tabl
         "last delivery, s",
     )
     return (
-        Table(
+        ResultTable(
             "hyparview_reliability",
             f"Reliability after failures, {len(network.world.peers):,} peers, % of the living",
             f"{SOURCE}, section 5.2 and figure 2",
             columns,
             rows,
             (
-                f"First message, mean: what was pushed within {HOPS} hops, without what the logs repair later.",
-                f"The 1,000 messages are sent within one cycle, {PAUSE:g} s apart. Once the overlay no longer changes,"
-                " each reaches all peers that are connected with its origin, so one is counted for all that remain.",
+                f"First message, mean: deliveries by push within {HOPS} hops, excluding later repair from the logs.",
+                f"The 1,000 messages are sent within one cycle, {PAUSE:g} s apart. Once the overlay is stable, each "
+                "message reaches its origin's whole component, so the remaining messages are computed instead of "
+                "sent.",
                 "Connected: the largest connected part of the overlay after healing.",
                 "At rest: the share of that part which has all messages that its members sent after the failure.",
                 "Last delivery: the longest time that one of these messages took.",
             ),
         ),
-        Table(
+        ResultTable(
             "hyparview_healing",
             f"Healing time, {len(network.world.peers):,} peers, cycles",
             f"{SOURCE}, section 5.4",
             ("failed %", "paper", "ours"),
             healing,
-            (f"The first of {HEALED} cycles after which a flood reached as many peers as after any of them.",),
+            (
+                f"The first of {MAX_HEALING_CYCLES} cycles after which a flood reached as many peers as after any of them.",
+            ),
         ),
     )
 
 
-def _aftermath(network: Network, share: float) -> Aftermath:
+def _aftermath(network: PaperNetwork, share: float) -> MassFailureResult:
     world, failed = network.world, network.world.now
     network.fail(share)
     shares, first_seqs = list[float](), dict(network.sent)
     graph, rested = network.graph(), False
     while not rested and world.now - failed < CYCLE - PAUSE:
-        shares.append(network.broadcast(network.anyone(), HOPS).reliability)
+        shares.append(network.broadcast(network.random_peer(), HOPS).reliability)
         world.run(PAUSE - HOPS * HOP)
         before, graph = graph, network.graph()
         rested = graph == before and world.now - failed > 2 * FLOOD.refill_interval
     mean = _mean_of_all(network, shares, graph if rested else None)
     floods = list[float]()
-    while len(floods) < HEALED and max(floods, default=0.0) < 1:
+    while len(floods) < MAX_HEALING_CYCLES and max(floods, default=0.0) < 1:
         world.run(failed + (len(floods) + 1) * CYCLE - world.now)
-        piece = pieces(network.graph())[0]
-        floods.append(network.broadcast(network.rng.choice(piece), HOPS).reliability)
-    said = [key for key in network.sent if key not in first_seqs]
-    quiet = _share_at(piece, said)
+        component = components(network.graph())[0]
+        floods.append(network.broadcast(network.rng.choice(component), HOPS).reliability)
+    sent = [key for key in network.sent if key not in first_seqs]
+    quiet = _share_at(component, sent)
     healing = floods.index(max(floods)) + 1
-    return Aftermath(shares[0], mean, len(piece) / len(world.running), quiet, network.slowest, healing)
+    return MassFailureResult(shares[0], mean, len(component) / len(world.running), quiet, network.slowest, healing)
 
 
-def _mean_of_all(network: Network, shares: Sequence[float], graph: Graph | None) -> float:
-    """The mean reliability of all 1,000 broadcasts.
+def _mean_of_all(network: PaperNetwork, shares: Sequence[float], graph: Graph | None) -> float:
+    """Return the mean reliability of all 1,000 broadcasts.
 
-    `graph`: the overlay, if it is at rest. Then a broadcast that was not sent counts as one that reaches the whole
-    piece in which its origin is.
+    `graph` is the overlay if it is stable. In that case, each unsent broadcast counts as reaching its origin's whole
+    component.
 
     Raises:
-        RuntimeError: a broadcast did not reach exactly the piece in which its origin is.
+        RuntimeError: A broadcast did not reach exactly its origin's component.
     """
     total, left = sum(shares), MESSAGES - len(shares)
     if graph is not None:
-        origin = network.anyone()
+        origin = network.random_peer()
         if network.broadcast(origin, HOPS).delivered + 1 != len(distances(graph, origin)):
-            raise RuntimeError("a flood did not reach its piece of an overlay at rest")
-        sizes = {peer: len(piece) for piece in pieces(graph) for peer in piece}
-        total += sum(sizes[network.anyone()] for _ in range(left)) / len(graph)
+            raise RuntimeError("a flood did not reach exactly its component of a stable overlay")
+        sizes = {peer: len(component) for component in components(graph) for peer in component}
+        total += sum(sizes[network.random_peer()] for _ in range(left)) / len(graph)
         left = 0
     return total / (MESSAGES - left)
 
 
-def _share_at(piece: Sequence[SimPeer], said: Sequence[tuple[Stream, int]]) -> float:
-    """Of the bundles in `said` whose origins are in the piece, the share that the piece's members have."""
-    members = {peer.peer for peer in piece}
-    due = [(stream, seq) for stream, seq in said if stream[0] in members]
-    have = sum(peer.core.positions.of(stream) > seq for peer in piece for stream, seq in due)
-    return have / (len(piece) * len(due))
+def _share_at(component: Sequence[SimPeer], sent: Sequence[tuple[Stream, int]]) -> float:
+    """Return the delivery ratio within a component, for the bundles in `sent` that originate there."""
+    members = {peer.peer for peer in component}
+    due = [(stream, seq) for stream, seq in sent if stream[0] in members]
+    have = sum(peer.core.positions.of(stream) > seq for peer in component for stream, seq in due)
+    return have / (len(component) * len(due))

@@ -1,0 +1,80 @@
+"""Exit hooks that stop all running peers when the process exits."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+
+
+class _ProcessSentinel:
+    """An object that lives as long as the process, to which finalizers can be attached."""
+
+
+_process = _ProcessSentinel()
+# Finalizers run at exit, newest first, so a peer's temporary data directory is removed after the peer has stopped. They
+# all run in one exit handler, which the first finalizer registers. Exit handlers also run in reverse order, so handlers
+# that the program registers after this line can still use its peers.
+weakref.finalize(_process, bool)
+
+_was_interrupted = False
+"""Whether Ctrl-C was pressed while a peer was being stopped at exit."""
+
+
+def call_at_exit(stop: Callable[[], object]) -> Callable[[], object]:
+    """Register `stop` to be called when the process exits.
+
+    It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` always end with
+    `os._exit`, but they run finalizers of their own, which call `stop`.
+
+    Returns:
+        A function that unregisters `stop`.
+    """
+    finalizer = weakref.finalize(_process, _stop, stop)
+    if "multiprocessing.util" in sys.modules:
+        from multiprocessing import parent_process, util
+
+        if parent_process() is not None:
+            # Run after the child's queues are flushed (priority -5), because other processes may be waiting for them.
+            job = util.Finalize(None, after_threads, (finalizer,), exitpriority=-10)
+
+            def unregister() -> None:
+                finalizer.detach()
+                job.cancel()
+
+            return unregister
+    return finalizer.detach
+
+
+def after_threads(stop: Callable[[], object]) -> None:
+    """Call `stop` once all non-daemon threads have ended.
+
+    In a main program, exit handlers run after these threads. Up to Python 3.12, a child of `multiprocessing` runs its
+    finalizers before they have ended.
+    """
+    here, main = threading.current_thread(), threading.main_thread()
+    others = [thread for thread in threading.enumerate() if thread not in (here, main) and not thread.daemon]
+
+    def wait() -> None:
+        for thread in others:
+            thread.join()
+        stop()
+
+    if others and main.is_alive():
+        # Some threads end only when a later finalizer stops them, so joining them here would deadlock.
+        with contextlib.suppress(RuntimeError):  # cannot start a thread: stop now, even if other threads need the peer
+            threading.Thread(target=wait, name="p2p end", daemon=False).start()
+            return
+    stop()
+
+
+def _stop(stop: Callable[[], object]) -> None:
+    """Call `stop`, unless the user has pressed Ctrl-C during an earlier stop and so does not want to wait."""
+    global _was_interrupted  # process-wide, since a process exits only once
+    if not _was_interrupted:
+        try:
+            stop()
+        except KeyboardInterrupt:
+            _was_interrupted = True
