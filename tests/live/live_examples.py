@@ -30,7 +30,7 @@ def start_first_chat(peers: Peers) -> tuple[Process, str, str]:
 
 def joined_chat(chat: Process) -> tuple[Process, str, str]:
     """Wait until a chat accepts input. Return the process, its short id and its address."""
-    line = r"^You are <([0-9a-f]{8})>, and others may join you at (127\.0\.0\.1:\d+)\.$"
+    line = r"^You are <([0-9a-f]{8})>\. Other peers can join at (127\.0\.0\.1:\d+)\.$"
     found = chat.wait_for(lambda: re.search(line, chat.stdout, re.MULTILINE), "its own address")
     return chat, found[1], found[2]
 
@@ -45,7 +45,7 @@ def test_hello_example_exchanges_messages_between_three_peers(peers: Peers) -> N
     hello = example(peers, "hello")
     assert hello.wait_end() == 0, hello.output
     assert hello.stdout == (
-        "carol knows 3 peers, itself included.\n"
+        "carol knows 3 peers, including itself.\n"
         "alice received: Hello from bob, Hello from carol\n"
         "bob received: Hello from alice, Hello from carol\n"
         "carol received: Hello from alice, Hello from bob\n"
@@ -107,7 +107,7 @@ def test_web_example_streams_messages_and_broadcasts_with_a_receipt(peers: Peers
         assert [json.loads(line[6:]) for line in (stream.readline(), stream.readline()) if line != b"\n"] == [
             {"celsius": 18.15, "ok": True}
         ]
-    sent = urllib.request.Request(f"{site}/say", b'{"text": "and back"}', {"Content-Type": "application/json"})  # noqa: S310
+    sent = urllib.request.Request(f"{site}/send", b'{"text": "and back"}', {"Content-Type": "application/json"})  # noqa: S310
     assert json.load(urllib.request.urlopen(sent)) == {"receipt": "1 of 1 has it"}  # noqa: S310
     genesis.wait_messages("and back")
     # The event stream is still open, and never ends by itself.
@@ -221,8 +221,8 @@ def test_ledger_example_sums_numbers_and_keeps_its_total_after_a_kill(peers: Pee
 
 def test_shopping_example_shares_one_list_and_keeps_working_alone(peers: Peers, tmp_path: Path) -> None:
 
-    def change(port: int, thing: str, there: bool) -> None:
-        body = json.dumps({"thing": thing, "there": there}).encode()
+    def change(port: int, item: str, needed: bool) -> None:
+        body = json.dumps({"item": item, "needed": needed}).encode()
         urllib.request.urlopen(
             urllib.request.Request(f"http://127.0.0.1:{port}/set", body, {"Content-Type": "application/json"})
         ).close()
@@ -237,11 +237,11 @@ def test_shopping_example_shares_one_list_and_keeps_working_alone(peers: Peers, 
     pages = [example(peers, "shopping", str(port), address, name=f"shopping {port}") for port in ports]
     for page in pages:
         page.wait_output("Uvicorn running")
-    change(ports[0], "milk", there=True)
-    change(ports[1], "<b>bread</b>", there=True)
+    change(ports[0], "milk", needed=True)
+    change(ports[1], "<b>bread</b>", needed=True)
     assert any(shown == ["<b>bread</b>", "milk"] for shown in lists(ports[0]))
     pages[1].stop(signal.SIGINT)
-    change(ports[0], "milk", there=False)
+    change(ports[0], "milk", needed=False)
     assert next(lists(ports[0])) == ["<b>bread</b>"]
     assert "Traceback" not in pages[1].stderr
 
@@ -338,9 +338,7 @@ def test_readme_program_exchanges_messages_and_leaves_on_empty_line(peers: Peers
 
 def test_python_guide_network_program_joins_broadcasts_and_lists_peers(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "guides/python.md", "## `Network`, for a plain program").replace(
-        "start(5051)", "start(0)"
-    )
+    program = page_block(DOCS / "guides/python.md", "## Blocking API").replace("start(5051)", "start(0)")
     program = program.replace("join_network() ", f'join_network("127.0.0.1", {genesis.port}) ')
     plain = peers.process(sys.executable, "-c", program, name="plain")
     genesis.wait_messages("hello")
@@ -352,7 +350,7 @@ def test_python_guide_network_program_joins_broadcasts_and_lists_peers(peers: Pe
 
 
 def test_python_guide_equal_peers_program_keeps_its_id_and_reports_joins(peers: Peers) -> None:
-    program = page_block(DOCS / "guides/python.md", "### Equal peers").replace("lan=True, ", "")
+    program = page_block(DOCS / "guides/python.md", "### Restarting and catching up").replace("lan=True, ", "")
     genesis = peers.genesis(name="genesis")
     program = program.replace("join_network()", f'join_network("127.0.0.1", {genesis.port})')
     joined = []
@@ -369,7 +367,9 @@ def test_python_guide_equal_peers_program_keeps_its_id_and_reports_joins(peers: 
 
 
 def test_python_guide_request_program_finds_shop_by_metadata_and_gets_price(peers: Peers) -> None:
-    program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", "### To one peer"), name="shop")
+    program = peers.process(
+        sys.executable, "-c", page_block(DOCS / "guides/python.md", "### Direct messages and RPC"), name="shop"
+    )
     assert program.wait_end() == 0, program.output
     assert program.output.endswith("stdout\n3\n\n--- shop: stderr\n"), program.output
 
@@ -379,7 +379,7 @@ def test_python_guide_async_network_program_prints_and_acknowledges_messages(pee
     with Network() as genesis:
         genesis.on_direct(lambda direct: thanks.append(direct.message))
         genesis.on_message(lambda message: genesis.broadcast("and back", topic=message.topic))
-        program = page_block(DOCS / "guides/python.md", "## `AsyncNetwork`").replace("5050", str(genesis.port))
+        program = page_block(DOCS / "guides/python.md", "## asyncio API").replace("5050", str(genesis.port))
         task = peers.process(sys.executable, "-u", "-c", program, name="asyncio")
         task.wait_output("and back\n")
         task.wait_for(lambda: thanks, "the thanks")
@@ -389,9 +389,7 @@ def test_python_guide_async_network_program_prints_and_acknowledges_messages(pee
 
 def test_python_guide_node_program_exchanges_messages_and_leaves_on_ctrl_c(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "guides/python.md", "## `Node`, for a Twisted program").replace(
-        "5050", str(genesis.port)
-    )
+    program = page_block(DOCS / "guides/python.md", "## Twisted API").replace("5050", str(genesis.port))
     node = peers.process(sys.executable, "-u", "-c", program, name="node")
     genesis.wait_messages("hello")
     genesis.say("and back")
@@ -402,7 +400,7 @@ def test_python_guide_node_program_exchanges_messages_and_leaves_on_ctrl_c(peers
 
 def test_python_guide_asyncio_node_program_prints_message_id_and_exits(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "guides/python.md", "### From asyncio")
+    program = page_block(DOCS / "guides/python.md", "### Using the asyncio reactor")
     task = peers.process(sys.executable, "-c", program.replace("5050", str(genesis.port)), name="asyncio")
     (message,) = genesis.wait_for(lambda: genesis.find("message", message="hello"), "the message")
     assert task.wait_end() == 0, task.output
@@ -411,7 +409,7 @@ def test_python_guide_asyncio_node_program_prints_message_id_and_exits(peers: Pe
 
 
 def test_python_guide_application_tests_pass_in_memory_and_with_real_peers(peers: Peers) -> None:
-    for name, before in (("memory", "## Testing your application"), ("real", "To test a program")):
+    for name, before in (("memory", "## Testing your application"), ("real", "`config=TEST`")):
         program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", before), name=name)
         assert program.wait_end() == 0, program.output
 

@@ -216,7 +216,7 @@ def test_chat_blockchain_and_files_examples_connect_with_the_lan_option(
             one.wait_output(ready)
         return started
 
-    chats = pair("chat", "others find you")
+    chats = pair("chat", "can discover you")
     chats[0].say("hello")
     chats[1].wait_output("> hello\n")
     chains = pair("blockchain", " blocks.", "chain{}")

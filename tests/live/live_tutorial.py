@@ -1,65 +1,60 @@
-"""The commands in docs/guides/quickstart.md, run in two terminals, produce the documented output."""
+"""Runs the commands and the program of docs/guides/quickstart.md, and compares their output with the page."""
 
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import sys
 from collections.abc import Iterator
 
 import pytest
 
+from tests.live.live_examples import page_block
 from tests.live.netlab import Lab, available
-from tests.live.processes import HERE, ROOT, Host, Peers, Process
+from tests.live.processes import HERE, ROOT, Host, Peers, Process, twisted_command
 
-PAGE = (ROOT / "docs" / "guides/quickstart.md").read_text(encoding="utf-8")
-BLOCKS = re.findall(r"(?:^    .+\n)+", PAGE, re.MULTILINE)
+PAGE = ROOT / "docs" / "guides/quickstart.md"
+BLOCKS = re.findall(r"(?:^    .+\n)+", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
 CTRL_C = "\x03"
-_NORMALISATIONS = (
+_VARIABLE_PARTS = (
     (r"\b\d\d:\d\d:\d\d\b", "TIME"),
     (r"\b[0-9a-f]{8}\b", "ID"),
     (r" --join \S+", ""),
     (r"(127\.0\.0\.1):\d+", r"\1"),
 )
-"""Patterns that vary between runs, and their replacements."""
+"""Patterns for the output that differs between runs, and their replacements."""
+
+needs_terminal = pytest.mark.skipif(not shutil.which("script"), reason="script(1) is needed to create a terminal")
 
 
-def lines(text: str) -> list[str]:
-    """Return the non-empty lines of `text`, with the varying parts normalised."""
-    for pattern, name in _NORMALISATIONS:
+def normalised(text: str) -> list[str]:
+    """Return the lines of a terminal without times, ids and ports.
+
+    The log and the console have separate writer threads, so their relative order is not fixed. Timestamped lines are
+    therefore moved to the end.
+    """
+    for pattern, name in _VARIABLE_PARTS:
         text = re.sub(pattern, name, text)
-    return [line.strip() for line in text.splitlines() if line.strip()]
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    return sorted(lines, key=lambda line: line.startswith("TIME"))
 
 
-def by_stream(shown: list[str]) -> list[str]:
-    """Put the log before the console's lines. Each stream has its own writer thread, so only its own order is fixed."""
-    return sorted(shown, key=lambda line: line.startswith("TIME"))
+def block_with(text: str) -> str:
+    """Return the first indented block of the page that contains `text`."""
+    return next(block for block in BLOCKS if text in block)
 
 
 def terminal(peers: Peers, host: Host, command: str, name: str) -> Process:
-    """Run `command` in a pseudo-terminal."""
-    program = command.replace("p2p", f"NO_COLOR=1 {sys.executable} -m twisted_p2p", 1)
-    return peers.process(*host.command, "script", "--quiet", "--flush", "--command", program, "/dev/null", name=name)
+    """Run a `p2p` or `twistd` command in a pseudo-terminal."""
+    program, *arguments = command.split()
+    start = {"p2p": [sys.executable, "-m", "twisted_p2p"], "twistd": twisted_command("twistd")}[program]
+    line = f"NO_COLOR=1 {shlex.join([*start, *arguments])}"
+    return peers.process(*host.command, "script", "--quiet", "--flush", "--command", line, "/dev/null", name=name)
 
 
-@pytest.fixture
-def host() -> Iterator[Host]:
-    """Yield an isolated host without other peers if possible, or else the local host."""
-    if available():
-        yield HERE
-    else:
-        with Lab(hosts=1) as lab:
-            yield lab.hosts[0]
-
-
-@pytest.mark.skipif(not shutil.which("script"), reason="script is not installed")
-def test_terminals_match_the_quickstart_except_for_times_ids_and_ports(peers: Peers, host: Host) -> None:
-    command, shown_first, shown_second = (
-        next(block for block in BLOCKS if mark in block) for mark in ("    p2p run\n", " left (", "Joined the network")
-    )
-    first = terminal(peers, host, command.strip(), "first")
-    first.wait_output("No other peer was found")
-    second = terminal(peers, host, command.strip(), "second")
+def exchange_lines_and_leave(first: Process, second: Process) -> None:
+    """Type a line into each terminal, and then press Ctrl-C in the second."""
     second.wait_output("Joined the network")
     first.wait_output(" joined (")
     first.say("hello from the first")
@@ -69,7 +64,62 @@ def test_terminals_match_the_quickstart_except_for_times_ids_and_ports(peers: Pe
     first.wait_output("hello from the second")
     second.wait_output("1 of 1 has it")
     second.say(CTRL_C)
-    assert second.wait_end() == 0, second.output
     first.wait_output(" left (")
-    assert by_stream(lines(first.stdout)) == by_stream(lines(shown_first))
-    assert by_stream(lines(second.stdout.partition("^C")[0])) == by_stream(lines(shown_second))
+
+
+@pytest.fixture
+def host() -> Iterator[Host]:
+    """A new network namespace if possible, so that no other peers are found; otherwise this machine."""
+    if available():
+        yield HERE
+    else:
+        with Lab(hosts=1) as lab:
+            yield lab.hosts[0]
+
+
+@pytest.fixture
+def isolated_host(host: Host) -> Host:
+    """A host on which the fixed ports 5050 and 5051 are free."""
+    if host is HERE:
+        pytest.skip("the fixed ports need a network namespace")
+    return host
+
+
+@needs_terminal
+def test_twistd_commands_print_the_documented_session(peers: Peers, isolated_host: Host) -> None:
+    first = terminal(peers, isolated_host, BLOCKS[0], "first")
+    first.wait_output("Listening on 127.0.0.1:5050")
+    second = terminal(peers, isolated_host, BLOCKS[1], "second")
+    exchange_lines_and_leave(first, second)
+    console = re.sub(r"(?m)^\d{4}-\d\d-\d\dT.*$", "", first.stdout)
+    assert normalised(console) == normalised(block_with(" left ("))
+
+
+@needs_terminal
+def test_p2p_run_prints_the_documented_session(peers: Peers, host: Host) -> None:
+    command = block_with("    p2p run\n")
+    first = terminal(peers, host, command, "first")
+    first.wait_output("creates the network")
+    second = terminal(peers, host, command, "second")
+    exchange_lines_and_leave(first, second)
+    assert second.wait_end() == 0, second.output
+    conversation = "00:00:00 76468e85 hello from the first\nhello from the second\n00:00:00 -- 1 of 1 has it\n"
+    assert normalised(second.stdout.partition("^C")[0]) == normalised(block_with("Joined the network") + conversation)
+
+
+def test_migrated_p2p_network_programs_exchange_messages(peers: Peers, isolated_host: Host) -> None:
+    """The page's program and the genesis variant that the page describes print each other's input."""
+    program = page_block(PAGE, "## Migrating from vnknt/p2p_network")
+
+    def start(source: str, name: str) -> Process:
+        source = source.replace("while True:", "print('started')\nwhile True:")
+        process = peers.process(*isolated_host.command, sys.executable, "-c", source, name=name)
+        process.wait_output("started\n")
+        return process
+
+    genesis = start(program.replace("5051", "5050").replace("peer.join_network()\n", ""), "genesis")
+    member = start(program, "member")
+    member.say("hello from the member")
+    genesis.wait_output("hello from the member\n")
+    genesis.say("hello from the genesis")
+    member.wait_output("hello from the genesis\n")
