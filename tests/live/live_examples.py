@@ -152,7 +152,7 @@ def test_files_example_syncs_folders_recursively_and_rejects_unsafe_paths(peers:
     second = example(peers, "files", str(folders[1]), address, name="second")
     for process, folder, other in ((first, *folders), (second, *folders[::-1])):
         process.wait_output(f"Fetched {folder / other.name}.txt\n")
-        process.wait_output(f"{folder / 'same.txt'} is there already")
+        process.wait_output(f"{folder / 'same.txt'} already exists")
         assert (folder / f"{other.name}.txt").read_text() == other.name
         assert (folder / "same.txt").read_text() == f"of {folder.name}"
         process.wait_output(f"Fetched {folder / 'summer' / other.name}.jpg\n")
