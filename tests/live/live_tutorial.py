@@ -15,7 +15,7 @@ from tests.live.netlab import Lab, available
 from tests.live.processes import HERE, ROOT, Host, Peers, Process, twisted_command
 
 PAGE = ROOT / "docs" / "guides/quickstart.md"
-BLOCKS = re.findall(r"(?:^    .+\n)+", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
+BLOCKS: list[str] = re.findall(r"(?:^    .+\n)+", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
 CTRL_C = "\x03"
 _VARIABLE_PARTS = (
     (r"\b\d\d:\d\d:\d\d\b", "TIME"),
