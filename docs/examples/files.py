@@ -1,10 +1,11 @@
-"""A shared folder: its files are offered to everybody, and the files of the others are fetched into it.
+"""Folder sharing: one peer publishes a folder, and the others keep a copy of it up to date.
 
-    python docs/examples/files.py FOLDER --lan         share with all who do the same in your local network
-    python docs/examples/files.py FOLDER [HOST:PORT]   join that peer, or whoever is on this machine
+    python docs/examples/files.py FOLDER --lan         find the other peers on the local network
+    python docs/examples/files.py FOLDER [HOST:PORT]   join that peer, or the peers on this machine
 
-If a friend goes away in the middle of a file, the rest comes once somebody has it again. Hidden files and folders are
-not shared. Ctrl-C leaves the network.
+If FOLDER has files of its own, the program publishes it, and each later change. Its key is kept in FOLDER.peer.
+If FOLDER is empty or missing, it becomes a copy. Changes flow in one direction: an edit in a copy is not sent back, and
+is kept as a conflict copy at the next update. Press Ctrl-C to leave the network.
 """
 
 import asyncio
@@ -12,40 +13,38 @@ import contextlib
 import sys
 from pathlib import Path
 
-from twisted_p2p import AsyncNetwork, FileError, History, Message
+from twisted_p2p import AsyncNetwork, FileError, NoAnswer
 
 
-def is_hidden(path):
-    return any(part.startswith(".") for part in path.parts)
+async def publish(peer, root):
+    folder = await peer.share(root, name="files", watch=True)
+    print(f"Publishing {folder['files']} files.", flush=True)
+    await asyncio.Event().wait()
 
 
-async def take(peer, file, root):
-    try:
-        folder = (root / dict(file).get("folder", "")).resolve()
-        if is_hidden(folder.relative_to(root)):  # a ValueError if it is not in our folder
-            raise ValueError("It is for a hidden folder.")
-        folder.mkdir(parents=True, exist_ok=True)
-        print("Fetched", await peer.fetch(file, folder, timeout=None), flush=True)
-    except FileError as error:  # most probably the file is there already
-        print(error, flush=True)
-    except (OSError, TypeError, ValueError) as error:  # anybody may broadcast anything
-        print("Not fetched:", error, flush=True)
+async def follow(peer, root):
+    version = 0
+    while True:
+        try:
+            result = await peer.fetch("files/", root, delete=True, newer_than=version)
+        except (FileError, NoAnswer) as error:
+            print(error, flush=True)
+            await asyncio.sleep(5)
+            continue
+        version = result.version
+        for path, copy in result.conflicts.items():
+            print(f"Kept your edit of {path} as {copy}.")
+        print(f"Updated: {result}", flush=True)
 
 
-async def main(root, address=None):
-    is_lan, root = address == "--lan", Path(root).resolve()
-    async with AsyncNetwork(network="files", lan=is_lan, history=History()) as peer:
-        await peer.join_network(None if is_lan else address)  # None: whoever is there
-        print("Others find you." if is_lan else f"Others may join at 127.0.0.1:{peer.port}.", flush=True)
-        for path in root.rglob("*"):
-            place = path.relative_to(root)
-            if path.is_file() and path.suffix != ".part" and not is_hidden(place):
-                file = await peer.share(path)
-                await peer.broadcast({**file, "folder": place.parent.as_posix()}, topic="files")
-        running = []  # all at the same time: one whose friend is away does not keep back the others
-        async for message in peer.messages(after=0, topic="files"):
-            if isinstance(message, Message):  # and not a Gap
-                running.append(asyncio.create_task(take(peer, message.value, root)))
+async def main(folder, address=None):
+    is_lan, root = address == "--lan", Path(folder).resolve()
+    is_copy = (root / ".p2p-sync").exists() or not any(root.glob("*"))
+    # Copies accept new versions only from the same publisher, so the publisher's key must survive a restart.
+    async with AsyncNetwork(lan=is_lan, data_dir=None if is_copy else f"{root}.peer") as peer:
+        await peer.join_network(None if is_lan else address)
+        print("Other peers find this one." if is_lan else f"Other peers can join at 127.0.0.1:{peer.port}.", flush=True)
+        await (follow if is_copy else publish)(peer, root)
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from argparse import Namespace
 from typing import Any
 from urllib.parse import urlencode
 
-from twisted_p2p.cli import formatting
+from twisted_p2p.cli import folders, formatting
 from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.screen import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import count, is_same_name, names_text, sanitise_text, size_text
@@ -23,6 +23,7 @@ MIN_ID_PREFIX = 4
 """The minimum length of an id prefix that identifies a file."""
 _FILE_ID_LENGTH = 64
 _MAX_LISTED_FILES = 5
+_FOLDER_FIELDS = "folder", "name", "publisher", "version", "signature"
 _NESTED_JSON_MESSAGE = "the file's JSON must not contain nested values; pass it as `p2p share --json` prints it"
 _LIST_FILES_URL = "/api/files?absent=1"
 """Lists the shared files, including those on a disk that is currently unavailable."""
@@ -36,10 +37,19 @@ def share(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     if not options.file:
         if options.topic is not None or options.wait_all:
             raise CommandLineError("--topic and --wait-all require a file to share")
+        _check_share_options(options, [])
         return _show_shared(peer, screen, options)
     offered, names, result = list[dict[str, Any]](), dict[str, str](), EXIT_SUCCESS
-    for path in [_path_for_peer(word) for word in options.file]:
+    paths = [_path_for_peer(word) for word in options.file]
+    _check_share_options(options, paths)
+    for path in paths:
         try:
+            if os.path.isdir(path) and options.topic is not None:
+                raise RequestRejected(f"{path} is a folder. Share it without --topic; other peers fetch it by name.")
+            if os.path.isdir(path):
+                folder = folders.share_folder(peer, screen, options, path)
+                offered.append({"file": folder["folder"].removeprefix("folder:"), "name": folder["name"]})
+                continue
             file_info = peer.request(
                 "POST", "/api/files", {"path": path, "topic": options.topic}, server_timeout=HASH_TIMEOUT
             )
@@ -70,6 +80,19 @@ def share(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     return result
 
 
+def _check_share_options(options: Namespace, paths: list[str]) -> None:
+    """Raise CommandLineError if an option for folders cannot be honoured, or RequestRejected if a folder is missing."""
+    if not (options.watch or options.exclude or options.name is not None):
+        return
+    for path in paths:
+        if not os.path.exists(path):
+            raise RequestRejected(f"Cannot share {path}: it does not exist. Check that its disk is mounted.")
+    if not paths or not all(map(os.path.isdir, paths)):
+        raise CommandLineError("--watch, --exclude and --name require a folder to share")
+    if options.name is not None and len(paths) > 1:
+        raise CommandLineError("--name requires exactly one folder")
+
+
 def _wait_all(peer: ControlClient, screen: Screen, options: Namespace, file_info: dict[str, Any]) -> int:
     """Wait until all peers have a file, printing each peer that finishes. Return the exit code."""
     name, last = sanitise_text(file_info["name"]), dict[str, Any]()
@@ -98,11 +121,13 @@ def _wait_all(peer: ControlClient, screen: Screen, options: Namespace, file_info
 def _show_shared(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Print the id, size and path of each shared file."""
     found = peer.request("GET", _LIST_FILES_URL, server_timeout=LIST_TIMEOUT)
+    shared_folders = folders.list_folders(peer)
     if options.json:
-        screen.print_json(found)
-    elif found:
+        screen.print_json(shared_folders + found)
+    elif found or shared_folders:
+        screen.print(map(folders.folder_line, shared_folders))
         sizes = [size_text(each["size"]) for each in found]
-        width = max(map(len, sizes))
+        width = max(map(len, sizes), default=0)
         screen.print(
             f"{each['file']}  {size.rjust(width)}  {sanitise_text(each.get('path') or each.get('name', ''))}"
             + "  (absent)" * each.get("absent", False)
@@ -115,9 +140,10 @@ def _show_shared(peer: ControlClient, screen: Screen, options: Namespace) -> int
 
 def unshare(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p unshare` and return the exit code."""
-    found = peer.request("GET", _LIST_FILES_URL, server_timeout=LIST_TIMEOUT)
-    file = _find_shared_file(options.file, found)
-    answer = peer.request("DELETE", f"/api/files/{file}")
+    answer = folders.unshare_folder(peer, options.file, os.path.realpath(_absolute(options.file)))
+    if answer is None:
+        found = peer.request("GET", _LIST_FILES_URL, server_timeout=LIST_TIMEOUT)
+        answer = peer.request("DELETE", f"/api/files/{_find_shared_file(options.file, found)}")
     if options.json:
         screen.print_json([answer])
     return EXIT_SUCCESS
@@ -140,16 +166,37 @@ def _find_shared_file(word: str, shared: list[dict[str, Any]]) -> str:
 
 
 def fetch(peer: ControlClient, screen: Screen, options: Namespace) -> int:
-    """Run `p2p fetch`: download one file, or all files announced on a topic, and show the progress."""
+    """Run `p2p fetch`: download a file, a folder, or all files announced on a topic, and show the progress."""
+    has_folder_options = options.follow or options.delete or options.dry_run
+    if options.follow and options.dry_run:
+        raise CommandLineError("--follow and --dry-run cannot be combined")
+    if options.topic is not None and has_folder_options:
+        raise CommandLineError("--follow, --delete and --dry-run apply to a shared folder, not to --topic")
     if options.topic is not None:
         return _fetch_all(peer, screen, options)
     if options.file is None:
         raise CommandLineError("specify a file to fetch, or --topic TOPIC for all files shared on a topic")
     destination = "." if options.path is None else options.path
     path = _path_for_peer(destination) + "/" * destination.endswith("/")
-    file = _resolve_file(_parse_file_argument(options.file), peer, needs_name=path.endswith("/") or os.path.isdir(path))
-    _fetch(peer, screen, options, file, path)
-    return EXIT_SUCCESS
+    wanted = _parse_file_argument(options.file)
+    if not (has_folder_options or folders.is_folder_reference(wanted)):
+        file = _resolve_file(wanted, peer, needs_name=path.endswith("/") or os.path.isdir(path))
+        if file is not None:
+            _fetch(peer, screen, options, file, path)
+            return EXIT_SUCCESS
+        # Only a request with a target can be for a folder.
+        if options.path is None or options.overwrite or not folders.may_be_name(wanted):
+            raise RequestRejected(_unknown_file_message(wanted) + " To fetch a folder: p2p fetch NAME/ TARGET")
+        return folders.fetch_folder(peer, screen, options, wanted, path, hint=_unknown_file_message(wanted))
+    if options.path is None:
+        raise CommandLineError("specify the target folder: p2p fetch NAME TARGET")
+    if options.overwrite:
+        raise CommandLineError("--overwrite does not apply to a folder: local edits are always kept as conflict copies")
+    return folders.fetch_folder(peer, screen, options, wanted, path)
+
+
+def _unknown_file_message(word: str) -> str:
+    return f"This peer does not know the file {word}. Give its full id ({_FILE_ID_LENGTH} digits)."
 
 
 def _fetch_all(peer: ControlClient, screen: Screen, options: Namespace) -> int:
@@ -166,8 +213,9 @@ def _fetch_all(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     announcements = [each for each in announcements if "path" not in each]
     if not announcements:
         raise RequestRejected(
-            f"This peer has received no file announcements on the topic {options.topic}. It receives announcements "
-            "from before its first join only if it was started with --history all."
+            f"This peer has received no file announcements on the topic {options.topic}. A peer does not receive those "
+            "from before its first join: ask the sender to share the files again, or to share their folder without "
+            "--topic."
         )
     # The peer knows the ids of its shared files, so they need not be hashed again.
     offered = {
@@ -242,14 +290,15 @@ def _parse_file_argument(text: str) -> Any:
         raise CommandLineError(f"invalid JSON: {error}") from None
     except RecursionError:
         raise CommandLineError(_NESTED_JSON_MESSAGE) from None
-    fields = {name: description[name] for name in ("file", "size", "name") if name in description}
+    names = _FOLDER_FIELDS if folders.is_folder_reference(description) else ("file", "size", "name")
+    fields = {name: description[name] for name in names if name in description}
     if any(isinstance(value, list | dict) for value in fields.values()):
         raise CommandLineError(_NESTED_JSON_MESSAGE)
     return fields
 
 
 def _resolve_file(file_info: Any, peer: ControlClient, needs_name: bool) -> Any:
-    """Resolve an id, id prefix or name against the files that the peer knows. Raises RequestRejected."""
+    """Resolve an id, id prefix or name against the files that the peer knows, or return None. Raises RequestRejected."""
     if not isinstance(file_info, str):
         return file_info
     digits = file_info.lower()
@@ -274,9 +323,7 @@ def _resolve_file(file_info: Any, peer: ControlClient, needs_name: bool) -> Any:
     if known:
         return {name: value for name, value in known[0].items() if name in ("file", "name")}
     if not is_whole:
-        raise RequestRejected(
-            f"This peer does not know the file {file_info}. Give its full id ({_FILE_ID_LENGTH} digits)."
-        )
+        return None
     return digits
 
 

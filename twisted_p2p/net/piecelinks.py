@@ -259,7 +259,7 @@ class PieceLink:
                     + b"\n"
                 )
                 self._current_upload = None if found is None or not found.size else (0, found.size, found.read)
-                self._is_uploading_piece = found is not None and isinstance(request.part, int)
+                self._is_uploading_piece = found is not None and request.part not in ("list", "held")
             chunk = _OutgoingChunk(line, self._is_uploading_piece)
             self._write_queue.append(chunk)
             if self._current_upload is None:

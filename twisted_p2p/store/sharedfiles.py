@@ -207,7 +207,7 @@ def _open(path: str) -> int:
     if not stat.S_ISREG(os.fstat(opened).st_mode):
         os.close(opened)
         raise FileError(
-            f"Cannot share {path}: it is not a regular file. To share a folder, share each file or an archive of it."
+            f"Cannot share {path}: it is not a regular file. Share a file or a folder."
         )
     return opened
 

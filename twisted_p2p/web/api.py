@@ -13,6 +13,7 @@ from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.dictionaries import dictionary_routes
 from twisted_p2p.web.endpoints import ApiEndpoint, ApiParentResource, read_body
 from twisted_p2p.web.files import file_routes
+from twisted_p2p.web.sharedfolders import folder_routes
 from twisted_p2p.web.messages import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
 from twisted_p2p.web.monitor.doctor import run_checks
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -43,7 +44,7 @@ def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Reso
         "questions": ApiEndpoint({"POST": lambda request: ask(overview, read_body(request, QuestionRequestBody))}),
         "doctor": ApiEndpoint({"GET": lambda request: run_checks(overview.findings)}),
         **dictionary_routes(overview.node),
-        **({} if owner is None else {**owner.routes(), **file_routes(overview.node)}),
+        **({} if owner is None else {**owner.routes(), **file_routes(overview.node), **folder_routes(overview.node)}),
     }
     for name, answer in endpoints.items():
         answer.check = partial(check_request, name)

@@ -11,7 +11,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import read_bundle
-from twisted_p2p.errors import LogError
+from twisted_p2p.errors import LogError, NotCaughtUp
 from twisted_p2p.nodes.arguments import read_topic
 from twisted_p2p.nodes.files.files import listing_entry
 from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
@@ -25,6 +25,9 @@ from twisted_p2p.web.announcements import AnnouncementIndex
 from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskevents import TaskEventStream
+
+CATCH_UP_TIMEOUT = 10.0
+"""Seconds for which a listing of a topic waits for messages that other peers already have."""
 
 
 class ShareRequestBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -129,6 +132,9 @@ async def find_known_files(node: Node, word: str) -> list[JsonObject]:
 
 async def find_announced_files(node: Node, topic: str) -> list[JsonObject]:
     """Find the current version of each file name that messages in the log announce on a topic."""
+    # A peer that has just started may still be receiving the announcements.
+    with contextlib.suppress(NotCaughtUp):
+        await node.when_caught_up(CATCH_UP_TIMEOUT)
     index = AnnouncementIndex(node.peer)
 
     def collect(message: Message, wanted: FileDescriptor) -> None:

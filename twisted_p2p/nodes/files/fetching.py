@@ -49,6 +49,7 @@ class FileDownload:
         store_piece: Verifies and writes a piece.
         open_target: Called once the manifest is known. Returns the destination, with any pieces that it already has.
         progress: Called periodically with the progress.
+        on_data: Called whenever arriving data postpones the timeout.
     """
 
     shell: IPeerShell
@@ -63,6 +64,7 @@ class FileDownload:
     store_piece: StorePieceFunction
     open_target: Callable[[Manifest], Awaitable[DownloadTarget]]
     progress: Callable[[Progress], object]
+    on_data: Callable[[], object] = lambda: None
     _clock: Any = attrs.field(init=False)
     _holders: HolderCandidates = attrs.field(init=False)
     _target: DownloadTarget | None = None
@@ -86,7 +88,7 @@ class FileDownload:
             self.shell.peer,
             self.wanted.size,
             self.connect,
-            self._reset_timeout,
+            self._on_data,
             self.huge_lists,
         )
 
@@ -125,6 +127,10 @@ class FileDownload:
 
     def _reset_timeout(self) -> None:
         self._last_data_at = self._clock.seconds()
+
+    def _on_data(self) -> None:
+        self._reset_timeout()
+        self.on_data()
 
     async def _enforce_timeout(self) -> None:
         """Raise FileAbsent or NoAnswer when no bytes have arrived for `timeout` seconds."""
@@ -268,7 +274,7 @@ class FileDownload:
             source.progress(target.manifest.extent(number)[1])
             self._holders.on_piece(source.peer)
             self._has_gained = True
-            self._reset_timeout()
+            self._on_data()
             self._report_progress(selector, target.manifest)
 
         if self._holders.holding(source.peer).is_whole:

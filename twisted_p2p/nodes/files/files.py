@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Callable, Generator
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from typing import Any
 
@@ -26,7 +26,7 @@ from twisted_p2p.nodes.files.lookup import HolderFinder
 from twisted_p2p.nodes.files.partreaders import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader
 from twisted_p2p.nodes.files.polling import FilePolls
-from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
+from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, as_manifest_file, parse_file_descriptor
 from twisted_p2p.nodes.files.receipts import FileReceipts
 from twisted_p2p.nodes.files.serving import WHOLE, FileServer
 from twisted_p2p.nodes.pull.puller import Puller
@@ -81,7 +81,7 @@ class FileManager:
     _has_ended: bool = False
     _rng: random.Random = attrs.field(factory=random.Random)
     _huge_lists: set[str] = attrs.field(factory=set)
-    _finder: HolderFinder = attrs.field(init=False)
+    finder: HolderFinder = attrs.field(init=False)
     _receipts: FileReceipts = attrs.field(init=False)
     _clock: Any = attrs.field(init=False)
     _disks: DiskThreadPool = attrs.field(init=False)
@@ -89,8 +89,8 @@ class FileManager:
     _connections: PieceLinkPool | None = None
 
     def __attrs_post_init__(self) -> None:
-        self._finder = HolderFinder(self.shell, self._rng, self.puller, FilePolls(self.puller))
-        self._receipts = FileReceipts(self.shell, self._finder)
+        self.finder = HolderFinder(self.shell, self._rng, self.puller, FilePolls(self.puller))
+        self._receipts = FileReceipts(self.shell, self.finder)
         self.serving.set_completion_handler(self._receipts.on_completion_notice)
         self._clock, self._disks = self.shell.clock, self.serving.disks
         # In-memory networks have no piece links.
@@ -123,7 +123,7 @@ class FileManager:
 
     def share(self, file: AnyPath | bytes, name: str | None) -> Deferred[dict[str, Any]]:
         """Offer a file or bytes to other peers, and return the descriptor that they need to fetch it."""
-        return self._start_operation(self._share(file, name))
+        return self.start_operation(self._share(file, name))
 
     async def _share(self, file: AnyPath | bytes, name: str | None) -> dict[str, Any]:
         offer: BytesInMemory | FileOnDisk
@@ -153,7 +153,7 @@ class FileManager:
         """Restore the offers that were persisted before the last restart."""
         database = getattr(self.shell, "offers", None)
         if database is not None:
-            restoring = self._start_operation(self.serving.restore_from(database))
+            restoring = self.start_operation(self.serving.restore_from(database))
             restoring.addErrback(lambda failure: failure.trap(NotRunning))
 
     @property
@@ -179,7 +179,7 @@ class FileManager:
         overwrite: bool,
     ) -> Deferred[Any]:
         """Fetch a file. The result is the path at which it was stored, or its bytes if `path` is None."""
-        return self._start_operation(self._fetch(parse_file_descriptor(file), path, timeout, progress, overwrite))
+        return self.start_operation(self._fetch(parse_file_descriptor(file), path, timeout, progress, overwrite))
 
     async def _fetch(
         self,
@@ -209,26 +209,13 @@ class FileManager:
                 self.serving.offer(target)
             return target
 
-        fetch = FileDownload(
-            shell=self.shell,
-            puller=self.puller,
-            finder=self._finder,
-            rng=self._rng,
-            wanted=wanted,
-            timeout=timeout,
-            find_own=partial(self._find_own, wanted.file),
-            connect=partial(self._connect, wanted.file),
-            huge_lists=self._huge_lists,
-            store_piece=self._store_piece,
-            open_target=begin,
-            progress=lambda told: None if progress is None else self.call(progress, told),
-        )
+        fetch = self.download(wanted, timeout, begin, lambda told: None if progress is None else self.call(progress, told))
         whole: FileOnDisk | None = None
         try:
             target = await fetch.run()
             if parts:
                 whole = await self._disks.submit(target.place, parts[0].finish)
-            self._notify_holders(fetch)
+            self.notify_holders(wanted.file, fetch.used_holders)
             return bytes(target.data) if isinstance(target, MemoryTarget) else place
         finally:
             for target in targets:
@@ -238,11 +225,36 @@ class FileManager:
                 # path.
                 self._disks.submit(part.place, part.close).addErrback(lambda _: None)
 
-    def _notify_holders(self, fetch: FileDownload) -> None:
+    def download(
+        self,
+        wanted: FileDescriptor,
+        timeout: float | None,
+        open_target: Callable[[Manifest], Awaitable[DownloadTarget]],
+        progress: Callable[[Progress], object],
+        on_data: Callable[[], object] = lambda: None,
+    ) -> FileDownload:
+        """Prepare a download to a destination that the caller manages. The arguments are those of `FileDownload`."""
+        return FileDownload(
+            shell=self.shell,
+            puller=self.puller,
+            finder=self.finder,
+            rng=self._rng,
+            wanted=wanted,
+            timeout=timeout,
+            find_own=partial(self._find_own, wanted.file),
+            connect=partial(self.connect, wanted.file),
+            huge_lists=self._huge_lists,
+            store_piece=self._store_piece,
+            open_target=open_target,
+            progress=progress,
+            on_data=on_data,
+        )
+
+    def notify_holders(self, file: str, holders: list[str]) -> None:
         """Notify the holders that were used that the file is complete. A holder that misses this can poll."""
-        for peer in fetch.used_holders:
+        for peer in holders:
             told = Deferred.fromCoroutine(
-                self.puller.source(NOTICE, peer).ask({"file": fetch.wanted.file, WHOLE: True}, Any)
+                self.puller.source(NOTICE, peer).ask({"file": file, WHOLE: True}, Any)
             )
             told.addErrback(lambda failure: failure.trap(P2PError, CancelledError))
 
@@ -259,10 +271,10 @@ class FileManager:
             if progress is not None:
                 self.call(progress, receipt)
 
-        wanted = parse_file_descriptor(file)
-        offer = self.serving.offers.get(wanted.file)
+        wanted = parse_file_descriptor(as_manifest_file(file))
+        offer = self.serving.offer_of(wanted.file)
         size = wanted.size if offer is None else offer.manifest.size
-        return self._start_operation(self._receipts.find(wanted.file, size, timeout, report))
+        return self.start_operation(self._receipts.find(wanted.file, size, timeout, report))
 
     async def _resolve_destination(self, path: AnyPath, wanted: FileDescriptor, overwrite: bool) -> str:
         """Return the destination path, after checking that it may be written. Raises FileError."""
@@ -315,12 +327,13 @@ class FileManager:
 
     async def _find_own(self, file: str) -> Holding | None:
         """Return the local peer's claim, if it offers the whole file. Then the file is copied."""
-        own = self.serving.offers.get(file)
-        if isinstance(own, BytesInMemory | FileOnDisk) and await self.serving.is_available(file):
+        own = self.serving.offer_of(file)
+        if own is not None and not isinstance(own, PartFile | MemoryTarget) and await self.serving.is_available(file):
             return Holding(own.manifest.size, own.manifest.count)
         return None
 
-    def _connect(self, file: str, peer: str, size: int, on_bytes: Callable[[], object]) -> PartReader:
+    def connect(self, file: str, peer: str, size: int, on_bytes: Callable[[], object]) -> PartReader:
+        """Return a reader for the parts of a file at one holder. `size` decides whether a piece link is opened."""
         if peer == self.shell.peer:
             return LocalPartReader(file, self.serving)
         source = self.puller.source(REQUEST, peer)
@@ -330,7 +343,8 @@ class FileManager:
             self._clock, peer, file, size, source.ask, self._connections, on_bytes, lambda: source.page_size
         )
 
-    def _start_operation(self, operation: Any) -> Deferred[Any]:
+    def start_operation(self, operation: Any) -> Deferred[Any]:
+        """Run a coroutine that fails with NotRunning if the node stops first."""
         running: Deferred[Any] = Deferred.fromCoroutine(operation)
         self._running.add(running)
 
@@ -344,7 +358,7 @@ class FileManager:
     def end(self) -> None:
         """Cancel all running operations, because the node is stopping."""
         self._has_ended = True
-        self._finder.polls.stop()
+        self.finder.polls.stop()
         for running in [*self._running]:
             running.cancel()
         self._disks.stop()

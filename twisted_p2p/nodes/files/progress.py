@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from twisted_p2p.core.files.manifest import FILE_MAX
+from twisted_p2p.core.folders.versions import FOLDER_PREFIX
 from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.arguments import read_id
 
@@ -57,7 +58,13 @@ def parse_receipt_id(sent: Any) -> str:
     Raises:
         TypeError, ValueError: The argument is invalid.
     """
-    return parse_file_descriptor(sent).file if isinstance(sent, dict) else read_id(sent)
+    return parse_file_descriptor(as_manifest_file(sent)).file if isinstance(sent, dict) else read_id(sent)
+
+
+def as_manifest_file(shared: Any) -> Any:
+    """Replace a folder's descriptor with the id of its manifest, which a peer offers once it has the whole folder."""
+    is_folder = isinstance(shared, dict) and "file" not in shared and isinstance(shared.get("folder"), str)
+    return shared["folder"].removeprefix(FOLDER_PREFIX) if is_folder else shared
 
 
 def parse_file_descriptor(file: Any) -> FileDescriptor:

@@ -79,6 +79,8 @@ class FolderFetch:
         self._check_not_own_source(file, version)
         disks, queue, options = self.offers.disks, disk_queue(self.root), self.options
         offer, holders = await self._download_manifest(file)
+        if version is not None and self.files.puller.is_live(version.publisher):
+            holders[version.publisher] = None
         manifest = await disks.submit(queue, lambda: FolderManifest.parse(offer.data))
         result.folder, result.failed, result.unchanged = FOLDER_PREFIX + file, {}, 0
         if version is not None:

@@ -27,8 +27,10 @@ from twisted_p2p.store.partfiles import PartFile
 
 LARGE_FILE_LANES = 4
 """The number of large files that are downloaded at a time."""
-LARGE_FILE_TIMEOUT = 6.0
-"""Seconds without data after which a large file gives its lane to the next one, and all peers are asked for it."""
+LARGE_FILE_TIMEOUT = 15.0
+"""Seconds without data after which a large file gives its lane to the next one. This is longer than a failed attempt
+to open a piece link takes, and doubles with each retry.
+"""
 INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY = 2.0, 30.0
 """Seconds between searches for further holders. The delay doubles."""
 CHANGED = "No live peer has this version of the file; it may have changed since the folder was shared"
@@ -58,6 +60,7 @@ class FolderTransfer:
     _done: int = 0
     _senders: set[str] = attrs.field(factory=set)
     _large_senders: int = 0
+    _large_timeouts: dict[str, float] = attrs.field(factory=dict)
     _last_data_at: float = 0.0
     _last_report_at: float = -inf
     _disk_tasks: int = 0
@@ -162,16 +165,18 @@ class FolderTransfer:
     async def _pull_large_files(self, queue: list[FolderEntry]) -> None:
         while queue:
             entry = queue.pop()
+            timeout = self._large_timeouts.pop(entry.file, LARGE_FILE_TIMEOUT)
             try:
-                await self._pull_large_file(entry)
+                await self._pull_large_file(entry, timeout)
             except FileAbsent:
                 # The denials are final only if the peers that had the folder are among those that were asked.
                 if self._live_holders() != [*self.holders]:
                     queue.insert(0, entry)
             except NoAnswer:
+                self._large_timeouts[entry.file] = 2 * timeout
                 queue.insert(0, entry)
 
-    async def _pull_large_file(self, entry: FolderEntry) -> None:
+    async def _pull_large_file(self, entry: FolderEntry, timeout: float) -> None:
         disks, parts, counted = self.offers.disks, list[PartFile](), 0
 
         async def open_part(manifest: Manifest) -> DownloadTarget:
@@ -186,12 +191,12 @@ class FolderTransfer:
 
         def on_progress(progress: Progress) -> None:
             nonlocal counted
-            self._done, counted, self._large_senders = self._done + progress.done - counted, progress.done, progress.peers
+            self._done += progress.done - counted
+            counted, self._large_senders = progress.done, progress.peers
             self._report()
 
         wanted = FileDescriptor(entry.file, entry.size)
-        download = self.files.download(wanted, LARGE_FILE_TIMEOUT, open_part, on_progress)
-        download.on_data = self._on_data
+        download = self.files.download(wanted, timeout, open_part, on_progress, self._on_data)
         try:
             target = await download.run()
             await disks.submit(target.place, parts[0].finish)

@@ -74,6 +74,8 @@ class FolderUpdate:
     """The entries by `PathRules.key`."""
     _new_directories: dict[str, FolderEntry] = attrs.field(factory=dict)
     _needed_bytes: int = 0
+    _placing: set[str] = attrs.field(factory=set)
+    """The file ids that are being placed. Two holders may deliver the same batch."""
 
     def __attrs_post_init__(self) -> None:
         self.staging = StagingArea(self.state.staging)
@@ -113,19 +115,20 @@ class FolderUpdate:
             if manifest_of(content).id != entry.file:
                 wrong.append(index)
             elif entry.file in self.missing:
-                verified.append((entry.file, content, self._take(entry.file)))
+                verified.append((entry.file, content, self._entries_with(entry.file)))
         self._editor.forget_directories()
         with file_errors(self.state.root):
             self.state.announce(entry for _, _, entries in verified for entry in entries)
             for file, content, entries in verified:
-                self.staging.write(file, content)
-                yield from self._place(entries, b"")
-                self.result.transferred += len(content)
+                if file in self.missing and file not in self._placing:
+                    self.staging.write(file, content)
+                    yield from self._place(entries, b"")
+                    self.result.transferred += len(content)
         return wrong
 
     def store_staged(self, file: str, hashes: bytes) -> Steps[None]:
         """Place verified content that is staged under its file id. `hashes` is as in `HashedFile`."""
-        entries = self._take(file)
+        entries = self._entries_with(file)
         self._editor.forget_directories()
         with file_errors(self.state.root):
             self.state.announce(entries)
@@ -284,19 +287,24 @@ class FolderUpdate:
             yield
         return [*staged.values()]
 
-    def _take(self, file: str) -> list[FolderEntry]:
-        return [self.manifest.entries[index] for index in self.missing.pop(file)]
+    def _entries_with(self, file: str) -> list[FolderEntry]:
+        return [self.manifest.entries[index] for index in self.missing[file]]
 
     def _place(self, entries: list[FolderEntry], hashes: bytes) -> Steps[None]:
-        """Place staged content at the paths of all entries that have it."""
-        for entry in entries:
-            with self._reporting(entry.path):
-                name = entry.file
-                if entry is not entries[-1]:
-                    name = f"{entry.file}.copy"
-                    yield from self.staging.copy(name, self.staging.path(entry.file))
-                    yield
-                yield from self._editor.place(entry, self.staging.path(name), hashes)
+        """Place staged content at the paths of all entries that have it. If this is cancelled, it stays missing."""
+        file = entries[0].file
+        self._placing.add(file)
+        try:
+            for entry in entries:
+                with self._reporting(entry.path):
+                    name = file if entry is entries[-1] else f"{file}.copy"
+                    if name != file:
+                        yield
+                        yield from self.staging.copy(name, self.staging.path(file))
+                    yield from self._editor.place(entry, self.staging.path(name), hashes)
+            del self.missing[file]
+        finally:
+            self._placing.remove(file)
 
     def _delete_obsolete(self, only_obstacles: bool) -> Steps[None]:
         """Delete what earlier fetches have written, and the manifest no longer lists.

@@ -1,0 +1,159 @@
+"""The parts of `p2p share`, `unshare` and `fetch` that handle folders."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from argparse import Namespace
+from typing import Any
+from urllib.parse import urlencode
+
+from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.screen import CommandLineError, Screen
+from twisted_p2p.nodes.usertext import count, sanitise_text, size_text
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.system import machine
+
+SCAN_TIMEOUT = 86_400.0
+"""Seconds that the peer may take to scan a folder."""
+FOLLOW_RETRY_DELAYS = 2.0, 60.0
+"""The first and the longest delay, in seconds, before `--follow` repeats a failed fetch."""
+_PUBLISHER_DIGITS = 32
+"""The length of the peer id prefix in a printed name. It is too long for another peer to generate a matching key."""
+
+
+def is_folder_reference(file: Any) -> bool:
+    """Return whether an argument has the form of a folder's descriptor, id or name."""
+    if isinstance(file, dict):
+        return "folder" in file and "file" not in file
+    return bool(re.fullmatch(r"folder:.*|.+/|.+@[0-9a-f]{8,64}", file))
+
+
+def may_be_name(word: str) -> bool:
+    """Return whether a word can be the name of a folder."""
+    return bool(word) and word.isprintable() and "/" not in word
+
+
+def _full_name(folder: dict[str, Any]) -> str:
+    name, publisher = sanitise_text(folder.get("name", "")), folder.get("publisher", "")
+    return f"{name}@{publisher[:_PUBLISHER_DIGITS]}" if name else str(folder["folder"])
+
+
+def share_folder(peer: ControlClient, screen: Screen, options: Namespace, path: str) -> dict[str, Any]:
+    """Publish a folder, print how to fetch it, and return its descriptor. Raises RequestRejected."""
+    request = {"path": path, "name": options.name, "exclude": options.exclude, "watch": options.watch}
+    screen.bar.show_text("Scanning the folder.")
+    try:
+        folder: dict[str, Any] = peer.request("POST", "/api/folders", request, server_timeout=SCAN_TIMEOUT)
+    finally:
+        screen.bar.end()
+    for skipped, reason in folder.get("skipped", {}).items():
+        screen.print_error(f"Skipped {skipped}: {reason}.")
+    if options.json:
+        screen.print_json([folder])
+        return folder
+    name = sanitise_text(folder["name"])
+    words = "-- " * name.startswith("-") + f"{machine.quoted(_full_name(folder))} {machine.quoted(f'{name}/')}"
+    screen.print(
+        [
+            f"Sharing {name} ({count(folder['files'], 'file')}, {size_text(folder['size'])}) as {folder['folder']}.",
+            *["The peer publishes each change until you run p2p unshare."] * options.watch,
+            "To download the current version on another peer:",
+            f"p2p fetch {words}",
+        ]
+    )
+    return folder
+
+
+def list_folders(peer: ControlClient) -> list[dict[str, Any]]:
+    """Return the folders that the peer serves."""
+    try:
+        folders: list[dict[str, Any]] = peer.request("GET", "/api/folders")
+    except RequestRejected:
+        return []  # The peer runs a release without folders.
+    return folders
+
+
+def folder_line(folder: dict[str, Any]) -> str:
+    """Format a folder for the list of `p2p share`."""
+    size = f"{count(folder['files'], 'file')}, {size_text(folder['size'])}"
+    return f"{_full_name(folder)}  {size}  {sanitise_text(folder['path'])}" + "  (watched)" * folder["watch"]
+
+
+def unshare_folder(peer: ControlClient, word: str, path: str) -> Any:
+    """Stop sharing the folders that have this path, or else this name or id. Return None if there are none."""
+    folders = list_folders(peer)
+    paths = [each["path"] for each in folders if each["path"] == path] or [
+        each["path"] for each in folders if word.rstrip("/") in (each.get("name"), _full_name(each), each["folder"])
+    ]
+    answers = [peer.request("DELETE", f"/api/folders?{urlencode({'folder': each})}") for each in dict.fromkeys(paths)]
+    return answers[0] if answers else None
+
+
+def fetch_folder(peer: ControlClient, screen: Screen, options: Namespace, folder: Any, path: str, hint: str = "") -> int:
+    """Fetch a folder and return the exit code. With --follow, fetch each new version until interrupted.
+
+    Args:
+        hint: Precedes the error if the fetch cannot start, because the user may have meant a file.
+
+    Raises:
+        RequestRejected, PeerUnavailable
+    """
+    request = {"folder": folder, "path": path, "timeout": options.timeout}
+    request |= {"delete": options.delete, "dry_run": options.dry_run}
+    if options.follow and str(folder).startswith("folder:"):
+        raise CommandLineError("--follow requires the folder's name, because an id refers to one version")
+    # The first request does not wait for a publisher, so that a mistyped name or target is an error.
+    last = _fetch_once(peer, screen, options, request)
+    if "path" not in last:
+        raise RequestRejected(f"{hint} As a folder: {last['error']}" if hint else last["error"])
+    version, delay = 0, FOLLOW_RETRY_DELAYS[0]
+    while options.follow:
+        if "error" in last:
+            time.sleep(delay)
+            delay = min(2 * delay, FOLLOW_RETRY_DELAYS[1])
+        else:
+            version, delay = last["version"], FOLLOW_RETRY_DELAYS[0]
+        last = _fetch_once(peer, screen, options, request | {"newer_than": version})
+        if "path" not in last:
+            screen.print_error(last["error"])
+    return EXIT_FAILURE if "error" in last else EXIT_SUCCESS
+
+
+def _fetch_once(peer: ControlClient, screen: Screen, options: Namespace, request: dict[str, Any]) -> dict[str, Any]:
+    """Show the progress and the outcome of one fetch, and return its last event."""
+    screen.bar.show_text("Waiting for a new version." if request.get("newer_than") else "Looking for the folder.")
+    try:
+        for line in peer.events("/api/folder-fetches", request):
+            event: dict[str, Any] = json.loads(line)
+            if options.json:
+                screen.print_json([event])
+            if "done" not in event:
+                screen.bar.end()
+                _report(screen, options, event)
+                return event
+            of = f"{size_text(event['size'])} from {count(event['peers'], 'peer')}"
+            screen.bar.show(event["done"], event["size"], of, size_text)
+    finally:
+        screen.bar.end()
+    raise PeerUnavailable("The peer stopped before the download finished. Fetch the folder again to resume.")
+
+
+def _report(screen: Screen, options: Namespace, result: dict[str, Any]) -> None:
+    if "path" not in result:
+        return
+    for path, copy in result["conflicts"].items():
+        screen.print_error(f"Conflict: the local {path} {'would be' if options.dry_run else 'was'} kept as {copy}.")
+    for path, reason in result["failed"].items():
+        screen.print_error(f"Cannot fetch {path}: {reason}.")
+    if options.json:
+        return
+    if options.dry_run:
+        changes = [("write", result["written"]), ("delete", result["deleted"])]
+        screen.print(f"{verb} {sanitise_text(path)}" for verb, paths in changes for path in paths)
+    counts = {"deleted": result["deleted"], "in conflict": result["conflicts"], "failed": result["failed"]}
+    others = "".join(f", {len(paths):,} {what}" for what, paths in counts.items() if paths)
+    summary = f"{len(result['written']):,} written, {result['unchanged']:,} unchanged{others}"
+    download = f"{size_text(result['transferred'])} {'to download (dry run)' if options.dry_run else 'downloaded'}"
+    screen.print([f"{sanitise_text(result['path'])}: {summary}; {download}."])
