@@ -9,6 +9,7 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Dial, DialFailure, Reason
+from twisted_p2p.core.boundeddict import put_bounded
 
 ADDRESSES_MAX = 64
 """The maximum number of addresses whose last error is kept. The oldest is evicted first."""
@@ -30,13 +31,8 @@ class DialErrorHistory:
     def record_failure(self, failure: Failure, dial: Dial) -> Failure:
         """Record a failed connection attempt. Return the failure, for use as an errback."""
         if not failure.check(CancelledError):
-            address = dial.host, dial.port
-            self._last_errors.pop(address, None)
-            self._last_errors[address] = _ERRORS_BY_ERRNO.get(
-                getattr(failure.value, "osError", None), DialFailure.SILENCE
-            )
-            if len(self._last_errors) > ADDRESSES_MAX:
-                del self._last_errors[next(iter(self._last_errors))]
+            error = _ERRORS_BY_ERRNO.get(getattr(failure.value, "osError", None), DialFailure.SILENCE)
+            put_bounded(self._last_errors, (dial.host, dial.port), error, ADDRESSES_MAX)
         return failure
 
     def was_refused(self, address: tuple[str, int]) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.interfaces import IMessageLog
 
 MAX_STORED = 500
@@ -32,12 +33,9 @@ class DeliveredPolls:
     def add(self, name: str) -> None:
         """Record a request. The shell commits the log before it notifies the application."""
         self._serial += 1
-        self._names[name] = None
         self.log.keep(f"{_PREFIX}{name}", self._serial)
-        if len(self._names) > MAX_STORED:
-            oldest = next(iter(self._names))
-            del self._names[oldest]
-            self.log.keep(f"{_PREFIX}{oldest}", None)
+        if evicted := put_bounded(self._names, name, None, MAX_STORED, refresh=False):
+            self.log.keep(f"{_PREFIX}{evicted[0]}", None)
 
     def load(self, values: Mapping[str, int]) -> None:
         """Read the names from the log's values."""

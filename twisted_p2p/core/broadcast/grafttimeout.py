@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.turn import TurnContext
@@ -64,10 +65,7 @@ class GraftTimeout:
 
     def on_request(self, link_id: int, stream: Stream, seq: int, since: float) -> None:
         """Record the first request for a bundle that was first announced at time `since`."""
-        self._last_requests.pop(stream, None)
-        if len(self._last_requests) >= self.turn.config.page:
-            del self._last_requests[next(iter(self._last_requests))]
-        self._last_requests[stream] = seq, since, link_id
+        put_bounded(self._last_requests, stream, (seq, since, link_id), self.turn.config.page)
 
     def on_duplicate(self, link: Link, stream: Stream, seq: int) -> int | None:
         """Detect a spurious request: one for a bundle that has now also arrived, late, on a different link.

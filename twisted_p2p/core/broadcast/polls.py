@@ -14,6 +14,7 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.events import CarriedRequest
 from twisted_p2p.core.broadcast.waves import Waves
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
@@ -238,9 +239,7 @@ class Polls:
             return False
         if not self._is_acceptable(name, inquiry, source):
             return False
-        self._seen[name] = None
-        if len(self._seen) > MAX_SEEN_POLLS:
-            del self._seen[next(iter(self._seen))]
+        put_bounded(self._seen, name, None, MAX_SEEN_POLLS, refresh=False)
         incoming = self._incoming[name] = _IncomingPoll(inquiry.peer, inquiry.sig, {wave: None})
         if name in self.waves.delivered or request.age > self.turn.now - self._started_at:
             # The request predates our restart, so the application may have responded already.

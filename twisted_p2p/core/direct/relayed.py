@@ -14,6 +14,7 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.requestclient import RequestClient
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
@@ -215,11 +216,8 @@ class RelayedMessaging:
 
     def _pair(self, link: Link, other: Link) -> None:
         others = self._correspondents.setdefault(link.id, {})
-        others.pop(other.id, None)
-        others[other.id] = other
-        if len(others) > _MAX_CORRESPONDENTS:
-            oldest = next(iter(others))
-            del others[oldest], self._correspondents[oldest][link.id]
+        if evicted := put_bounded(others, other.id, other, _MAX_CORRESPONDENTS):
+            del self._correspondents[evicted[0]][link.id]
 
     def _supports_relayed_messages(self, link: Link) -> bool:
         return link.record is not None and level_of(link.record.more) > 1

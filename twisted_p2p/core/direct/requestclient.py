@@ -12,6 +12,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Reason, RequestFault, RequestOutcome
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.directory.membership import Membership
@@ -275,10 +276,10 @@ class RequestClient:
 
     def _keep_idle(self, link: Link) -> None:
         """Keep an idle request link for reuse, closing the oldest if there are too many."""
-        if link.purpose is LinkPurpose.TALK and not link.pending_requests:
-            self._idle[link.id] = link
-            if len(self._idle) > _MAX_IDLE_LINKS:
-                self.links.hang_up(self._idle.pop(next(iter(self._idle))), Reason.DONE)
+        if link.purpose is not LinkPurpose.TALK or link.pending_requests:
+            return
+        if evicted := put_bounded(self._idle, link.id, link, _MAX_IDLE_LINKS, refresh=False):
+            self.links.hang_up(evicted[1], Reason.DONE)
 
     # --- responses and failures
 

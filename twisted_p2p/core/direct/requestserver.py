@@ -9,6 +9,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Reason, RequestCancelled, RequestReceived
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, QueuedFrame, SendQueues
 from twisted_p2p.core.links.link import Link
@@ -130,12 +131,9 @@ class RequestServer:
     def _note(self, peer: str, number: int) -> None:
         numbers = self._numbers_of(peer)
         numbers.add(number)
-        self._seen.pop(peer, None)
         self._packed.pop(peer, None)
-        self._seen[peer] = numbers
-        if len(self._seen) > _MAX_RECENT_REQUESTERS:
-            oldest = next(iter(self._seen))
-            self._packed[oldest] = self._seen.pop(oldest).pack()
+        if evicted := put_bounded(self._seen, peer, numbers, _MAX_RECENT_REQUESTERS):
+            self._packed[evicted[0]] = evicted[1].pack()
         if len(self._packed) > _MAX_PACKED_REQUESTERS:
             for oldest in [*islice(self._packed, _MAX_PACKED_REQUESTERS // 2)]:
                 del self._packed[oldest]

@@ -13,6 +13,7 @@ import attrs
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.invitation import Invitation, member_prefix
 from twisted_p2p.core.links.link import Address, Link, LinkPurpose
 
@@ -114,10 +115,7 @@ class Screening:
         """Note that a link has opened. With an unverified key, that is possible only if the peer is known."""
         if link.key in self.unverified_keys:
             self.unverified_keys = ()
-        self._met.pop(link.peer, None)
-        self._met[link.peer] = None
-        if len(self._met) > MAX_MET:
-            del self._met[next(iter(self._met))]
+        put_bounded(self._met, link.peer, None, MAX_MET)
         self.on_link_open(link.host)
 
 

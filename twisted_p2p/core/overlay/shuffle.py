@@ -11,6 +11,7 @@ from itertools import islice
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
@@ -96,9 +97,7 @@ class Shuffler:
     def _send_walk(
         self, walk: str, back: Link | None, to: Link, hops: int, nodes: list[Record], enters: bool = False
     ) -> None:
-        self._walks[walk] = _RandomWalk(back, to, len(nodes), enters)
-        if len(self._walks) > _WALKS_MAX:
-            del self._walks[next(iter(self._walks))]
+        put_bounded(self._walks, walk, _RandomWalk(back, to, len(nodes), enters), _WALKS_MAX, refresh=False)
         self.links.send(to, Shuffle(walk, hops, nodes))
 
     def on_shuffle(self, link: Link, frame: Shuffle) -> None:

@@ -8,6 +8,7 @@ import zlib
 from hashlib import blake2b
 from typing import NamedTuple
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import DictionaryFull
 
 PARTS = 1024
@@ -131,9 +132,7 @@ class LwwMap:
                 ordered.sort()
                 self._order = ordered
                 self._changed = {}
-            self._deleted[threading.get_ident()] = _DeletedValues()
-            if len(self._deleted) > _MAX_ITERATING_THREADS:
-                del self._deleted[next(iter(self._deleted))]
+            put_bounded(self._deleted, threading.get_ident(), _DeletedValues(), _MAX_ITERATING_THREADS, refresh=False)
             return self._order
 
     def all_keys(self) -> list[str]:

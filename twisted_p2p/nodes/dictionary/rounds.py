@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.dictionary.entries import LwwMap
@@ -116,9 +117,7 @@ class DictionaryRounds:
 
     def add_holder(self, peer: str) -> None:
         """Remember that a peer has the dictionary."""
-        self.holders[peer] = self.holders.pop(peer, None)
-        if len(self.holders) > HOLDERS_MAX:
-            del self.holders[next(iter(self.holders))]
+        put_bounded(self.holders, peer, self.holders.get(peer), HOLDERS_MAX)
 
     def _on_ended(self, result: Failure | None, call: Deferred[None], invalidations: int) -> Failure | None:
         self._calls.remove(call)

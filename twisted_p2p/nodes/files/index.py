@@ -9,6 +9,8 @@ from typing import Any
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
+
 PREFIX_LENGTH = 4
 """The length in bytes of an id prefix: enough to distinguish files, and far too short to fetch one."""
 MAX_INDEX_ENTRIES = 256
@@ -38,13 +40,10 @@ class IndexCache:
 
     def store(self, peer: str, hint: Any) -> None:
         """Replace the index of a peer. A missing or invalid hint counts as an empty index."""
-        self._by_peer.pop(peer, None)
-        self._by_peer[peer] = b""
+        put_bounded(self._by_peer, peer, b"", PEERS_MAX)
         if isinstance(hint, str) and len(hint) <= _TEXT_MAX:
             with contextlib.suppress(ValueError):
                 self._by_peer[peer] = base64.b64decode(hint, validate=True)
-        if len(self._by_peer) > PEERS_MAX:
-            del self._by_peer[next(iter(self._by_peer))]
 
     def listing(self, file: str, peers: Iterable[str]) -> list[str]:
         """Return those of `peers` whose index lists a file. A rare match across two entries costs one request."""

@@ -10,6 +10,7 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.core.actions import Receipt
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.entry import ALIVE
 from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
 from twisted_p2p.core.files.manifest import Manifest
@@ -59,9 +60,7 @@ class FileReceipts:
 
     def on_completion_notice(self, peer: str, file: str) -> None:
         """Record a peer's notice that it has the whole file."""
-        self._notices[file, peer] = None
-        if len(self._notices) > MAX_NOTICES:
-            del self._notices[next(iter(self._notices))]
+        put_bounded(self._notices, (file, peer), None, MAX_NOTICES, refresh=False)
         for query in [*self._open]:
             if query.file == file:
                 self._add_holders(query, [peer])

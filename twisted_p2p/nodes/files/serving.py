@@ -12,6 +12,7 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 from twisted.logger import Logger
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.files.manifest import bits_to_bytes
 from twisted_p2p.core.files.pieceselector import PieceProposer
 from twisted_p2p.core.tokenbuckets import TokenBuckets
@@ -339,9 +340,8 @@ class FileServer:
         if offer.held != offer.manifest.all:
             return None
         if offer.manifest.id not in self._proposals:
-            self._proposals[offer.manifest.id] = PieceProposer(offer.manifest.count, self._rng)
-            if len(self._proposals) > _MAX_PROPOSERS:
-                del self._proposals[next(iter(self._proposals))]
+            proposer = PieceProposer(offer.manifest.count, self._rng)
+            put_bounded(self._proposals, offer.manifest.id, proposer, _MAX_PROPOSERS)
         return self._proposals[offer.manifest.id].next()
 
     async def _read(self, offer: Offer, offset: int, length: int) -> bytes | None:

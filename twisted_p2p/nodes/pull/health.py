@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.net.boundedlog import BoundedLog
 from twisted_p2p.nodes.pull.job import NAMED_MAX, PullJob, describe
 
@@ -92,10 +93,9 @@ class JobHealth:
     def record_failure(self, job: PullJob, reasons: Mapping[str, str]) -> None:
         """Record that a job has ended without an answer from these peers."""
         key, now = (job.feature, job.name), self._clock.seconds()
-        failures = self._failed[key] = self._failed.pop(key, _FailureStreak(now))
+        failures = self._failed.get(key) or _FailureStreak(now)
         failures.last, failures.count, failures.reasons = now, failures.count + 1, _some(reasons)
-        if len(self._failed) > JOBS_MAX:
-            del self._failed[next(iter(self._failed))]
+        put_bounded(self._failed, key, failures, JOBS_MAX)
         if failures.count == FAILURES_REPORTED:
             self.log(str(JobProblem(*key, now - failures.first, failures.count, failures.reasons)))
 

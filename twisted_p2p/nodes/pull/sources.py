@@ -9,6 +9,8 @@ from typing import Any
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
+
 RECORDS_MAX = 4_096
 """The maximum number of peers that are remembered per feature."""
 PENALTY_FIRST, PENALTY_MAX = 1.0, 300.0
@@ -97,7 +99,6 @@ class SourceTable:
 
     def _update(self, feature: str, peer: str) -> _SourceStats:
         records = self._features.setdefault(feature, {})
-        record = records[peer] = records.pop(peer) if peer in records else _SourceStats()
-        if len(records) > RECORDS_MAX:
-            del records[next(iter(records))]
+        record = records.get(peer) or _SourceStats()
+        put_bounded(records, peer, record, RECORDS_MAX)
         return record
