@@ -13,6 +13,7 @@ from tests.fuzz.core import fuzz_core
 from tests.fuzz.decoding import fuzz_decoding
 from tests.fuzz.dictionary import fuzz_dictionary
 from tests.fuzz.files import fuzz_access_files, fuzz_bans_file, fuzz_data_dir, fuzz_events_file
+from tests.fuzz.folder import fuzz_folder
 from tests.fuzz.framing import fuzz_framing
 from tests.fuzz.logfile import fuzz_log_file
 from tests.fuzz.meeting import fuzz_invitation, fuzz_nearby
@@ -56,6 +57,7 @@ TARGETS = {
         Target("messages", fuzz_messages, 512),
         Target("core", fuzz_core, 1024),
         Target("pieces", fuzz_pieces, 512),
+        Target("folder", fuzz_folder, 512),
         Target("archive", fuzz_archive, 512),
         Target("dictionary", fuzz_dictionary, 512),
         Target("data-dir", fuzz_data_dir, 512),

@@ -80,6 +80,10 @@ class CorpusTests(SynchronousTestCase):
         """A piece link matches responses to requests for any input, with linear copying."""
         self.run_target("pieces")
 
+    def test_folder(self) -> None:
+        """No manifest changes anything outside the target, or destroys a local file."""
+        self.run_target("folder")
+
     def test_dictionary(self) -> None:
         """A dictionary replica stays consistent under any writes, requests and pages."""
         self.run_target("dictionary")

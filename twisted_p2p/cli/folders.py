@@ -91,7 +91,9 @@ def unshare_folder(peer: ControlClient, word: str, path: str) -> Any:
     return answers[0] if answers else None
 
 
-def fetch_folder(peer: ControlClient, screen: Screen, options: Namespace, folder: Any, path: str, hint: str = "") -> int:
+def fetch_folder(
+    peer: ControlClient, screen: Screen, options: Namespace, folder: Any, path: str, hint: str = ""
+) -> int:
     """Fetch a folder and return the exit code. With --follow, fetch each new version until interrupted.
 
     Args:

@@ -206,9 +206,7 @@ def _open(path: str) -> int:
     opened = disk.open_file(path, os.O_RDONLY | disk.NO_WAIT)
     if not stat.S_ISREG(os.fstat(opened).st_mode):
         os.close(opened)
-        raise FileError(
-            f"Cannot share {path}: it is not a regular file. Share a file or a folder."
-        )
+        raise FileError(f"Cannot share {path}: it is not a regular file. Share a file or a folder.")
     return opened
 
 

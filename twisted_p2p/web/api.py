@@ -13,12 +13,12 @@ from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.dictionaries import dictionary_routes
 from twisted_p2p.web.endpoints import ApiEndpoint, ApiParentResource, read_body
 from twisted_p2p.web.files import file_routes
-from twisted_p2p.web.sharedfolders import folder_routes
 from twisted_p2p.web.messages import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
 from twisted_p2p.web.monitor.doctor import run_checks
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.parameters import check_request
 from twisted_p2p.web.receipts import follow_receipt
+from twisted_p2p.web.sharedfolders import folder_routes
 from twisted_p2p.web.stream import serve_events
 
 

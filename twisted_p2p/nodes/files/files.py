@@ -209,7 +209,9 @@ class FileManager:
                 self.serving.offer(target)
             return target
 
-        fetch = self.download(wanted, timeout, begin, lambda told: None if progress is None else self.call(progress, told))
+        fetch = self.download(
+            wanted, timeout, begin, lambda told: None if progress is None else self.call(progress, told)
+        )
         whole: FileOnDisk | None = None
         try:
             target = await fetch.run()
@@ -253,9 +255,7 @@ class FileManager:
     def notify_holders(self, file: str, holders: list[str]) -> None:
         """Notify the holders that were used that the file is complete. A holder that misses this can poll."""
         for peer in holders:
-            told = Deferred.fromCoroutine(
-                self.puller.source(NOTICE, peer).ask({"file": file, WHOLE: True}, Any)
-            )
+            told = Deferred.fromCoroutine(self.puller.source(NOTICE, peer).ask({"file": file, WHOLE: True}, Any))
             told.addErrback(lambda failure: failure.trap(P2PError, CancelledError))
 
     def who_has(

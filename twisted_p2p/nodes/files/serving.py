@@ -6,7 +6,7 @@ import base64
 import random
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import Any
+from typing import Any, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -60,6 +60,19 @@ _States = dict[str, FileStat | None]
 """The current state of the file at each path, or None if it is missing or unreadable."""
 
 
+class FolderContents(Protocol):
+    """The content of shared folders. It is served like files, but not listed or persisted with them."""
+
+    def offer_of(self, file: str) -> Offer | None:
+        """Return the offer for a file id."""
+
+    async def is_available(self, file: str) -> bool:
+        """Return whether the offer for a file id can be read."""
+
+    def find_batch(self, file: str, name: str) -> ServedPart | None:
+        """Return a batch of small files, given the file id of the manifest and the name of the batch."""
+
+
 @attrs.define(eq=False, repr=False)
 class FileServer:
     """Holds the local peer's file offers, and serves them to other peers.
@@ -72,6 +85,7 @@ class FileServer:
     disks: DiskThreadPool
     offers: dict[str, Offer] = attrs.field(factory=dict)
     """All offers by file id, including those whose file is absent."""
+    folders: FolderContents | None = None
     _ids: dict[str, str] = attrs.field(factory=dict)
     """The id of each file on disk, by path."""
     _copies: dict[str, dict[str, FileOnDisk]] = attrs.field(factory=dict)
@@ -123,6 +137,13 @@ class FileServer:
         if isinstance(offer, FileOnDisk):
             self._remember(offer)
             self._persist(lambda database: database.add(offer))
+
+    def offer_of(self, file: str) -> Offer | None:
+        """Return the offer for a file id: a file that is present, or else part of a folder, or else an absent file."""
+        offer = self.offers.get(file)
+        if self.folders is not None and (offer is None or file in self._absent):
+            return self.folders.offer_of(file) or offer
+        return offer
 
     def add_copy(self, offer: FileOnDisk) -> None:
         """Record another copy of an offered file."""
@@ -243,7 +264,9 @@ class FileServer:
             self._absent[file] = now
             await self._recheck(file)
         offer = self.offers.get(file)
-        return offer is not None and file not in self._absent and not self.disks.is_stuck(offer.place)
+        if offer is None or file in self._absent:
+            return self.folders is not None and await self.folders.is_available(file)
+        return not self.disks.is_stuck(offer.place)
 
     async def _recheck(self, file: str) -> None:
         self._apply_check(await self.disks.submit(f"{_SCAN_QUEUE}{file}", self._make_check([file])))
@@ -279,7 +302,7 @@ class FileServer:
         request = direct.message if isinstance(direct.message, dict) else {}
         file, part, offset = request.get("file"), request.get("part"), request.get("from", 0)
         more = await self._holdings_of(request.get(MORE))
-        offer = self.offers.get(file) if isinstance(file, str) else None
+        offer = self.offer_of(file) if isinstance(file, str) else None
         if offer is None or not await self.is_available(offer.manifest.id):
             if more:
                 return {MORE: more}
@@ -295,7 +318,7 @@ class FileServer:
             if request.get(INDEX) is True:
                 reply[INDEX] = encode_index(self.offers, offer.manifest.id)
             return reply | ({MORE: more} if more else {})
-        if isinstance(part, int) and self._is_busy():
+        if part not in (LIST, HELD) and self._is_busy():
             raise AskError(FILE_SERVER_BUSY)
         found = self.find(offer.manifest.id, part)
         if found is None or not isinstance(offset, int) or not 0 <= offset <= found.size:
@@ -310,7 +333,7 @@ class FileServer:
     async def _holdings_of(self, files: Any) -> list[tuple[int, int, int]]:
         """Return the list index, size and number of held pieces for each id in `files` that is available locally."""
         asked = files[:MORE_MAX] if isinstance(files, list) else []
-        offers = [(number, self.offers.get(file)) for number, file in enumerate(asked) if isinstance(file, str)]
+        offers = [(number, self.offer_of(file)) for number, file in enumerate(asked) if isinstance(file, str)]
         return [
             (number, offer.manifest.size, offer.held.bit_count())
             for number, offer in offers
@@ -319,8 +342,10 @@ class FileServer:
 
     def find(self, file: str, part: Any) -> ServedPart | None:
         """Return a readable part of a file, or None if the local peer does not have it."""
-        offer = self.offers.get(file)
-        if offer is None or file in self._absent or self.disks.is_stuck(offer.place):
+        if self.folders is not None and isinstance(part, str) and part not in (LIST, HELD):
+            return self.folders.find_batch(file, part)
+        offer = self.offer_of(file)
+        if offer is None or (file in self._absent and offer is self.offers[file]) or self.disks.is_stuck(offer.place):
             return None
         if part == LIST:
             return _of_bytes(offer.manifest.hashes)

@@ -1,0 +1,41 @@
+"""The fuzz target for folder manifests: whatever they contain, a fetch stays in its target and keeps local files."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.nodes.folders.trees import apply_manifest, manifest_for, write_tree
+from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES, parse_batch
+from twisted_p2p.core.folders.manifest import HEADER
+from twisted_p2p.errors import FileError
+
+CONTENTS = [b"", b"published"]
+LOCAL = {"mine": b"local file", "dir/mine": b"local file in a directory"}
+_ENTRIES = manifest_for({f"{number}": bytes(2**19 * (number % 2)) for number in range(8)}).entries
+
+
+def fuzz_folder(data: bytes) -> None:
+    """Apply each part of the input, up to a form feed, as a manifest: as it is, and as a list of paths."""
+    batch = parse_batch(_ENTRIES, data.decode("latin-1"))
+    assert batch is None or sum(entry.size for entry in batch) <= MAX_BATCH_BYTES
+    with tempfile.TemporaryDirectory() as name:
+        base = Path(name)
+        target, outside = base / "target", base / "outside"
+        write_tree(target, LOCAL)
+        write_tree(outside, {"file": b"outside"})
+        if sys.platform != "win32":
+            (target / "link").symlink_to(outside)
+        for part in data.split(b"\f")[:3]:
+            paths = part.decode(errors="replace").splitlines()
+            listed = manifest_for({path: CONTENTS[len(path) % 2] for path in paths}).data
+            for encoded in (HEADER + part, listed):
+                with contextlib.suppress(FileError):
+                    apply_manifest(target, encoded, CONTENTS, delete=True)
+        assert sorted(os.listdir(base)) == ["outside", "target"]
+        assert os.listdir(outside) == ["file"] and (outside / "file").read_bytes() == b"outside"
+        kept = {Path(folder, file).read_bytes() for folder, _, files in os.walk(target) for file in files}
+        assert kept >= {*LOCAL.values()}

@@ -1,0 +1,172 @@
+"""Plays a seeded history of edits, renames and crashes against a publisher and a receiver, and checks the outcome."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator
+from itertools import count
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+from tests.nodes.folders.trees import metadata, read_files, read_tree
+from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
+from twisted_p2p.errors import P2PError
+from twisted_p2p.testing import MemoryNetwork
+
+NAMES = "a", "b", "c.txt", ".hidden", "\u00e9 f"
+"""Few names, so that files and directories often take each other's paths."""
+ROUNDS = 6
+
+
+class InjectedCrash(P2PError):
+    """Ends a fetch at a system call. No code cleans up after it, as after SIGKILL."""
+
+
+@contextlib.contextmanager
+def crashing(calls: int) -> Iterator[None]:
+    """Make every system call that changes a file raise InjectedCrash, after the first `calls` of them."""
+    counter = count()
+
+    def wrap(function: Callable[..., Any]) -> Callable[..., Any]:
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            if next(counter) >= calls:
+                raise InjectedCrash()
+            return function(*arguments, **keywords)
+
+        return call
+
+    names = "link", "unlink", "rename", "replace", "mkdir", "rmdir", "write", "utime", "ftruncate"
+    with mock.patch.multiple(os, **{name: wrap(getattr(os, name)) for name in names}):
+        yield
+
+
+class FolderHistory:
+    """One history. `edits` holds the content of each local edit that the user has not removed again."""
+
+    def __init__(self, seed: int, root: Path) -> None:
+        self.rng, self.network = random.Random(seed), MemoryNetwork(seed)
+        self.publisher, self.receiver = self.network.node(), self.network.node()
+        self.network.settle()
+        self.source, self.target = root / "source", root / "target"
+        self.edits: set[bytes] = set()
+        self.source.mkdir()
+        self.target.mkdir()
+        (self.source / "anchor").write_bytes(b"keeps the folder from becoming empty")
+
+    def play(self) -> None:
+        """Play all rounds. Raises AssertionError."""
+        for number in range(ROUNDS):
+            for _ in range(self.rng.randint(1, 8) if number else 15):
+                self._change(self.source, self._published_content)
+            self.network.result(self.publisher.share(self.source))
+            self._edit_locally()
+            while self.rng.random() < 0.55:
+                self._fetch_and_crash()
+                self._check_no_edit_is_lost()
+                self._edit_locally()
+            if number == ROUNDS - 1 or self.rng.random() < 0.7:
+                self.network.result(self._fetch())
+                self._check_no_edit_is_lost()
+                self._check_trees_are_equal()
+
+    def _fetch(self) -> Any:
+        return self.receiver.fetch(f"source@{self.publisher.peer}", self.target, delete=True)
+
+    def _fetch_and_crash(self) -> None:
+        if self.rng.random() < 0.7:
+            with crashing(self.rng.randrange(40)), contextlib.suppress(InjectedCrash):
+                self.network.result(self._fetch())
+            return
+        fetching = self._fetch().addErrback(lambda _: None)
+        self.network.advance(self.rng.uniform(0.0, 0.06))
+        self.network.kill(self.receiver)
+        fetching.cancel()  # releases the lock on the target, as the end of the process would
+        self.receiver = self.network.restart(self.receiver)
+        self.network.settle()
+
+    def _published_content(self) -> bytes:
+        kind = self.rng.random()
+        if kind < 0.03:
+            return self.rng.randbytes(8) * (MAX_BATCH_BYTES // 8 + 1)
+        return self.rng.choice([b"", b"equal content"]) if kind < 0.3 else self.rng.randbytes(16)
+
+    def _edit_locally(self) -> None:
+        for _ in range(self.rng.choice([0, 0, 1, 3])):
+            self._change(self.target, lambda: b"local:" + self.rng.randbytes(10))
+        self.edits = {content for content in read_files(self.target).values() if content.startswith(b"local:")}
+
+    def _change(self, root: Path, content: Callable[[], bytes]) -> None:
+        """Make one random change. Only the publisher renames and creates directories, so that the trees can be equal."""
+        rng, is_source = self.rng, root == self.source
+        paths = [root / path for path in read_tree(root) if path != "anchor"]
+        files = [path for path in paths if path.is_file()]
+        new = root.joinpath(*rng.choices(NAMES, k=rng.randint(1, 3)))
+        action = rng.choice(
+            ["create", "edit", "edit", "delete", *["create", "rename", "swap", "mkdir", "chmod"] * is_source]
+        )
+        with contextlib.suppress(OSError):  # the random path may lead through a file
+            if action == "mkdir":
+                new.mkdir(parents=True)
+            elif action == "create" or len(files) < 2:
+                if is_source:
+                    _remove(new)
+                    new.parent.mkdir(parents=True, exist_ok=True)
+                new.write_bytes(content())
+            elif action == "edit":
+                # The same size and mtime make the edit as hard to notice as possible.
+                path = rng.choice(files)
+                before = path.stat()
+                path.write_bytes(content())
+                if is_source:
+                    os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+            elif action == "delete":
+                _remove(rng.choice(paths))
+            elif action == "rename":
+                rng.choice(paths).rename(new)
+            elif action == "chmod":
+                rng.choice(files).chmod(rng.choice([0o644, 0o755]))
+            else:
+                first, second = rng.sample(files, 2)
+                first.rename(root / "swap")
+                second.rename(first)
+                (root / "swap").rename(second)
+
+    def _check_no_edit_is_lost(self) -> None:
+        lost = self.edits - {*read_files(self.target).values()}
+        assert not lost, f"lost local edits: {lost}"
+
+    def _check_trees_are_equal(self) -> None:
+        source, target = read_tree(self.source), read_tree(self.target)
+        for path, content in source.items():
+            assert path in target and target[path] == content, f"{path} differs"
+            assert content is None or metadata(self.source / path) == metadata(self.target / path), path
+        edited = [path for path, content in target.items() if content in self.edits]
+        for path in target.keys() - source.keys():
+            is_local_work = any(each == path or each.startswith(f"{path}/") for each in edited)
+            # A directory that became a conflict copy keeps its contents, also after the user has deleted the edit.
+            is_moved = ".conflict-" in path.rpartition("/")[0] or (
+                target[path] is None and any(".conflict-" in each for each in target if each.startswith(path))
+            )
+            assert is_local_work or is_moved, f"{path} is left over"
+
+
+def _remove(path: Path) -> None:
+    if path.is_dir():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
+
+
+def play_history(seed: int) -> None:
+    """Play the history of a seed in a temporary directory. Raises AssertionError."""
+    with tempfile.TemporaryDirectory() as root:
+        try:
+            FolderHistory(seed, Path(root)).play()
+        except Exception as error:
+            command = f"from tests.nodes.folders.histories import play_history; play_history({seed})"
+            raise AssertionError(f"To reproduce: python -c '{command}'") from error
