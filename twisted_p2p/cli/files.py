@@ -298,7 +298,7 @@ def _parse_file_argument(text: str) -> Any:
 
 
 def _resolve_file(file_info: Any, peer: ControlClient, needs_name: bool) -> Any:
-    """Resolve an id, id prefix or name against the files that the peer knows, or return None. Raises RequestRejected."""
+    """Resolve an id, id prefix or name among the peer's known files, or return None. Raises RequestRejected."""
     if not isinstance(file_info, str):
         return file_info
     digits = file_info.lower()

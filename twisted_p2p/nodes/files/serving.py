@@ -315,7 +315,7 @@ class FileServer:
             return self._dial(direct.origin)
         if part is None:
             reply: dict[str, Any] = {"size": offer.manifest.size, "held": offer.held.bit_count()}
-            if request.get(INDEX) is True:
+            if request.get(INDEX) is True and offer.manifest.id in self.offers:
                 reply[INDEX] = encode_index(self.offers, offer.manifest.id)
             return reply | ({MORE: more} if more else {})
         if part not in (LIST, HELD) and self._is_busy():

@@ -95,7 +95,7 @@ class FolderFetch:
             transfer = FolderTransfer(self.files, self.offers, update, file, holders, options.timeout, self.progress)
             present = await disks.submit_steps(queue, update.finish(version, await transfer.run()))
         finally:
-            # After a cancellation, this runs behind the operation in progress, and before the next fetch to this target.
+            # After a cancellation, this runs behind the operation in progress, and before the next fetch here.
             closed = disks.submit(queue, state.close).addErrback(lambda _: None)
         await closed
         if not update.missing:

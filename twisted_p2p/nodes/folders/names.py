@@ -93,7 +93,7 @@ class FolderNames:
                 wanted = attrs.evolve(wanted, publisher=current.publisher)
             if newer_than is None and state is PollState.FINISHED:
                 raise FileAbsent(
-                    f"No live peer has a folder named {wanted.name!r}. Check the name, and that its publisher is running."
+                    f"No live peer has a folder named {wanted.name!r}. Check the name, and that its publisher is up."
                 )
             if newer_than is None and timeout is not None and clock.seconds() - began >= timeout:
                 cause = "not all peers replied" if self.puller.members() else "no other peer is connected"

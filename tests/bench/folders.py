@@ -1,0 +1,189 @@
+"""Compares folder sharing with rsync over SSH on loopback: a first copy, an update, and ten times as many files.
+
+    python -m tests.bench.folders [--files 2000] [--rounds 3]
+
+It needs Linux, rsync, ssh and sshd. It starts its own sshd on a loopback port, with temporary keys. The two peers and
+the sshd are already running when a measurement starts. "commands" is `p2p share` plus `p2p fetch`, and includes two
+starts of Python; "API" sends the same two requests from this process. Each first copy includes hashing all files.
+CPU time is the total of all processes involved, and is less affected by other load than elapsed time.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import getpass
+import json
+import os
+import random
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from statistics import median
+
+from tests.bench.meters import machine
+from twisted_p2p.cli.client import ControlClient, PeerUnavailable
+from twisted_p2p.store.sharedfiles import CTIME_GRANULARITY_NS
+
+MEAN_SIZE = 22_000
+"""The mean size of a file in bytes. Sizes are distributed exponentially."""
+UPDATED_FILES = 5
+P2P = sys.executable, "-m", "twisted_p2p"
+Copy = Callable[[Path, Path], None]
+Timing = tuple[float, float]
+"""Elapsed seconds and CPU seconds."""
+
+
+def write_tree(root: Path, count: int) -> list[Path]:
+    """Create files with incompressible content, 20 per directory."""
+    rng, paths = random.Random(count), [root / f"{n // 400}" / f"{n // 20}" / f"file{n}" for n in range(count)]
+    for path in paths:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(rng.randbytes(1 + int(rng.expovariate(1 / MEAN_SIZE))))
+    return paths
+
+
+def run(*command: object) -> None:
+    """Run a command, and raise CalledProcessError if it fails."""
+    subprocess.run([*map(str, command)], check=True, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL)
+
+
+def free_port() -> int:
+    """Return a loopback port that is not in use."""
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return int(probe.getsockname()[1])
+
+
+def wait_until_up(probe: Callable[[], object]) -> None:
+    """Call `probe` until it returns a true value."""
+    for _ in range(600):
+        with contextlib.suppress(OSError, PeerUnavailable):
+            if probe():
+                return
+        time.sleep(0.1)
+    sys.exit("A server did not start within a minute.")
+
+
+class Servers:
+    """The sshd and the two peers."""
+
+    def __init__(self, root: Path, stack: contextlib.ExitStack) -> None:
+        self._root, self._stack, self._pids = root, stack, list[int]()
+        self._ssh = self._start_sshd()
+        self._ann, self._bob, port = ControlClient(root / "ann"), ControlClient(root / "bob"), free_port()
+        self._start(*P2P, "run", "--data-dir", root / "ann", "--port", port, "--genesis")
+        wait_until_up(lambda: self._ann.request("GET", "/api/peers"))
+        self._start(*P2P, "run", "--data-dir", root / "bob", "--port", free_port(), "--join", f"127.0.0.1:{port}")
+        wait_until_up(lambda: len(self._bob.request("GET", "/api/peers")) == 2)
+
+    def _start(self, *command: object) -> None:
+        quiet = subprocess.DEVNULL
+        process = self._stack.enter_context(subprocess.Popen([*map(str, command)], stdin=subprocess.PIPE, stdout=quiet, stderr=quiet))
+        self._stack.callback(process.terminate)
+        self._pids.append(process.pid)
+
+    def _start_sshd(self) -> str:
+        """Start the sshd, and return the ssh command that connects to it."""
+        root, port = self._root, free_port()
+        for name in ("host", "user"):
+            run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", root / name)
+        (root / "known").write_text(f"[127.0.0.1]:{port} {(root / 'host.pub').read_text()}")
+        (root / "sshd.conf").write_text(
+            f"ListenAddress 127.0.0.1:{port}\nHostKey {root}/host\nAuthorizedKeysFile {root}/user.pub\nPidFile none\n"
+            f"StrictModes no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nSetEnv HOME={root}\n"
+        )
+        if os.geteuid() == 0:
+            os.makedirs("/run/sshd", exist_ok=True)  # Debian's sshd needs it, and only its service creates it.
+        self._start(shutil.which("sshd") or "/usr/sbin/sshd", "-D", "-f", root / "sshd.conf")
+        wait_until_up(lambda: socket.create_connection(("127.0.0.1", port)).__exit__() is None)
+        return f"ssh -F none -p {port} -i {root}/user -oBatchMode=yes -oIdentitiesOnly=yes -oUserKnownHostsFile={root}/known"
+
+    def rsync(self, source: Path, target: Path) -> None:
+        """Copy with rsync."""
+        run("rsync", "-a", "--delete", "-e", self._ssh, f"{getpass.getuser()}@127.0.0.1:{source}/", target)
+
+    def commands(self, source: Path, target: Path) -> None:
+        """Copy with `p2p share` and `p2p fetch`."""
+        run(*P2P, "share", "--data-dir", self._ann.folder, source)
+        run(*P2P, "fetch", "--data-dir", self._bob.folder, "--delete", f"{source.name}/", target)
+
+    def api(self, source: Path, target: Path) -> None:
+        """Copy with the HTTP API."""
+        self._ann.request("POST", "/api/folders", {"path": str(source)}, server_timeout=120)
+        request = {"folder": source.name, "path": str(target), "delete": True}
+        *_, last = self._bob.events("/api/folder-fetches", request)
+        assert "error" not in json.loads(last), last
+
+    def forget_folders(self) -> None:
+        """Make both peers forget their folders, including the hash cache."""
+        for peer in (self._ann, self._bob):
+            for folder in peer.request("GET", "/api/folders"):
+                peer.request("DELETE", f"/api/folders?folder={folder['folder']}")
+
+    def cpu_seconds(self) -> float:
+        """Return the CPU time of this process, the servers, and their finished children."""
+        fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in self._pids]
+        return sum(os.times()[:4]) + sum(int(each) for row in fields for each in row[11:15]) / os.sysconf("SC_CLK_TCK")
+
+    def measure(self, copy: Copy, source: Path, target: Path) -> Timing:
+        """Time one copy, and check its result."""
+        cpu, began = self.cpu_seconds(), time.perf_counter()
+        copy(source, target)
+        elapsed = time.perf_counter() - began
+        time.sleep(0.05)  # The sshd must reap its child before that child's CPU time is counted.
+        timing = elapsed, self.cpu_seconds() - cpu
+        run("diff", "-r", "-x", ".p2p-sync", source, target)
+        return timing
+
+
+def measurements(root: Path, servers: Servers, files: int, rounds: int) -> Iterator[tuple[str, str, Timing]]:
+    """Yield the case, the tool and the timing of each measurement."""
+    small, large, rng = root / "small", root / "large", random.Random(0)
+    paths = write_tree(small, files)
+    write_tree(large, 10 * files)
+    os.sync()
+    # Files that changed within this time are hashed again by the next scan, which a real update rarely needs.
+    time.sleep(CTIME_GRANULARITY_NS / 1e9)
+    tools = {"rsync": servers.rsync, "commands": servers.commands, "API": servers.api}
+    for number in range(rounds):
+        for tool, copy in tools.items():
+            target = root / f"{tool}{number}"
+            yield "first", tool, servers.measure(copy, small, target)
+            for path in rng.sample(paths, UPDATED_FILES):
+                path.write_bytes(rng.randbytes(path.stat().st_size + 1))
+            yield "update", tool, servers.measure(copy, small, target)
+            servers.forget_folders()
+    for tool, copy in tools.items():
+        os.sync()
+        yield "large", tool, servers.measure(copy, large, root / tool)
+        servers.forget_folders()
+
+
+def main() -> None:
+    """Run the benchmark, and print a table."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--files", type=int, default=2000, help="the number of files [default: %(default)d]")
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions of the small cases [default: %(default)d]")
+    options, timings = parser.parse_args(), dict[tuple[str, str], list[Timing]]()
+    with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as stack:
+        for case, tool, timing in measurements(Path(root), Servers(Path(root), stack), options.files, options.rounds):
+            timings.setdefault((case, tool), []).append(timing)
+    medians = {key: [median(column) for column in zip(*rows, strict=True)] for key, rows in timings.items()}
+    titles = {
+        "first": f"{options.files:,} files ({options.files * MEAN_SIZE / 1e6:.0f} MB)",
+        "update": f"update of {UPDATED_FILES} files",
+        "large": f"{10 * options.files:,} files",
+    }
+    print(machine(), "\n\n| case | tool | elapsed | CPU | ratio of elapsed times |\n| --- | --- | --- | --- | --- |")
+    for (case, tool), (elapsed, cpu) in sorted(medians.items(), key=lambda item: [*titles].index(item[0][0])):
+        base, what = (("first", tool), f"{options.files:,} files") if case == "large" else ((case, "rsync"), "rsync")
+        print(f"| {titles[case]} | {tool} | {elapsed:.2f} s | {cpu:.2f} s | {elapsed / medians[base][0]:.1f} x {what} |")
+
+
+if __name__ == "__main__":
+    main()
