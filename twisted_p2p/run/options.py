@@ -10,9 +10,10 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any, NoReturn
 
+import attrs
 from twisted.python import usage
 
-from twisted_p2p.core.config import LAN
+from twisted_p2p.core.config import LAN, WAN, Config
 from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.hosts import PORT, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.invitation import is_invitation, read_invitation
@@ -20,6 +21,8 @@ from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.nodes.version import installed_version
+from twisted_p2p.run.application import EntryPoint
+from twisted_p2p.run.configfile import SETTING_OPTIONS, ConfigFile, read_config_file
 from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.invitationinput import read_join
@@ -41,8 +44,10 @@ _MIN_SIZE, _MAX_SIZE = 1 << 20, 1000 << 30
 _MIN_RATE = 1 << 14
 ACCESS_OPTIONS = ("network-key-file", "allow", "deny")
 """Options whose files `p2p reload` reads again."""
-SINGLE_USE_OPTIONS = (*ACCESS_OPTIONS, "events", "web-token-file", "web-folder")
+_FILE_OPTIONS = (*ACCESS_OPTIONS, "events", "web-token-file", "web-folder")
+SINGLE_USE_OPTIONS = (*_FILE_OPTIONS, "config", "app")
 """Options that must not be repeated. twistd would silently ignore the first occurrence."""
+_PROFILES = {"lan": LAN, "wan": WAN}
 _PIDFILE = "twistd.pid"  # twistd's own default
 
 
@@ -75,6 +80,14 @@ class Options(usage.Options):
         ["no-console", None, "Do not read lines from standard input or display messages."],
     ]
     optParameters = [
+        ["config", None, None, "TOML FILE whose keys are the names of these options. The command line overrides it."],
+        [
+            "app",
+            None,
+            None,
+            "MODULE:FUNCTION or FILE.py:FUNCTION to call with the Node before it joins. Implies --no-console.",
+        ],
+        ["profile", None, "lan", "Protocol timeouts: lan, or wan for peers that communicate over the Internet."],
         ["port", "p", None, "TCP port to listen on; 0 picks a free port. [default: 5050 with --genesis, else 0]"],
         ["interface", None, "127.0.0.1", "Local address to listen on."],
         [
@@ -156,7 +169,7 @@ class Options(usage.Options):
         ["web-folder", None, None, "DIR with your own web pages, which --web serves at /own/."],
     ]
     compData = usage.Completions(
-        optActions={name: usage.CompleteFiles() for name in ("events", "web-token-file", *ACCESS_OPTIONS)}
+        optActions={name: usage.CompleteFiles() for name in ("config", "events", "web-token-file", *ACCESS_OPTIONS)}
         | {name: usage.CompleteDirs() for name in ("data-dir", "web-folder")}
     )
 
@@ -169,7 +182,9 @@ class Options(usage.Options):
         self.warnings: list[str] = []
         """Describes options that are accepted, but may not do what the user expects."""
         self._given: Collection[str] = ()
-        """The names of the options on the command line."""
+        """The long names of the options on the command line or in the configuration file."""
+        self._file = ConfigFile()
+        """The part of the configuration file that the command line does not override."""
 
     def opt_begin(self) -> None:
         """Alias of --genesis."""
@@ -221,7 +236,8 @@ class Options(usage.Options):
                 self._given = check_arguments(words, self._known, SINGLE_USE_OPTIONS)
             usage.Options.parseOptions(self, words)
         except usage.UsageError as error:
-            message = redact(str(error), words)
+            in_file = [word for name, values in self._file.options.items() for word in (f"--{name}", *values)]
+            message = self._locate(redact(str(error), [*words, *in_file]))
         else:
             for warning in self.warnings:
                 print(f"p2p: warning: {sanitise_text(warning)}", file=sys.stderr)
@@ -231,6 +247,19 @@ class Options(usage.Options):
             raise usage.UsageError(message)
         program = os.path.basename(sys.argv[0])
         sys.exit(f"{program} p2p: {message} (Options: {program} p2p --help)")
+
+    def _locate(self, message: str) -> str:
+        """If an error is about an option from the configuration file, name the file and the key instead."""
+        option = re.match("--([a-z-]+)", message)
+        if option is None or option[1] not in self._file.options:
+            return message
+        return f"{sanitise_text(self['config'])}: {message.removeprefix('--')}"
+
+    @property
+    def protocol(self) -> Config:
+        """The protocol settings: the profile, as modified by the configuration file and the options."""
+        settings = self._file.protocol | {setting: self[option] for setting, option in SETTING_OPTIONS.items()}
+        return attrs.evolve(_PROFILES[self["profile"]], **settings)
 
     @property
     def _known(self) -> KnownOptions:
@@ -244,6 +273,12 @@ class Options(usage.Options):
             )
 
     def postOptions(self) -> None:
+        if self["config"] is not None:
+            self._apply_config_file()
+        self._read_application()
+        if self["profile"].lower() not in _PROFILES:
+            raise usage.UsageError(f"--profile: {sanitise_text(self['profile'])!r} is neither lan nor wan.")
+        self["profile"] = self["profile"].lower()
         with _as_usage_error("--port"):
             default = PORT if self["genesis"] else 0
             self["port"] = default if self["port"] is None else read_port(self["port"], least=0)
@@ -272,11 +307,52 @@ class Options(usage.Options):
         for name in ("web-token-file", "web-folder", "web-origin"):
             if self[name] and self["web"] is None:
                 raise usage.UsageError(f"--{name} requires --web [HOST:]PORT.")
-        for name in ("events", "web-token-file", "web-folder", *ACCESS_OPTIONS):
+        for name in _FILE_OPTIONS:
             if self[name] is not None and (name, self[name]) != ("events", STDOUT):
                 self[name] = _parse_path(name, self[name])
         if self.parent is not None:
             self._adjust_parent_options(self.parent)
+
+    def _apply_config_file(self) -> None:
+        """Set the options that the configuration file has and the command line does not override."""
+        path = self["config"] = _parse_path("config", self["config"])
+        with _as_usage_error(sanitise_text(path)):
+            self._file = read_config_file(path, self._known, ("data-dir", *_FILE_OPTIONS))
+        self.warnings += self._file.warnings
+        options = self._file.options
+        # Metadata is overridden name by name.
+        about = [text for text in options.pop("about", ()) if text.partition("=")[0] not in self["about"]]
+        for name in self._overridden():
+            options.pop(name, None)
+        if about:
+            options["about"] = about
+        self._given = {*self._given, *options}
+        handlers = {"join": self.opt_join, "about": self.opt_about, "web-origin": self.opt_web_origin}
+        for name, values in options.items():
+            if name in handlers:
+                for value in values:
+                    handlers[name](value)
+            else:
+                self[name] = values[0] if values else 1
+
+    def _overridden(self) -> Iterator[str]:
+        """Yield the names of the options that the command line sets or contradicts."""
+        yield from self._given
+        if self["port"] is not None:  # it may have been given as -p
+            yield "port"
+        if self["ephemeral"] or self["data-dir"] is not None:
+            yield from ("ephemeral", "data-dir")
+        with _as_usage_error("--interface"):
+            if "interface" in self._given and is_local(read_host(self["interface"])):
+                yield "lan"
+
+    def _read_application(self) -> None:
+        if self["app"] is not None:
+            folder = os.path.dirname(self["config"]) if "app" in self._file.options else os.curdir
+            with _as_usage_error("--app"):
+                _reject_secret(self["app"])
+                self["app"] = EntryPoint.parse(self["app"], folder)
+            self["no-console"] = 1
 
     def _choose_data_dir(self) -> None:
         """Set the option `data-dir` to an absolute path, or to None if the peer stores nothing on disk."""

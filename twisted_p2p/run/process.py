@@ -10,14 +10,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NoReturn, TextIO
 
-import attrs
 from twisted.application.service import Service
 from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.config import LAN
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.errors import (
     AccessError,
@@ -33,6 +31,7 @@ from twisted_p2p.net.clocks import make_monotonic, wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import short_name
 from twisted_p2p.nodes.usertext import explain_join_failure
+from twisted_p2p.run.application import ApplicationError, HostedApplication
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 from twisted_p2p.run.eventsfile import BOOKMARK_FILE
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, LineWriter
@@ -74,7 +73,7 @@ class CannotStart(SystemExit, Exception):
 
 
 class PeerProcess(Service):
-    """A node together with its console, events file, control socket, web page and signal handlers.
+    """A node together with its application, console, events file, control socket, web page and signal handlers.
 
     Attributes:
         findings: The source of the warnings that `p2p status` shows.
@@ -92,9 +91,10 @@ class PeerProcess(Service):
         stderr: TextIO | None = None,
         control: ControlSocket | None = None,
         page: WebPage | None = None,
+        application: HostedApplication | None = None,
     ) -> None:
         self.node = node
-        self._control, self._page = control, page
+        self._control, self._page, self._application = control, page, application
         self._stderr = stderr
         self.greet = banner
         """Returns the start-up lines for the log or the terminal."""
@@ -129,6 +129,9 @@ class PeerProcess(Service):
                 self._events.open()
             if self._page is not None:
                 self._page.start()
+            if self._application is not None:
+                self.node.privilegedStartService()
+                self._application.start(self.node)
             self.node.startService()
         try:
             self.node.reopen_dictionaries()
@@ -170,6 +173,8 @@ class PeerProcess(Service):
         if self._console is not None:
             self._console.stop_reading()
         self._nat_status.stop()
+        if self._application is not None:
+            await self._application.stop()
         await self.node.stopService()
         if self._console is not None:
             self._console.close()
@@ -228,7 +233,7 @@ class PeerProcess(Service):
     def _exit_on_error(self) -> Iterator[None]:
         try:
             yield
-        except (CannotListen, JoinError, LogError) as error:
+        except (ApplicationError, CannotListen, JoinError, LogError) as error:
             self._exit(str(error))
         except OSError as error:
             self._exit(f"Cannot write events to {error.filename or 'standard output'}: {error.strerror}.")
@@ -268,6 +273,7 @@ def makeService(options: Options) -> PeerProcess:
 
     clock: Any = reactor
     make_monotonic(clock)
+    application = _load_application(options)
     if options["map-port"]:
         options["interface"] = interface_for_port_mapping(options["interface"])
     node = _make_node(
@@ -281,12 +287,7 @@ def makeService(options: Options) -> PeerProcess:
         genesis=bool(options["genesis"]),
         join=options["join"],
         network=options["network"],
-        config=attrs.evolve(
-            LAN,
-            max_known=options["max-known"],
-            retention_bytes=options["retention"],
-            relay_rate=options["relay-rate"],
-        ),
+        config=options.protocol,
         data_dir=options["data-dir"],
         synchronous=options["synchronous"],
         history=options["history"],
@@ -303,7 +304,7 @@ def makeService(options: Options) -> PeerProcess:
         events = EventsWriter(node, clock, options["events"], resume=data_path is not None, bookmark=bookmark)
     console = None
     if not (options["no-console"] or options["events"] == STDOUT or options.is_daemon):
-        console = _make_console(node, clock)
+        console = _make_console(node, clock, options.protocol.message_max)
     data_dir = None if options["data-dir"] is None else Path(options["data-dir"])
     overview = NodeOverview(node, wall_clock_of(clock), data_dir)
     node.on_direct(overview.inbox)
@@ -315,9 +316,17 @@ def makeService(options: Options) -> PeerProcess:
     if page is not None:
         overview.set_page_url(lambda: page.address + page.token_fragment)
     control = ControlSocket(clock, owner)
-    process = PeerProcess(node, clock, options, console, events, sys.__stderr__, control, page)
+    process = PeerProcess(node, clock, options, console, events, sys.__stderr__, control, page, application)
     process.findings = overview.findings
     return process
+
+
+def _load_application(options: Options) -> HostedApplication | None:
+    """Import the function that --app names, if any. On failure, print the error and exit."""
+    try:
+        return None if options["app"] is None else HostedApplication(options["app"].load())
+    except ApplicationError as error:
+        sys.exit(f"p2p: {error}")
 
 
 def _make_node(options: Options, clock: Any, **settings: Any) -> Node:
@@ -365,7 +374,7 @@ def _make_name_lookup(node: Node) -> Callable[[str], str]:
     return lambda peer: short_name(peer, node.about(peer).get("nick", ""))
 
 
-def _make_console(node: Node, clock: Any) -> Console:
+def _make_console(node: Node, clock: Any, message_max: int) -> Console:
     """Create a console on standard input and output, where they are open.
 
     twistd redirects `sys.stdout` to its log, so this uses the original streams.
@@ -376,4 +385,4 @@ def _make_console(node: Node, clock: Any) -> Console:
         output = LineWriter(stdout.fileno(), "standard output")
         style = ConsoleStyle.of(stdout.fileno(), stdout.encoding, os.environ, _make_name_lookup(node))
     source = None if stdin is None else StdinReader(clock, stdin.fileno())
-    return Console(node, clock, source, output, style, LAN.message_max)
+    return Console(node, clock, source, output, style, message_max)

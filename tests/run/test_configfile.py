@@ -1,0 +1,118 @@
+"""Tests for `--config`."""
+
+import codecs
+import contextlib
+import io
+import os
+from pathlib import Path
+
+import attrs
+from twisted.python.usage import UsageError
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.run.test_options import parsed
+from tests.systems import posix_only
+from twisted_p2p.core.config import LAN, WAN
+from twisted_p2p.core.invitation import Invitation
+from twisted_p2p.run.application import EntryPoint
+from twisted_p2p.run.options import Options
+
+
+class ConfigFileTests(SynchronousTestCase):
+    """The file sets the same options as the command line."""
+
+    def setUp(self) -> None:
+        self.folder = Path(self.mktemp()).absolute()
+        self.folder.mkdir()
+        self.file = self.folder / "peer.toml"
+
+    def read(self, text: str, *arguments: str) -> Options:
+        self.file.write_text(text, encoding="utf-8")
+        return parsed("--config", str(self.file), *arguments)
+
+    def error(self, text: str, *arguments: str) -> str:
+        return str(self.assertRaises(UsageError, self.read, text, *arguments))
+
+    def test_keys_have_the_same_effect_as_options(self) -> None:
+        options = self.read(
+            'genesis = true\nplaintext = false\nephemeral = true\nport = 7\nretention = "16M"\nweb = 8080\n'
+            'join = ["a:1", "b:2"]\nweb-origin = "http://localhost:3000"\nhistory = 10\n[about]\nnick = "zoë"'
+        )
+        words = "-g --ephemeral -p 7 --retention 16M --web 8080 --join a:1 --join b:2 --history 10 --about nick=zoë"
+        expected = parsed(*words.split(), "--web-origin", "http://localhost:3000")
+        self.assertEqual({**options, "config": None}, {**expected})
+
+    def test_command_line_overrides_the_file(self) -> None:
+        text = 'port = 7\nnetwork = "a"\njoin = "a:1"\nlan = true\ndata-dir = "d"\nabout = {nick = "a", room = "1"}'
+        words = "-p 8 --network p2p --join b:2 --about nick=b --ephemeral --interface 127.0.0.1"
+        expected = parsed(*words.split(), "--about", "room=1")
+        self.assertEqual({**self.read(text, *words.split()), "config": None}, {**expected})
+        self.assertEqual(self.read("ephemeral = true", "--data-dir", "d")["data-dir"], os.path.abspath("d"))
+
+    def test_relative_paths_start_at_the_file_and_options_at_the_working_directory(self) -> None:
+        options = self.read('data-dir = "d"\nallow = "~/a"\nevents = "-"\napp = "coin:setup"', "--deny", "deny")
+        self.assertEqual(options["data-dir"], str(self.folder / "d"))
+        self.assertEqual(options["allow"], str(Path.home() / "a"))
+        self.assertEqual(options["events"], "-")
+        self.assertEqual(options["app"], EntryPoint(str(self.folder), "coin", "setup"))
+        self.assertEqual(options["deny"], os.path.abspath("deny"))
+        self.assertEqual(self.read('app = "a:b"', "--app", "c:d")["app"].folder, os.getcwd())
+
+    def test_protocol_settings_modify_the_profile(self) -> None:
+        options = self.read('profile = "WAN"\nretention = "1M"\n[protocol]\nretention_age = 60')
+        self.assertEqual(options.protocol, attrs.evolve(WAN, retention_age=60, retention_bytes=1 << 20))
+        self.assertEqual(self.read("").protocol, LAN)
+
+    def test_bom_crlf_and_utf16_are_accepted(self) -> None:
+        text = '# peer\r\nnetwork = "a"\r\n'
+        for data in (codecs.BOM_UTF8 + text.encode(), text.encode("utf-16")):
+            self.file.write_bytes(data)
+            self.assertEqual(parsed("--config", str(self.file))["network"], "a")
+
+    def test_error_names_the_file_the_key_and_the_remedy(self) -> None:
+        for text, expected in {
+            "prot = 1": "Unknown key 'prot'. Did you mean port?",
+            'data_dir = "d"': "Did you mean data-dir?",
+            'config = "other"': "Unknown key 'config'.",
+            "help = true": "Unknown key 'help'.",
+            "retention_age = 1": "Put retention_age below [protocol].",
+            "protocol = 1": "protocol must be a table",
+            "[protocol]\nping-intervall = 1": "Did you mean ping_interval?",
+            "[protocol]\nport = 1": "Set port above the first table.",
+            "[protocol]\nretention_bytes = 1": "Set retention above the first table.",
+            '[protocol]\nlinger = "1"': "[protocol] linger must be a number",
+            "[protocol]\nlinger = -1": "[protocol] linger must be 0 or greater",
+            'lan = "yes"': "lan must be true or false",
+            "port = true": "port must be a string or a whole number.",
+            "port = [1]": "port must be a string or a whole number.",
+            "port = 70000": "peer.toml: port: ",
+            'join = ["a:b"]': "peer.toml: join: ",
+            'profile = "moon"': "profile: 'moon' is neither lan nor wan.",
+            'data-dir = ""': "data-dir: the path is empty",
+            'about = "ann"': "about must be a table",
+            "\nretention = 16M": "line 2",
+        }.items():
+            message = self.error(text)
+            self.assertIn(expected, message)
+            self.assertTrue(message.startswith(f"{self.file}: "), message)
+
+    def test_error_in_an_overriding_option_names_the_option(self) -> None:
+        self.assertTrue(self.error("port = 1", "--port", "x").startswith("--port: "))
+
+    def test_missing_file_is_an_error(self) -> None:
+        self.assertIn("Cannot read", str(self.assertRaises(UsageError, parsed, "--config", str(self.file))))
+
+    def test_misplaced_invitation_is_not_shown(self) -> None:
+        secret = "p2p:" + "abcdefghijklmnopqrstuvwxyz234567" * 2
+        for key in ("port", "network", "profile", "app", "join", "lan"):
+            self.assertNotIn("abcdefgh", self.error(f'{key} = "{secret}"'))
+
+    @posix_only("file modes")
+    def test_invitation_that_other_users_can_read_causes_a_warning(self) -> None:
+        invitation = Invitation([("192.0.2.7", 1)], key=b"a" * 32).line()
+        self.file.touch()
+        for mode, is_warned in ((0o644, True), (0o600, False)):
+            self.file.chmod(mode)
+            with contextlib.redirect_stderr(io.StringIO()) as stderr:
+                self.read(f'join = "{invitation}"')
+            self.assertEqual("Other users can read the invitation" in stderr.getvalue(), is_warned)

@@ -1,0 +1,146 @@
+"""Reads the TOML file of `--config`, whose keys are the names of the command-line options."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import sys
+from collections.abc import Collection, Iterable
+from typing import Any
+
+import attrs
+
+from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.invitation import is_invitation
+from twisted_p2p.run.eventswriter import STDOUT
+from twisted_p2p.run.optionhints import KnownOptions
+from twisted_p2p.store.permissions import permission_advice
+from twisted_p2p.store.textinput import decode_text
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib
+
+MAX_FILE_BYTES = 1 << 20
+PROTOCOL_TABLE = "protocol"
+SETTING_OPTIONS = {"max_known": "max-known", "retention_bytes": "retention", "relay_rate": "relay-rate"}
+"""The protocol settings that have an option of their own, with its name."""
+_COMMAND_LINE_ONLY = ("config", "help", "version", "begin")
+_LIST_OPTIONS = ("join", "web-origin")
+_SETTINGS = tuple(attrs.fields_dict(Config))
+
+
+@attrs.define(repr=False)
+class ConfigFile:
+    """The contents of a configuration file. The option parser still has to validate the values of the options.
+
+    Attributes:
+        options: For each option, its values as they would appear on the command line. A flag has none.
+        protocol: The validated protocol settings, by the field names of `Config`.
+    """
+
+    options: dict[str, list[str]] = attrs.field(factory=dict)
+    protocol: dict[str, Any] = attrs.field(factory=dict)
+    warnings: list[str] = attrs.field(factory=list)
+
+
+def read_config_file(path: str, known: KnownOptions, path_options: Collection[str]) -> ConfigFile:
+    """Read a configuration file.
+
+    Args:
+        path: The absolute path of the file.
+        path_options: The options whose values are paths. Relative ones start at the folder of the file.
+
+    Raises:
+        ValueError: The file cannot be read, or has an unknown key or a value of the wrong type.
+    """
+    table, advice = _load(path)
+    found = ConfigFile(protocol=_read_protocol(table.pop(PROTOCOL_TABLE, {}), known))
+    for key, value in table.items():
+        if key not in known.names or key in _COMMAND_LINE_ONLY:
+            raise ValueError(f"Unknown key {key!r}.{_suggest_option(key, known)}")
+        if key in known.flags:
+            if not isinstance(value, bool):
+                raise ValueError(f"{key} must be true or false, without quotes.")
+            if value:
+                found.options[key] = []
+        else:
+            words = _read_words(key, value)
+            found.options[key] = [_from_folder_of(path, key, word) for word in words] if key in path_options else words
+    if advice and any(is_invitation(word) for word in found.options.get("join", ())):
+        found.warnings.append(f"Other users can read the invitation in {path}: {advice}")
+    return found
+
+
+def _load(path: str) -> tuple[dict[str, Any], str]:
+    """Return the top-level table, and advice if other users can read the file."""
+    try:
+        with open(path, "rb") as file:
+            data, advice = file.read(MAX_FILE_BYTES + 1), permission_advice(file.fileno(), path)
+    except OSError as error:
+        raise ValueError(f"Cannot read the configuration file: {error.strerror}.") from None
+    if len(data) > MAX_FILE_BYTES:
+        raise ValueError(f"The file is larger than {MAX_FILE_BYTES} bytes, so it is not a configuration file.")
+    try:
+        return tomllib.loads(decode_text(data)), advice
+    except RecursionError:
+        raise ValueError("Invalid TOML: the values are nested too deeply.") from None
+    except tomllib.TOMLDecodeError as error:
+        raise ValueError(
+            f'Invalid TOML: {error}. Write text in quotes, as in retention = "16M", and Windows paths in single quotes.'
+        ) from None
+
+
+def _read_words(key: str, value: object) -> list[str]:
+    """Convert the value of an option to command-line arguments. Errors do not quote it, because it may be secret."""
+    if key == "about":
+        if not isinstance(value, dict) or not all(isinstance(text, str) for text in value.values()):
+            raise ValueError('about must be a table of strings, such as about = { nick = "ann" }.')
+        if any("=" in name for name in value):
+            raise ValueError("about: a name cannot contain '='.")
+        return [f"{name}={text}" for name, text in value.items()]
+    values = value if key in _LIST_OPTIONS and isinstance(value, list) else [value]
+    if not all(type(each) in (str, int) for each in values):
+        expected = "a string or a list of strings" if key in _LIST_OPTIONS else "a string or a whole number"
+        raise ValueError(f"{key} must be {expected}.")
+    return [str(each) for each in values]
+
+
+def _from_folder_of(path: str, key: str, word: str) -> str:
+    if not word or word.startswith("~") or (key, word) == ("events", STDOUT):
+        return word
+    return os.path.join(os.path.dirname(path), word)
+
+
+def _read_protocol(table: object, known: KnownOptions) -> dict[str, Any]:
+    if not isinstance(table, dict):
+        raise ValueError(f"{PROTOCOL_TABLE} must be a table: write [{PROTOCOL_TABLE}] above the protocol settings.")
+    for key in table:
+        # In TOML, every key below a table's header belongs to that table.
+        if (option := SETTING_OPTIONS.get(key, key)) in known.names:
+            raise ValueError(f"[{PROTOCOL_TABLE}] cannot contain {key}. Set {option} above the first table.")
+        if key not in _SETTINGS:
+            near = _nearest(key.replace("-", "_"), _SETTINGS)
+            advice = f"Did you mean {near}?" if near else "docs/reference/configuration.md lists the settings."
+            raise ValueError(f"Unknown key {key!r} in [{PROTOCOL_TABLE}]. {advice}")
+    try:
+        attrs.evolve(LAN, **table)
+    except (TypeError, ValueError) as error:
+        raise ValueError(f"[{PROTOCOL_TABLE}] {error}") from None
+    return table
+
+
+def _suggest_option(key: str, known: KnownOptions) -> str:
+    setting = key.replace("-", "_")
+    if setting in SETTING_OPTIONS:
+        return f" Did you mean {SETTING_OPTIONS[setting]}?"
+    if setting in _SETTINGS:
+        return f" Put {setting} below [{PROTOCOL_TABLE}]."
+    names = [PROTOCOL_TABLE, *(name for name in known.names if name not in _COMMAND_LINE_ONLY)]
+    near = _nearest(key.replace("_", "-"), names)
+    return f" Did you mean {near}?" if near else " The keys are the option names, without the leading hyphens."
+
+
+def _nearest(key: str, names: Iterable[str]) -> str:
+    return "".join(difflib.get_close_matches(key.lower(), names, n=1, cutoff=0.7))
