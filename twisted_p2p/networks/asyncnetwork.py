@@ -17,6 +17,7 @@ from twisted_p2p.networks.loopcaller import AT_ONCE as AT_ONCE  # re-exported fo
 from twisted_p2p.networks.loopcaller import LoopCaller
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
 from twisted_p2p.networks.page import page_server
+from twisted_p2p.networks.replystreams import AsyncReplyStream
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
 from twisted_p2p.nodes.arguments import (
     check_callback,
@@ -26,6 +27,7 @@ from twisted_p2p.nodes.arguments import (
     read_topic_filter,
 )
 from twisted_p2p.nodes.files.progress import parse_receipt_id
+from twisted_p2p.nodes.topics import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
@@ -192,16 +194,27 @@ class AsyncNetwork(NetworkBase):
         """
         return await outcome(self.__node_thread().call_async(lambda node: node.ask(peer, value, topic, timeout)))
 
+    def ask_stream(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> AsyncReplyStream:
+        """Send a request to one peer, and iterate over its streamed reply with `async for`. See `Network.ask_stream`.
+
+        Cancelling a wait closes the stream, and so does the end of an `async with` block.
+        """
+        node_thread = self.__node_thread()
+        # This waits only until the reactor thread has encoded `value`, which the caller may then change.
+        opened, _ = node_thread.call_sync(lambda node: node.ask_stream(peer, value, topic, timeout))
+        return AsyncReplyStream(node_thread, opened.result())
+
     async def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
         """Send a request to all peers, and return the responses by peer id (scatter-gather). See `Network.ask_all`."""
         return await outcome(self.__node_thread().call_async(lambda node: node.ask_all(value, topic, timeout)))
 
-    def on_direct(self, callback: Callable[[Direct], Any], topic: str | None = None) -> None:
+    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None) -> None:
         """Register `callback` as the handler for direct messages and RPC requests.
 
         The handler runs in the event loop, and may be a coroutine function. Requests are handled concurrently, whereas
         direct messages from the same peer are handled in order. If the requesting peer cancels its request, the
-        coroutine is cancelled. See `Network.on_direct` for the rest.
+        coroutine is cancelled. The iterator of a streamed reply also runs in the event loop, and may be asynchronous.
+        See `Network.on_direct` for the rest.
         """
         check_callback("on_direct", callback, may_wait=True)
         self.__peer.callbacks.set_handler(callback, read_topic_filter(topic))
@@ -270,7 +283,7 @@ class AsyncNetwork(NetworkBase):
         return await outcome(open_dictionary(self.__node_thread(), name, AsyncDictionary))
 
     def messages(
-        self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: str | None = None
+        self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: Topics = None
     ) -> AsyncMessages:
         """Iterate over the messages and gaps in the log after a cursor, and then over new ones as they arrive.
 
@@ -294,7 +307,7 @@ class AsyncNetwork(NetworkBase):
         self,
         own: bool = False,
         timeout: float | None = None,
-        topic: str | None = None,
+        topic: Topics = None,
         progress: Callable[[HistoryProgress], object] | None = None,
     ) -> AsyncMessages:
         """Iterate over the network's whole history: from an archive, then from the log, then new messages.

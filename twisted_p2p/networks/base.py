@@ -8,6 +8,7 @@ from typing import Any
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
 from twisted_p2p.nodes.subscriptions import EventSubscriptions
+from twisted_p2p.nodes.topics import TopicFilter
 
 
 class NetworkBase(EventSubscriptions):
@@ -19,7 +20,7 @@ class NetworkBase(EventSubscriptions):
     """
 
     def __init__(self, peer: ThreadedPeer, may_wait: bool = False, on_added: Callable[[], object] = bool) -> None:
-        def add(kind: type, callback: Callable[[Any], object], topic: str | None) -> None:
+        def add(kind: type, callback: Callable[[Any], object], topic: TopicFilter) -> None:
             peer.add_callback(kind, callback, topic)
             on_added()
 

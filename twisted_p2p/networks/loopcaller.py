@@ -18,6 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
+from twisted_p2p.networks.replyproducers import produce_in_loop
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
@@ -277,7 +278,7 @@ class LoopCaller:
         if request.callback.is_removed:
             raise AskError(NO_HANDLER)
         answer = request.callback.function(request.direct)
-        return await answer if inspect.isawaitable(answer) else answer
+        return produce_in_loop(await answer if inspect.isawaitable(answer) else answer)
 
     def _on_handler_done(self, request: _LoopRequest, task: asyncio.Task[Any]) -> None:
         result: Any

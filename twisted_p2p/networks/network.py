@@ -13,6 +13,7 @@ from twisted_p2p.net.afterfork import check_for_fork
 from twisted_p2p.networks.base import NetworkBase
 from twisted_p2p.networks.iterators import Messages, ThreadSafeReader
 from twisted_p2p.networks.page import page_server
+from twisted_p2p.networks.replystreams import BlockingReplyStream
 from twisted_p2p.networks.threadcaller import ThreadCaller
 from twisted_p2p.networks.threadedpeer import ThreadedPeer, running
 from twisted_p2p.networks.waiting import follow, outcome
@@ -25,6 +26,7 @@ from twisted_p2p.nodes.arguments import (
 )
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.progress import parse_receipt_id
+from twisted_p2p.nodes.topics import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
@@ -50,7 +52,8 @@ class Network(NetworkBase):
 
     - Bootstrap and discovery: `Network.join_network`, `Network.invite`
     - Pub/sub: `Network.broadcast`, `Network.on_message`, `Network.messages`, `Network.who_has`
-    - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_all`, `Network.on_direct`
+    - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_stream`, `Network.ask_all`,
+      `Network.on_direct`
     - Replicated key-value store (CRDT): `Network.dictionary`
     - File sharing: `Network.share`, `Network.fetch`
 
@@ -359,6 +362,32 @@ class Network(NetworkBase):
         """
         return outcome(self.__peer.current().call_async(lambda node: node.ask(peer, value, topic, timeout)))
 
+    def ask_stream(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> BlockingReplyStream:
+        """Send a request to one peer, and iterate over the items of the iterator that its `on_direct` handler returns.
+
+            for block in peer.ask_stream(other, height, topic="chain"):
+                ...
+
+        Each item is a JSON value of up to 256 KiB, and their number is unlimited. The handler's iterator runs at most
+        two pages of 256 KiB ahead of your loop. If the handler returns any other value, that is the only item.
+
+        The loop ends normally only after the last item; a broken stream raises. To cancel the stream, call the
+        iterator's `close`, use it in a `with` statement, or drop it. The other peer closes a stream for which it gets
+        no page request for five minutes.
+
+        Args:
+            timeout: the longest wait for one item, in seconds; None means no limit.
+
+        Raises:
+            NoAnswer: the timeout has passed.
+            AskError: as for `ask`; or the peer has closed the stream, does not support streams, or has reached its
+                limit of 16 open streams per caller or 128 in total.
+            PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
+        """
+        node_thread = self.__peer.current()
+        stream = outcome(node_thread.call_sync(lambda node: node.ask_stream(peer, value, topic, timeout)))
+        return BlockingReplyStream(node_thread, stream)
+
     def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
         """Send a request to all peers, and return their `on_direct` responses as {peer id: response} (scatter-gather).
 
@@ -374,19 +403,20 @@ class Network(NetworkBase):
         """
         return outcome(self.__peer.current().call_async(lambda node: node.ask_all(value, topic, timeout)))
 
-    def on_direct(self, callback: Callable[[Direct], Any], topic: str | None = None) -> None:
+    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None) -> None:
         """Register `callback` as the handler for direct messages (`send`) and RPC requests (`ask`, `ask_all`).
 
         The handler receives a `Direct`, and its return value, which can be any JSON value, is the response. To send an
-        error response, raise AskError with a message.
+        error response, raise AskError with a message. To stream a reply of any length to `ask_stream`, return an
+        iterator, such as a generator. It runs in a thread of its own, and is closed when the stream ends.
 
         Requests from one peer on one topic are handled in order, and all other requests concurrently. Up to 64 handlers
         run at once, each in its own thread, and up to 8 of them for the same peer. A handler may therefore send
         requests itself.
 
         Args:
-            topic: the topic to handle; None means every topic that has no handler of its own. A new handler for a topic
-                replaces the previous one. Topics that begin with "p2p" are reserved.
+            topic: the topic or list of topics to handle; None means every topic that has no handler of its own. A new
+                handler for a topic replaces the previous one. Topics that begin with "p2p" are reserved.
 
         Raises:
             TypeError, ValueError: `callback` is not a function, or the topic is invalid.
@@ -526,7 +556,7 @@ class Network(NetworkBase):
         )
 
     def messages(
-        self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: str | None = None
+        self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: Topics = None
     ) -> Iterator[Item]:
         """Iterate over the messages and gaps in the log after a cursor, and then over new ones as they arrive.
 
@@ -547,7 +577,7 @@ class Network(NetworkBase):
                 None at the next message to arrive.
             own: include this peer's own messages.
             timeout: seconds without an item after which the iteration ends; None means no limit.
-            topic: return only the messages on this topic, and all gaps; None means all topics.
+            topic: return only the messages on this topic or list of topics, and all gaps; None means all topics.
 
         Raises:
             TypeError, ValueError: an argument is invalid.
@@ -564,7 +594,7 @@ class Network(NetworkBase):
         self,
         own: bool = False,
         timeout: float | None = None,
-        topic: str | None = None,
+        topic: Topics = None,
         progress: Callable[[HistoryProgress], object] | None = None,
     ) -> Iterator[Item]:
         """Iterate over the network's whole history: from an archive, then from the log, then new messages.
@@ -580,7 +610,7 @@ class Network(NetworkBase):
             own: include this peer's own messages.
             timeout: seconds without an item after which the iteration ends, once the archive has been read; None means
                 no limit.
-            topic: return only the messages on this topic, and all gaps; None means all topics.
+            topic: return only the messages on this topic or list of topics, and all gaps; None means all topics.
             progress: called periodically in the calling thread with a `HistoryProgress`, while an archive is read.
 
         Raises:

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
+from twisted_p2p.networks.replyproducers import produce_in_thread
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
@@ -142,7 +143,7 @@ class ThreadCaller:
         try:
             if job.callback.is_removed:
                 raise AskError(NO_HANDLER)
-            result = job.callback.function(job.direct)
+            result = produce_in_thread(job.callback.function(job.direct))
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
         self._reactor.callFromThread(_settle, job.done, result)

@@ -18,6 +18,7 @@ from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
 from twisted_p2p.networks.standardlog import use_standard_log
 from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.topics import TopicFilter
 from twisted_p2p.settings import PeerSettings, Settings
 
 running: dict[ThreadedPeer, None] = {}
@@ -152,7 +153,7 @@ class ThreadedPeer:
         node_thread.check_thread()
         return node_thread
 
-    def add_callback(self, kind: type, function: Callable[[Any], object], topic: str | None = None) -> None:
+    def add_callback(self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None) -> None:
         """Add a callback as `CallbackRegistry.add` does, and deliver the messages that are held for it."""
         check_for_fork()
         self.callbacks.add(kind, function, topic)

@@ -7,8 +7,11 @@ import inspect
 import math
 import re
 import threading
+from collections.abc import Collection
 
 from twisted_p2p.core.wire import TOPIC_MAX
+from twisted_p2p.nodes.topics import TopicFilter
+from twisted_p2p.nodes.usertext import normalise_name
 
 DAYS_MAX = 3_650
 """The maximum validity of an invitation, in days."""
@@ -86,9 +89,13 @@ def read_topic(value: object) -> str:
     return topic
 
 
-def read_topic_filter(value: object) -> str | None:
-    """Validate a subscription's topic filter, where None means all topics. Raises TypeError, ValueError."""
-    return None if value is None else read_topic(value)
+def read_topic_filter(value: object) -> TopicFilter:
+    """Validate a topic filter: a topic, a collection of topics, or None for all. Raises TypeError, ValueError."""
+    if not isinstance(value, Collection) or isinstance(value, str | bytes):
+        return None if value is None else read_topic(value)
+    if len(value) == 0 or None in value:
+        raise ValueError("A list of topics must not be empty or contain None. Use topic=None for all topics.")
+    return frozenset(normalise_name(read_topic(each)) for each in value)
 
 
 def read_id(value: object) -> str:

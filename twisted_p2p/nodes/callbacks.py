@@ -12,7 +12,8 @@ from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.errors import AskError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message
-from twisted_p2p.nodes.usertext import is_same_name, normalise_name
+from twisted_p2p.nodes.topics import TopicFilter, matches_topic
+from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 _log = Logger()
@@ -37,14 +38,14 @@ class Callback:
     """
 
     function: Callable[[Any], Any]
-    topic: str | None = None
+    topic: TopicFilter = None
     is_removed: bool = False
     log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log))
 
     def wants(self, item: object) -> bool:
         """Return whether the callback is still registered, and its topic filter matches `item`."""
         return not self.is_removed and (
-            self.topic is None or (isinstance(item, Message) and is_same_name(self.topic, item.topic))
+            self.topic is None or (isinstance(item, Message) and matches_topic(self.topic, item.topic))
         )
 
 
@@ -56,16 +57,18 @@ class CallbackRegistry:
         self._handlers: dict[str | None, Callback] = {}
         """The `on_direct` handlers by topic. The key None holds the default handler."""
 
-    def add(self, kind: type, function: Callable[[Any], object], topic: str | None = None) -> None:
+    def add(self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None) -> Callback:
         """Register a function for all events of class `kind`, such as `Message` or `Gap`.
 
         Args:
-            topic: deliver only the messages on this topic; None means all topics.
+            topic: deliver only the messages on these topics; None means all topics.
         """
-        self._by_kind.setdefault(kind, []).append(Callback(function, topic))
+        callback = Callback(function, topic)
+        self._by_kind.setdefault(kind, []).append(callback)
+        return callback
 
-    def set_handler(self, function: Callable[[Any], Any], topic: str | None) -> None:
-        """Set the handler for direct messages and requests on a topic, replacing the previous handler.
+    def set_handler(self, function: Callable[[Any], Any], topic: TopicFilter) -> None:
+        """Set the handler for direct messages and requests on some topics, replacing the previous handler.
 
         Args:
             topic: None means every topic that has no handler of its own.
@@ -73,11 +76,15 @@ class CallbackRegistry:
         Raises:
             ValueError: the topic is reserved for the protocol.
         """
-        if topic is not None and topic.startswith(RESERVED_PREFIX):
-            raise ValueError(
-                f"The topic {topic!r} is reserved for the protocol. Choose a topic that does not begin with {RESERVED_PREFIX!r}."
-            )
-        self._handlers[None if topic is None else normalise_name(topic)] = Callback(function, topic)
+        topics = sorted(topic) if isinstance(topic, frozenset) else [topic]
+        for each in topics:
+            if each is not None and each.startswith(RESERVED_PREFIX):
+                raise ValueError(
+                    f"The topic {each!r} is reserved for the protocol. Choose a topic that does not begin with "
+                    f"{RESERVED_PREFIX!r}."
+                )
+        for each in topics:
+            self._handlers[None if each is None else normalise_name(each)] = Callback(function, each)
 
     def remove(self, function: Callable[[Any], Any]) -> bool:
         """Remove all registrations of a function, and return whether there were any."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -12,6 +13,7 @@ from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
+from twisted_p2p.nodes.asynchandlers import AsyncHandlers
 from twisted_p2p.nodes.callbacks import CallbackRegistry, call
 from twisted_p2p.nodes.catchingup import CatchingUp
 from twisted_p2p.nodes.contacts import Contacts
@@ -26,6 +28,9 @@ from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pendingqueries import PendingQueries
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import LogWaiters
+from twisted_p2p.nodes.replies.client import StreamClient
+from twisted_p2p.nodes.replies.server import StreamServer
+from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
 from twisted_p2p.nodes.topology import MAP_TOPIC, TopologyReporter
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
@@ -60,6 +65,14 @@ class NodeComponents:
         self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode, self.date, own)
+        # A simulated reactor has no threads.
+        call_soon = getattr(reactor, "callFromThread", None) or partial(shell.clock.callLater, 0)
+        self.stream_client = StreamClient(self.directs, self.encoder, shell.clock, self.check_running, call_soon)
+        self.stream_server = StreamServer(
+            shell.clock, self.directs.call_handler, self.encoder.encode, shell.core.config.message_max, call_soon
+        )
+        self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
+        self.async_handlers = AsyncHandlers(self.callbacks.call)
         self.inquiries = PendingQueries(shell, call)
         self.puller = Puller(shell, self.directs, self.inquiries)
         self.files = FileManager(shell, self.puller, call, self.serving)
@@ -108,6 +121,8 @@ class NodeComponents:
         # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
         self._is_stopping = True
         self.outbox.close()
+        self.async_handlers.end()
+        self.stream_server.end()
         self.contacts.end()
         self.files.end()
         self.puller.stop()
@@ -160,6 +175,7 @@ class NodeComponents:
         elif isinstance(event, Changed):
             self.directory.update(event)
         elif isinstance(event, Gap):
+            self.async_handlers.on_gap_reported(event)
             self.callbacks.call(event)
         elif isinstance(event, ReceiptUpdate):
             self.inquiries.on_receipt(event)
@@ -173,6 +189,8 @@ class NodeComponents:
         self.contacts.on_change(changed)
         if changed.kind is Kind.READY:
             self.ready.wake()
+        elif changed.kind in (Kind.LEFT, Kind.FAILED):
+            self.stream_server.on_departed(changed.peer)
         self.callbacks.call(changed)
 
     def _answer(self, direct: Direct) -> Any:

@@ -21,12 +21,18 @@ from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
-from twisted_p2p.errors import AskError, LogError, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
+from twisted_p2p.errors import AskError, LogError, MessageTooBig, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
+from twisted_p2p.nodes.replies.producers import is_streamed
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
 FAILURE_LOG_LIMIT = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
 _UNREADABLE = "The peer cannot decode the message or request as JSON."
+_STREAMED = "The peer's handler streams its reply. Call ask_stream() instead of ask()."
+_RESPONSE_TOO_BIG = (
+    "The peer's response is {error.size} bytes as JSON; the limit is {error.limit}. Make its handler return an "
+    "iterator of smaller items, and call ask_stream()."
+)
 _ERRORS: dict[RequestFault, type[P2PError]] = {
     RequestFault.AWAY: PeerAway,
     RequestFault.LOST: PeerLost,
@@ -56,6 +62,13 @@ class Direct(msgspec.Struct, frozen=True):
     def value(self) -> Any:
         """The JSON value that was sent."""
         return self.message
+
+
+@attrs.frozen
+class EncodedValue:
+    """A request or response that is already JSON. Its creator is responsible for the size limit."""
+
+    json: bytes
 
 
 DirectHandler = Callable[[Direct], Any]
@@ -120,7 +133,7 @@ class DirectMessaging:
     ) -> None:
         self._answer, self._own = respond, {**(own or {})}
         self._own_prefixes: dict[str, DirectHandler] = {}
-        self._shell, self._clock, self._encode, self._date = shell, shell.clock, encode, date
+        self._shell, self._clock, self._encode_value, self._date = shell, shell.clock, encode, date
         self._keys = count(1)
         self._outgoing: dict[int, Deferred[Any]] = {}
         """The outgoing requests and messages that have no response yet, by key."""
@@ -128,6 +141,9 @@ class DirectMessaging:
         """The incoming requests that are being handled, by peer id and request number."""
         self._queues: dict[str, _SenderQueue] = {}
         self._failures = TokenBuckets(*FAILURE_LOG_LIMIT)
+
+    def _encode(self, value: Any) -> bytes:
+        return value.json if isinstance(value, EncodedValue) else self._encode_value(value)
 
     # --- outgoing
 
@@ -196,6 +212,10 @@ class DirectMessaging:
         """Replace the application's handler."""
         self._answer = respond
 
+    def call_handler(self, direct: Direct) -> Any:
+        """Call the application's current handler, and return its result."""
+        return self._answer(direct)
+
     def set_internal_handler(self, topic: str, respond: DirectHandler) -> None:
         """Set the handler of an internal topic, whose name begins with "p2p"."""
         self._own[topic] = respond
@@ -247,10 +267,15 @@ class DirectMessaging:
 
     def _settle(self, peer: str, number: int, result: Any) -> None:
         """Send a handler's result, or an error response if the handler failed."""
+        if is_streamed(result):
+            result = Failure(AskError(_STREAMED))
         if not isinstance(result, Failure):
             try:
                 self._send_response(peer, number, self._encode(result))
                 return
+            except MessageTooBig as error:
+                self._log_failure("An application request handler failed", Failure())
+                result = Failure(AskError(_RESPONSE_TOO_BIG.format(error=error)))
             except P2PError:
                 result = Failure()
         if result.check(AskError):

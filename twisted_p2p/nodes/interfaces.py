@@ -12,6 +12,7 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.nodes.messages import Prepared
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import MessageReader
+from twisted_p2p.nodes.topics import TopicFilter
 
 
 class DictionaryOwner(Protocol):
@@ -61,7 +62,7 @@ class LocalNode(Protocol):
     def who_has(self, message: str, timeout: float | None) -> Deferred[Receipt]:
         """Request a delivery receipt."""
 
-    def messages(self, after: int | None, own: bool, topic: str | None) -> MessageReader:
+    def messages(self, after: int | None, own: bool, topic: TopicFilter) -> MessageReader:
         """Return a reader of the messages in the log."""
 
     def lines(self, after: int) -> MessageReader:

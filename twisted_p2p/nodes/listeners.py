@@ -10,7 +10,7 @@ from twisted_p2p.core.actions import Bundle, Fork
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.callbacks import CallbackRegistry, call
 from twisted_p2p.nodes.messages import Message, decode, visible
-from twisted_p2p.nodes.usertext import is_same_name
+from twisted_p2p.nodes.topics import matches_topic
 
 
 class MessageDelivery:
@@ -42,7 +42,7 @@ class MessageDelivery:
         for callback in for_each:
             topic = callback.topic
             for message in shown if topic is None else messages:
-                if (topic is None or is_same_name(topic, message.topic)) and not callback.is_removed:
+                if (topic is None or matches_topic(topic, message.topic)) and not callback.is_removed:
                     call(callback.function, message, callback.log)
 
     def on_fork(self, fork: Fork) -> None:

@@ -18,7 +18,7 @@ from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message, decode, visible
-from twisted_p2p.nodes.usertext import is_same_name
+from twisted_p2p.nodes.topics import TopicFilter, matches_topic
 from twisted_p2p.nodes.waiters import Waiters
 
 BATCH_BYTES = 262_144
@@ -93,7 +93,7 @@ class MessageReader:
         peer: str,
         after: int | None,
         own: bool,
-        topic: str | None = None,
+        topic: TopicFilter = None,
         as_lines: bool = False,
     ) -> None:
         """Create a reader. Applications call `Node.messages` instead.
@@ -272,4 +272,4 @@ class MessageReader:
         found = decode(bundle, self._waiters.warnings)
         if self._topic is None:
             return [*visible(found)]
-        return [message for message in found if is_same_name(message.topic, self._topic)]
+        return [message for message in found if matches_topic(self._topic, message.topic)]

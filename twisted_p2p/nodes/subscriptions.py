@@ -8,6 +8,7 @@ from typing import Any
 from twisted_p2p.core.actions import Changed, Fork, Gap
 from twisted_p2p.nodes.arguments import check_callback, read_topic_filter
 from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.topics import TopicFilter, Topics
 
 
 class EventSubscriptions:
@@ -23,18 +24,18 @@ class EventSubscriptions:
 
     def __init__(
         self,
-        add: Callable[[type, Callable[[Any], object], str | None], object],
+        add: Callable[[type, Callable[[Any], object], TopicFilter], object],
         remove: Callable[[Callable[[Any], Any]], bool],
         may_wait: bool = False,
     ) -> None:
         self.__add, self.__remove, self.__may_wait = add, remove, may_wait
 
-    def __subscribe(self, method: str, kind: type, callback: Callable[[Any], object], topic: str | None = None) -> None:
+    def __subscribe(self, method: str, kind: type, callback: Callable[[Any], object], topic: Topics = None) -> None:
         check_callback(method, callback, self.__may_wait)
         self.__add(kind, callback, read_topic_filter(topic))
 
-    def on_message(self, callback: Callable[[Message], object], topic: str | None = None) -> None:
-        """Subscribe `callback` to the broadcasts of other peers (pub/sub), on all topics or on one.
+    def on_message(self, callback: Callable[[Message], object], topic: Topics = None) -> None:
+        """Subscribe `callback` to the broadcasts of other peers (pub/sub), on all topics, one topic or a list.
 
         The callback receives a `Message`, and can be added at any time. If it raises an exception, the exception is
         logged and delivery continues.

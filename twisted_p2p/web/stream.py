@@ -20,7 +20,7 @@ from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
-from twisted_p2p.nodes.usertext import is_same_name
+from twisted_p2p.nodes.topics import TopicFilter, matches_topic
 from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_parameter, start_event_stream
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -92,7 +92,7 @@ class EventStream:
         overview: NodeOverview,
         request: Request,
         after: EventId | None,
-        topic: str | None,
+        topic: TopicFilter,
         own: bool,
         most: int | None = None,
     ) -> None:
@@ -251,7 +251,7 @@ class EventStream:
 
     def _on_direct(self, direct: Direct) -> bool:
         """Send a direct message and return whether it was sent. A client that reads too slowly misses it."""
-        is_wanted = (self._topic is None or is_same_name(self._topic, direct.topic)) and not self._is_paused
+        is_wanted = (self._topic is None or matches_topic(self._topic, direct.topic)) and not self._is_paused
         if is_wanted:
             self._write(direct)
         return is_wanted

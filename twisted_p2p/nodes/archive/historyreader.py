@@ -25,7 +25,7 @@ from twisted_p2p.nodes.messages import Message, decode, visible
 from twisted_p2p.nodes.pull.failures import BadReply, UnsupportedRequest
 from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.usertext import is_same_name
+from twisted_p2p.nodes.topics import TopicFilter, matches_topic
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.interfaces import LocalNode
@@ -80,7 +80,7 @@ class HistoryReader:
 
     _node: LocalNode
     _own: bool
-    _topic: str | None
+    _topic: TopicFilter
     _progress: Callable[[HistoryProgress], object]
     _as_lines: bool = False
     """Whether to return each bundle as one message with its signed line, like `Node.lines`. Used by a new archive."""
@@ -364,7 +364,7 @@ class HistoryReader:
             return [*items, Message(line, 0.0, *stream, bundle.seq, "", replayed=True)]
         messages = decode(bundle)
         for message in visible(messages) if self._topic is None else messages:
-            if self._topic is None or is_same_name(message.topic, self._topic):
+            if self._topic is None or matches_topic(self._topic, message.topic):
                 items.append(msgspec.structs.replace(message, cursor=0))
         return items
 

@@ -1,0 +1,1 @@
+"""Streamed replies: a request whose handler returns an iterator, which the caller pulls page by page."""

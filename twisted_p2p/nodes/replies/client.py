@@ -1,0 +1,165 @@
+"""`ReplyStream`, the caller's end of a streamed reply."""
+
+from __future__ import annotations
+
+import secrets
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+import msgspec
+from twisted.internet import defer
+from twisted.internet.interfaces import IReactorTime
+
+from twisted_p2p.errors import AskError, NoAnswer, NotRunning, P2PError
+from twisted_p2p.nodes.direct import DirectMessaging, EncodedValue
+from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.replies.wire import STREAM_TOPIC, CloseStream, OpenStream, PullStream, ReplyPage
+from twisted_p2p.nodes.wireerrors import NO_HANDLER
+
+CLOSE_TIMEOUT = 30.0
+"""Seconds for which the caller tries to deliver a `close`. If it fails, the idle timeout ends the stream."""
+CONCURRENT_READ = "Another consumer is already waiting for this stream. Read it from one place at a time."
+WAIT_CANCELLED = "The stream is incomplete, because a wait for its next item was cancelled. Open a new stream."
+_TOO_OLD = "The peer runs an older version that does not support streamed replies. Use ask(), or upgrade that peer."
+
+_decode_page = msgspec.json.Decoder(ReplyPage).decode
+
+
+@attrs.frozen
+class StreamClient:
+    """Opens the streams of one node.
+
+    Attributes:
+        check_running: raises NotRunning if the node is not running in this process.
+        call_soon: schedules a function in the reactor thread, from any thread.
+    """
+
+    directs: DirectMessaging
+    encoder: MessageEncoder
+    clock: IReactorTime
+    check_running: Callable[[], None]
+    call_soon: Callable[[Callable[[], object]], object]
+
+    def open(self, peer: str, value: Any, topic: str, timeout: float | None) -> ReplyStream:
+        """Send the request. Raises NotRunning, MessageTooBig, NotJSON, and TypeError or ValueError for `peer`."""
+        encoded = self.encoder.encode(value, msgspec.json.encode(topic))
+        request = OpenStream(secrets.token_hex(8), topic, msgspec.Raw(encoded))
+        return ReplyStream(self, peer, request.id, self.request(peer, request), timeout)
+
+    def request(
+        self, peer: str, request: OpenStream | PullStream | CloseStream, timeout: float | None = None
+    ) -> defer.Deferred[bytes]:
+        """Send one request of the stream protocol. Raises NotRunning."""
+        self.check_running()
+        return self.directs.ask_raw(peer, EncodedValue(msgspec.json.encode(request)), STREAM_TOPIC, timeout)
+
+
+class ReplyStream:
+    """An asynchronous iterator over the items of a streamed reply, returned by `Node.ask_stream`.
+
+    The iteration ends normally only after the handler's last item, or after `close`. Otherwise it raises an exception,
+    and raises it again on every further attempt. Cancelling a wait closes the stream, and so do the end of a `with`
+    block and the garbage collection of this object.
+    """
+
+    def __init__(
+        self, client: StreamClient, peer: str, stream_id: str, first: defer.Deferred[bytes], timeout: float | None
+    ) -> None:
+        """Create the iterator. Applications call `Node.ask_stream` instead."""
+        self._client, self._peer, self._id, self._timeout = client, peer, stream_id, timeout
+        self._pending: defer.Deferred[bytes] | None = first
+        """The request for the next page, or None if the stream has ended. It has no reference to this object."""
+        self._items: deque[Any] = deque()
+        self._error: P2PError | None = None
+        self._is_waiting = False
+
+    def __aiter__(self) -> ReplyStream:
+        return self
+
+    async def __anext__(self) -> Any:
+        """Wait for the next item, and return it."""
+        await self._fill()
+        if not self._items:
+            raise StopAsyncIteration
+        return self._items.popleft()
+
+    async def next_batch(self) -> list[Any]:
+        """Wait for items, and return all that have arrived. The list is empty at the end of the stream."""
+        await self._fill()
+        items = [*self._items]
+        self._items.clear()
+        return items
+
+    async def _fill(self) -> None:
+        if self._is_waiting:
+            raise RuntimeError(CONCURRENT_READ)
+        if not self._items and self._pending is not None:
+            self._is_waiting = True
+            try:
+                await self._receive(self._pending)
+            except defer.CancelledError:
+                if self._pending is not None:  # otherwise `close` has ended the wait
+                    self._fail(AskError(WAIT_CANCELLED))
+                    raise
+            except P2PError as error:
+                self._fail(AskError(_TOO_OLD) if str(error) == NO_HANDLER else error)
+            finally:
+                self._is_waiting = False
+        if not self._items and self._error is not None:
+            raise self._error
+
+    async def _receive(self, pending: defer.Deferred[bytes]) -> None:
+        # The timeout starts now, because the time that the consumer has spent on the previous page does not count.
+        if self._timeout is not None and not pending.called:
+            pending.addTimeout(self._timeout, self._client.clock)
+        try:
+            page = _decode_page(await pending)
+        except defer.TimeoutError:
+            raise NoAnswer(f"The peer sent no item of the stream for {self._timeout:g} s.") from None
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            page = None
+        if page is None or not (page.items or page.done):
+            raise AskError("The peer sent an invalid page of the stream.")
+        self._items.extend(page.items)
+        self._pending = None if page.done else self._client.request(self._peer, PullStream(self._id))
+
+    def _fail(self, error: P2PError) -> None:
+        self._error = error
+        self._release()
+
+    def close(self) -> None:
+        """End the iteration, and make the other peer close its iterator."""
+        self._items.clear()
+        self._release()
+
+    def close_soon(self) -> None:
+        """Schedule `close`. This method is thread-safe."""
+        try:
+            self._client.check_running()
+        except NotRunning:
+            # The request fails when the node has stopped, and Twisted would log that as an unhandled error.
+            if self._pending is not None:
+                self._pending.addErrback(lambda _: None)
+        else:
+            self._client.call_soon(self.close)
+
+    def _release(self) -> None:
+        pending, self._pending = self._pending, None
+        if pending is None:
+            return
+        pending.addErrback(lambda _: None)
+        pending.cancel()
+        closing = defer.maybeDeferred(self._client.request, self._peer, CloseStream(self._id), CLOSE_TIMEOUT)
+        closing.addErrback(lambda failure: failure.trap(P2PError))
+
+    def __enter__(self) -> ReplyStream:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        if self._pending is not None:
+            self.close_soon()

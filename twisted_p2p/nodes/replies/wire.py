@@ -1,0 +1,41 @@
+"""The requests and responses of streamed replies. See docs/internals/protocol/streamed-replies.md."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import msgspec
+
+from twisted_p2p.core.wire import TOPIC_MAX
+
+STREAM_TOPIC = "p2p.stream"
+
+StreamId = Annotated[str, msgspec.Meta(max_length=32)]
+"""Identifies one of a caller's streams. The caller chooses it, so that it can close a stream before any response."""
+
+
+class OpenStream(msgspec.Struct, frozen=True, tag_field="op", tag="open"):
+    """Calls the handler of `topic` with `value`, and requests the first page."""
+
+    id: StreamId
+    topic: Annotated[str, msgspec.Meta(max_length=TOPIC_MAX)]
+    value: Any
+
+
+class PullStream(msgspec.Struct, frozen=True, tag_field="op", tag="next"):
+    """Requests the next page."""
+
+    id: StreamId
+
+
+class CloseStream(msgspec.Struct, frozen=True, tag_field="op", tag="close"):
+    """Ends a stream before its last page."""
+
+    id: StreamId
+
+
+class ReplyPage(msgspec.Struct, frozen=True):
+    """The next items of a stream. Only the last page, which is marked `done`, may be empty."""
+
+    items: list[Any]
+    done: bool
