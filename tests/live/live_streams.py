@@ -59,7 +59,7 @@ def test_leaving_the_loop_closes_the_generator_and_a_stopped_server_raises(pair:
     server.stop()
     for _ in range(2):
         with pytest.raises(P2PError):
-            [*stream]
+            list(stream)
     wait_until(lambda: closed == ["dropped", "stopped"], "the generator to close")
 
 

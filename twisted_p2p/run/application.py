@@ -42,7 +42,7 @@ class EntryPoint(NamedTuple):
 
     @classmethod
     def parse(cls, text: str, folder: str) -> EntryPoint:
-        """Parse MODULE:FUNCTION or FILE.py:FUNCTION, relative to `folder`. Raises ValueError."""
+        """Parse MODULE:FUNCTION or FILE:FUNCTION, relative to `folder`. Raises ValueError."""
         module, _, function = text.rpartition(":")
         if module.endswith(".py") and function.isidentifier():
             file = full_path(module if module.startswith("~") else os.path.join(folder, module))
