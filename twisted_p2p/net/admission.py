@@ -17,6 +17,7 @@ from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.links.screening import Screening
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import has_shared_baseline, known_peers
 from twisted_p2p.errors import JoinError
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.accessfiles import AccessFiles
@@ -212,7 +213,7 @@ class NetworkAdmission:
 
     def _known_prefixes(self, core: PeerCore) -> set[str]:
         stored = self._invited.invitation
-        peers = {*core.membership.entries, *core.overlay.anchors} - {core.peer}
+        peers = known_peers(core)
         return {*map(member_prefix, peers), *(stored.members if stored is not None else ())}
 
     def settle(self, core: PeerCore) -> bool:
@@ -226,7 +227,7 @@ class NetworkAdmission:
         pending = self._pending
         if self.screening.unverified_keys:
             return False
-        if pending is not None and not (core.baseline.is_member or (pending.was_unused and core.log.last)):
+        if pending is not None and not (has_shared_baseline(core) or (pending.was_unused and core.log.last)):
             return False
         self._set_pending(None)
         if pending is None:

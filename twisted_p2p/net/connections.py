@@ -19,6 +19,7 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import is_link_congested, is_link_open
 from twisted_p2p.core.shell import ShellCounters
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.dialerrors import DialErrorHistory
@@ -127,8 +128,7 @@ class ConnectionManager:
         if link is None:
             return
         link.hand_over(piece_link)
-        known = self._turns.core.links.by_id.get(action.link)
-        if piece_link is not None and known is not None and known.congested:
+        if piece_link is not None and is_link_congested(self._turns.core, action.link):
             piece_link.on_congested()
 
     def relay(self, action: JoinCircuit) -> None:
@@ -174,8 +174,7 @@ class ConnectionManager:
 
     def is_open(self, link: LinkProtocol) -> bool:
         """Return whether the remote peer has completed the handshake and proven its key."""
-        known = self._turns.core.links.by_id.get(link.number)
-        return known is not None and known.is_open
+        return is_link_open(self._turns.core, link.number)
 
     def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
         """Pass complete lines to the core."""

@@ -9,8 +9,9 @@ from typing import Any
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
-from twisted_p2p.core.directory.entry import FAILED, LEFT, PeerEntry
+from twisted_p2p.core.directory.entry import LEFT, PeerEntry
 from twisted_p2p.core.hosts import PORT, address_text
+from twisted_p2p.core.queries import directory_of, has_links_or_dials, has_member_at, is_unreachable
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.usertext import explain_alone
@@ -96,22 +97,19 @@ class NetworkBootstrap:
         This is uncertain if the machine of any of them does not respond, since it may only be slow or partitioned.
         """
         core = self._shell.core
-        if not self.has_created_network or self._discovered or core.links.by_id or core.links.dials.is_dialling_any():
+        if not self.has_created_network or self._discovered or has_links_or_dials(core):
             return False
         return all(
             self._is_gone(entry)
-            for peer, entry in core.membership.entries.items()
+            for peer, entry in directory_of(core).entries.items()
             if peer != core.peer and entry.status != LEFT
         )
 
     def _is_gone(self, entry: PeerEntry) -> bool:
         """Return whether a peer is absent from its address although its machine is running."""
         core, record = self._shell.core, entry.record
-        if not core.membership.live_peers.can_dial(record):
-            return False
-        is_away = entry.status == FAILED or core.links.dials.failed_recently(record)
-        is_local = core.membership.is_local(record.ip_addr)
-        return is_away and (is_local or self._shell.was_refused((record.ip_addr, record.port)))
+        is_local = directory_of(core).is_local(record.ip_addr)
+        return is_unreachable(core, entry) and (is_local or self._shell.was_refused((record.ip_addr, record.port)))
 
     def begin(self) -> None:
         """Start the search. A peer that is already alone in its own network runs discovery again at once."""
@@ -191,9 +189,7 @@ class NetworkBootstrap:
                 self._probe(others)
                 return
             self._withdraw(self._discovered)
-            self._discovered = [
-                address for address in others if not self._shell.core.membership.live_peers.at(*address)
-            ]
+            self._discovered = [address for address in others if not has_member_at(self._shell.core, address)]
             if self._discovered:
                 self._dial_discovered()
                 # They are being dialled now. For later retries, keep only the default address.
@@ -202,7 +198,7 @@ class NetworkBootstrap:
         def look() -> None:
             core = self._shell.core
             longest = (
-                max(MAX_DISCOVERY_INTERVAL, core.membership.living * DISCOVERY_INTERVAL_PER_PEER)
+                max(MAX_DISCOVERY_INTERVAL, directory_of(core).living * DISCOVERY_INTERVAL_PER_PEER)
                 if core.has_company
                 else DISCOVERY_INTERVAL
             )
@@ -214,7 +210,7 @@ class NetworkBootstrap:
     def _probe(self, addresses: Sequence[Address]) -> None:
         """Dial discovered addresses once. A connected peer skips those that its directory has."""
         known = self._shell.core
-        fresh = [each for each in addresses if not (known.has_company and known.membership.live_peers.at(*each))]
+        fresh = [each for each in addresses if not (known.has_company and has_member_at(known, each))]
         if fresh:
             with contextlib.suppress(LogError):  # reported by the shell; the next round tries again
                 self._shell.run(lambda core, now: core.meet_discovered(fresh, now))
@@ -260,7 +256,7 @@ class NetworkBootstrap:
         if self._finish_if_connected():
             return
         core, is_late = self._shell.core, self._shell.clock.seconds() >= self._grace_deadline
-        if core.membership.living and not is_late:
+        if directory_of(core).living and not is_late:
             # The core is still dialling the peers that it knows from an earlier run.
             self._set_timer(REDIAL_DELAY, self._create_or_merge)
             return
@@ -270,8 +266,8 @@ class NetworkBootstrap:
         if not self.has_created_network or (self._discovered and not is_late):
             self._set_timer(REDIAL_DELAY, self._create_or_merge)
             return
-        self.is_founder = not core.membership.living
-        known = core.membership.living or len(core.membership.departed())
+        self.is_founder = not directory_of(core).living
+        known = directory_of(core).living or len(directory_of(core).departed())
         said = explain_alone(core.network, self._shell.address, known)
         if not known and self._reason == Reason.WRONG_NETWORK.value:
             said += f" The peer at {address_text(*DEFAULT_ADDRESS)} belongs to a different network."

@@ -7,6 +7,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.queries import is_catching_up, is_stream_blocked, positions_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
@@ -83,12 +84,12 @@ class CatchingUp:
     def _answer(self, direct: Direct) -> Any:
         core = self._shell.core
         is_complete = (
-            self._shell.clock.seconds() >= self._settled_at and is_synchronised(core) and not core.catchup.wants
+            self._shell.clock.seconds() >= self._settled_at and is_synchronised(core) and not is_catching_up(core)
         )
-        return answer_positions(core.positions, direct.message, is_complete)
+        return answer_positions(core, direct.message, is_complete)
 
     def _start_round(self) -> Round:
-        poll = request_positions(self._shell.core.positions), PositionsPage
+        poll = request_positions(self._shell.core), PositionsPage
         return self._puller.round(JOB, self._follow_member, poll=poll)
 
     async def _follow_member(self, source: Source) -> bool:
@@ -98,7 +99,7 @@ class CatchingUp:
         count = 0
         while True:
             if page is None:
-                request = request_positions(self._shell.core.positions, after, is_direct=True)
+                request = request_positions(self._shell.core, after, is_direct=True)
                 page = await ask_summary(self._shell, source, request, PositionsPage, PAGE_BYTES)
             targets = {(origin, epoch): position for origin, epoch, position in page.streams}
             count += len(targets)
@@ -114,7 +115,7 @@ class CatchingUp:
         while missing:
             source.reason = f"it has {sum(missing.values()):,} bundles of messages that have not arrived here"
             # A position that no neighbour confirms may be invented, so new broadcasts are no progress towards it.
-            confirmed = [stream for stream in missing if stream in self._shell.core.catchup.wants]
+            confirmed = [stream for stream in missing if is_catching_up(self._shell.core, stream)]
             await pause(self._shell.clock, CHECK_INTERVAL)
             before, missing = missing, self._count_missing(targets)
             source.progress(_BUNDLE_BYTES * sum(before[stream] - missing.get(stream, 0) for stream in confirmed))
@@ -122,11 +123,9 @@ class CatchingUp:
     def _count_missing(self, targets: dict[Stream, int]) -> dict[Stream, int]:
         """Return the number of missing bundles by stream, without the streams that this peer refuses or has expired."""
         core = self._shell.core
-        positions, refusals = core.positions, core.catchup.push.refusals
+        positions = positions_of(core)
         return {
             stream: target - ours
             for stream, target in targets.items()
-            if (ours := positions.of(stream)) < target
-            and not refusals.blocks(stream, ours)
-            and stream not in positions.tombstones.positions
+            if (ours := positions.of(stream)) < target and not is_stream_blocked(core, stream)
         }

@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotCaughtUp, NotRunning
 from twisted_p2p.nodes.files.waiting import pause
@@ -122,7 +123,7 @@ class Completion:
                 linked_within = 0.0
                 continue
             core = self._shell.core
-            newly_failed = dict.fromkeys(filter(core.membership.has_failed, result.departed), FAILED)
+            newly_failed = dict.fromkeys(filter(directory_of(core).has_failed, result.departed), FAILED)
             failed = {peer: FAILED for peer in failed if peer not in result.merged} | newly_failed
             if not result.complete_holders:
                 if newly_failed:

@@ -7,9 +7,10 @@ from typing import Annotated, Any
 
 import msgspec
 
-from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.directory.digest import BUCKETS
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import position_hashes, positions_of
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.pull.replies import Count, PeerId
 
@@ -36,17 +37,17 @@ class _PositionsRequest(msgspec.Struct, array_like=True):
     limit: Annotated[int, msgspec.Meta(ge=1)]
 
 
-def _packed_hashes(positions: StreamPositions) -> list[bytes]:
-    return [bytes([bucket]) + bytes.fromhex(value) for bucket, value in positions.digest.hashes().items()]
+def _packed_hashes(core: PeerCore) -> list[bytes]:
+    return [bytes([bucket]) + bytes.fromhex(value) for bucket, value in position_hashes(core).items()]
 
 
-def request_positions(positions: StreamPositions, after: Stream = ("", 0), is_direct: bool = False) -> list[Any]:
+def request_positions(core: PeerCore, after: Stream = ("", 0), is_direct: bool = False) -> list[Any]:
     """Return the request for the positions after the stream `after`, in the buckets that differ from `positions`."""
-    hashes = base64.b64encode(b"".join(_packed_hashes(positions))).decode()
+    hashes = base64.b64encode(b"".join(_packed_hashes(core))).decode()
     return [hashes, after[0] or None, after[1], PAGE_STREAMS if is_direct else POLL_STREAMS]
 
 
-def answer_positions(positions: StreamPositions, message: Any, is_complete: bool) -> list[Any]:
+def answer_positions(core: PeerCore, message: Any, is_complete: bool) -> list[Any]:
     """Return the reply to a request. Raises AskError."""
     try:
         request = msgspec.convert(message, _PositionsRequest)
@@ -55,7 +56,7 @@ def answer_positions(positions: StreamPositions, message: Any, is_complete: bool
     theirs = {request.hashes[at : at + _HASH_BYTES] for at in range(0, len(request.hashes), _HASH_BYTES)}
     after, limit = (request.after_origin or "", request.after_epoch), min(request.limit, PAGE_STREAMS)
     first_bucket, streams = int(after[0][:2] or "0", 16), list[tuple[str, int, int]]()
-    for packed in _packed_hashes(positions):
+    for packed in _packed_hashes(core):
         if packed[0] >= first_bucket and packed not in theirs and len(streams) <= limit:
-            streams += sorted(each for each in positions.in_bucket(packed[0]) if each[:2] > after)
+            streams += sorted(each for each in positions_of(core).in_bucket(packed[0]) if each[:2] > after)
     return [is_complete, len(streams) > limit, streams[:limit]]

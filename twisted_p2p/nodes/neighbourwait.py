@@ -10,6 +10,13 @@ from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import (
+    catch_up_targets,
+    directory_of,
+    is_catching_up,
+    is_comparing_positions,
+    positions_of,
+)
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
@@ -71,7 +78,7 @@ class NeighbourWait:
     def is_alone(self) -> bool:
         """Whether no other member is alive, or all that the directory lists as alive are known to have ended."""
         core: PeerCore = self._shell.core
-        return not core.membership.living or (not core.has_company and self._is_surely_alone())
+        return not directory_of(core).living or (not core.has_company and self._is_surely_alone())
 
     @property
     def is_cut_off(self) -> bool:
@@ -116,22 +123,21 @@ class NeighbourWait:
 
     def _has_all(self, waiting: _PendingWait) -> bool:
         core: PeerCore = self._shell.core
-        wants = core.catchup.wants
         if waiting.missing is None:
             if self._is_joining() or not self._knows_positions(waiting):
                 return False
             if not self._has_fresh_positions(waiting):
                 return False
-            waiting.missing = {stream: max(want.ahead.values()) for stream, want in wants.items() if want.ahead}
-        # If a stream has left `wants`, no neighbour has the missing bundles, and the application gets a gap.
+            waiting.missing = catch_up_targets(core)
+        # If the catch-up of a stream has ended, no neighbour has the missing bundles, and the application gets a gap.
         waiting.missing = {
             stream: position
             for stream, position in waiting.missing.items()
-            if stream in wants and core.positions.of(stream) < position
+            if is_catching_up(core, stream) and positions_of(core).of(stream) < position
         }
         if waiting.missing or self._knows_positions(waiting):
             return not waiting.missing
-        # `wants` is empty only because the last link has closed. Start again when a new neighbour sends its positions.
+        # The catch-up ended only because the last link closed. Start again when a new neighbour sends its positions.
         waiting.missing = None
         return False
 
@@ -147,7 +153,7 @@ class NeighbourWait:
             waiting.answers_until = now + POSITIONS_TIMEOUT
             if now < until:
                 return False
-        return not self._shell.core.antientropy.is_comparing or now >= min(waiting.answers_until, until)
+        return not is_comparing_positions(self._shell.core) or now >= min(waiting.answers_until, until)
 
     def _knows_positions(self, waiting: _PendingWait) -> bool:
         """Return whether a neighbour has sent its stream positions, or the peer counts as alone."""
@@ -161,7 +167,7 @@ class NeighbourWait:
 
     def _explain_timeout(self, waiting: _PendingWait) -> str:
         if waiting.missing:
-            positions = self._shell.core.positions
+            positions = positions_of(self._shell.core)
             missing = sum(position - positions.of(stream) for stream, position in waiting.missing.items())
             return f"{missing} bundles of messages that other peers have are still missing."
         if self._is_joining():

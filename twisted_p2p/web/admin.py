@@ -11,6 +11,7 @@ from twisted.web.server import Request
 
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.invitation import read_invitation
+from twisted_p2p.core.queries import is_leave_acknowledged
 from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.store.bans import match_banned
 from twisted_p2p.web.endpoints import ApiEndpoint, read_body
@@ -100,6 +101,6 @@ class AdminHandlers:
         """Respond to the pending leave requests, stating whether another peer has all of this peer's messages."""
         node, leaving = self.overview.node, self._leaving
         self._leaving = []
-        others, heard = len(node.nodes_in_network) - 1, node.shell.core.leaving.is_acknowledged
+        others, heard = len(node.nodes_in_network) - 1, is_leave_acknowledged(node.shell.core)
         for left in leaving:
             left.callback({"peer": node.peer, "nick": self.overview.nick(node.peer), "others": others, "heard": heard})

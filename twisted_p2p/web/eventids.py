@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import attrs
 
+from twisted_p2p.core.queries import log_created_at
 from twisted_p2p.nodes.node import Node
 
 _CURSOR_DIGITS, _DATE_DIGITS, _LOG_DIGITS = 16, 13, 8
@@ -49,6 +50,6 @@ class EventId:
 
 def log_number(node: Node) -> int:
     """Return a number that identifies a node's log. It differs for another peer, and for a new log of the same peer."""
-    begun: int = node.shell.core.restart_state.created_at
+    begun = log_created_at(node.shell.core)
     number: int = (int(node.peer[:16], 16) + begun) % 10**_LOG_DIGITS
     return number

@@ -105,9 +105,7 @@ class MisbehaviourTests(SynchronousTestCase):
                 network.advance(1)
                 dialect = Dialect(
                     logpositions.TOPIC,
-                    lambda request, core=sender.shell.core: logpositions.answer_positions(
-                        core.positions, request, True
-                    ),
+                    lambda request, core=sender.shell.core: logpositions.answer_positions(core, request, True),
                     nothing=lambda request: [True, False, []],
                     everything=lambda request: [True, False, [["e" * 64, 1, 2**50]]],
                     endless=lambda request: [True, True, [["e" * 64, request[2] + 1, 1]]],

@@ -9,6 +9,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Bundle
+from twisted_p2p.core.queries import directory_of, verifier_of
 from twisted_p2p.core.wire import BadFrame, bundle_bytes, decode_bundle
 from twisted_p2p.nodes.archive.pages import (
     ARCHIVE,
@@ -75,7 +76,7 @@ class ArchiveClient:
     def archives(self) -> list[str]:
         """Return the other live members that claim to be archives."""
         # A substring test avoids parsing most records.
-        peers = [record.peer for record in self.node.shell.core.membership.others() if ARCHIVE in record.more]
+        peers = [record.peer for record in directory_of(self.node.shell.core).others() if ARCHIVE in record.more]
         return [peer for peer in peers if ARCHIVE in self.node.about(peer).get(ROLES, "").split(",")]
 
     async def page(self, source: Source, after: int) -> tuple[list[SignedBundle], PageBlock]:
@@ -175,11 +176,11 @@ class ArchiveClient:
 
     def _verify(self, lines: Sequence[bytes]) -> Generator[None, None, list[SignedBundle]]:
         """Decode the lines and verify their signatures, yielding between batches. Raises ValueError, BadFrame."""
-        spread, found = self.node.shell.core.eager_push, list[SignedBundle]()
+        core, found = self.node.shell.core, list[SignedBundle]()
         for number, line in enumerate(lines, 1):
             frame = decode_bundle(line)
-            data = bundle_bytes(spread.network, *frame.stream, frame.seq, frame.messages)
-            if not spread.verifier.verify(frame.origin, data, frame.sig):
+            data = bundle_bytes(core.network, *frame.stream, frame.seq, frame.messages)
+            if not verifier_of(core).verify(frame.origin, data, frame.sig):
                 raise ValueError("a bad signature")
             found.append((line, Bundle(frame.origin, frame.epoch, frame.seq, frame.messages, replayed=True)))
             if number % _STEP == 0:

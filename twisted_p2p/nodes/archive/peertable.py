@@ -8,6 +8,7 @@ from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.directory.entry import ALIVE
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
 from twisted_p2p.nodes.archive.worker import BlockingCall
@@ -46,7 +47,7 @@ class PeerTableWriter:
             self._scan_loop.stop()
 
     def _scan(self) -> Deferred[None] | None:
-        membership = self.node.shell.core.membership
+        membership = directory_of(self.node.shell.core)
         live = {peer: entry.record.more for peer, entry in membership.entries.items() if entry.status == ALIVE}
         live[self.node.peer] = membership.about
         changed = {peer: self.node.about(peer) for peer, more in live.items() if self._known.get(peer) != more}

@@ -14,6 +14,7 @@ from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.entry import ALIVE
 from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
 from twisted_p2p.core.files.manifest import Manifest
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.nodes.files.jobs import Holding
 from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
@@ -70,7 +71,7 @@ class FileReceipts:
     ) -> Receipt:
         """Wait until all peers have a file, or until the timeout. `size` is its true size in bytes, if known."""
         clock = self.shell.clock
-        peers = tuple(record.peer for record in self.shell.core.membership.others())
+        peers = tuple(record.peer for record in directory_of(self.shell.core).others())
         notified = {peer: None for of, peer in self._notices if of == file}
         query = _FileReceiptQuery(file, size, peers, progress, notified)
         self._open.append(query)
@@ -110,7 +111,7 @@ class FileReceipts:
 
     def _receipt(self, query: _FileReceiptQuery) -> Receipt:
         waiting, gone, silent = list[str](), list[str](), list[str]()
-        membership = self.shell.core.membership
+        membership = directory_of(self.shell.core)
         for peer in query.peers:
             if peer in query.has:
                 continue

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.directory.reachability import parse_reachability
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.direct import DirectMessaging
@@ -37,7 +38,7 @@ T = TypeVar("T")
 
 def redial_soon(shell: IPeerShell, peer: str) -> None:
     """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
-    entry = shell.core.membership.entries.get(peer)
+    entry = directory_of(shell.core).entries.get(peer)
     # A peer that is not publicly reachable is contacted through a relay for as long as the backoff lasts.
     if entry is not None and not parse_reachability(entry.record.more).is_hidden:
         shell.core.links.dials.shorten_backoff(entry.record)
@@ -65,11 +66,11 @@ class Puller:
 
     def members(self) -> list[str]:
         """Return the other live members."""
-        return [record.peer for record in self._shell.core.membership.others()]
+        return [record.peer for record in directory_of(self._shell.core).others()]
 
     def is_live(self, peer: str) -> bool:
         """Return whether a peer is a member that has neither left nor failed."""
-        return bool(self._shell.core.membership.is_alive(peer))
+        return directory_of(self._shell.core).is_alive(peer)
 
     def first(
         self,

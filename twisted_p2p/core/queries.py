@@ -1,0 +1,188 @@
+"""Read-only queries about a core. Outside the core, these and `core.snapshot` replace any access to its components."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Protocol
+
+from twisted_p2p.core.directory.entry import FAILED, PeerEntry
+from twisted_p2p.core.interfaces import IVerifier, Stream
+from twisted_p2p.core.links.link import Address
+from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.wire import Record
+
+# --- peers
+
+
+class DirectoryView(Protocol):
+    """The read-only part of the peer directory."""
+
+    @property
+    def entries(self) -> Mapping[str, PeerEntry]:
+        """All known peers, including the local peer once it has joined."""
+
+    @property
+    def about(self) -> str:
+        """The local peer's URL-encoded metadata."""
+
+    @property
+    def is_sample(self) -> bool:
+        """Whether the directory holds only a sample of the network."""
+
+    @property
+    def living(self) -> int:
+        """The number of other live peers."""
+
+    def others(self) -> Iterator[Record]:
+        """Yield the records of the other live peers."""
+
+    def departed(self) -> list[Record]:
+        """Return the records of the peers that have left or failed."""
+
+    def is_alive(self, peer: str) -> bool:
+        """Return whether a peer is known, and has neither left nor failed."""
+
+    def has_failed(self, peer: str) -> bool:
+        """Return whether a peer is known to have failed."""
+
+    def is_local(self, host: str) -> bool:
+        """Return whether a host is this machine or shares its public address."""
+
+
+def directory_of(core: PeerCore) -> DirectoryView:
+    """Return a live view of the peer directory."""
+    return core.membership
+
+
+def has_member_at(core: PeerCore, address: Address) -> bool:
+    """Return whether the directory lists a live peer at `address`."""
+    return bool(core.membership.live_peers.at(*address))
+
+
+def is_unreachable(core: PeerCore, entry: PeerEntry) -> bool:
+    """Return whether a peer has a dialable address, but has failed or did not accept a recent dial."""
+    if not core.membership.live_peers.can_dial(entry.record):
+        return False
+    return entry.status == FAILED or core.links.dials.failed_recently(entry.record)
+
+
+def known_peers(core: PeerCore) -> set[str]:
+    """Return the other peers in the directory, and the anchors."""
+    return {*core.membership.entries, *core.overlay.anchors} - {core.peer}
+
+
+def neighbour_ids(core: PeerCore) -> list[str]:
+    """Return the ids of the neighbours."""
+    return [*core.overlay.active]
+
+
+def ban_expiries(core: PeerCore) -> Mapping[str, float]:
+    """Return the monotonic time at which each ban ends, by peer id or address."""
+    return core.penalties.banned
+
+
+def has_shared_baseline(core: PeerCore) -> bool:
+    """Return whether this peer belongs to a network with other peers, even if none is connected."""
+    return core.baseline.is_member
+
+
+def is_leave_acknowledged(core: PeerCore) -> bool:
+    """Return whether a neighbour has confirmed this peer's graceful leave."""
+    return core.leaving.is_acknowledged
+
+
+# --- links
+
+
+def has_links_or_dials(core: PeerCore) -> bool:
+    """Return whether any connection exists or is being dialled."""
+    return bool(core.links.by_id) or core.links.dials.is_dialling_any()
+
+
+def is_link_open(core: PeerCore, number: int) -> bool:
+    """Return whether a link has completed its handshake."""
+    link = core.links.by_id.get(number)
+    return link is not None and link.is_open
+
+
+def is_link_congested(core: PeerCore, number: int) -> bool:
+    """Return whether a link's send buffer is full."""
+    link = core.links.by_id.get(number)
+    return link is not None and link.congested
+
+
+def relay_circuit_count(core: PeerCore) -> int:
+    """Return the number of open relay circuits."""
+    return core.relay_server.circuit_count
+
+
+def can_dial_transfer_link(core: PeerCore, peer: str) -> bool:
+    """Return whether a link for file pieces can be opened to `peer`."""
+    return core.transfers.can_dial(peer)
+
+
+def are_transfer_links_full(core: PeerCore) -> bool:
+    """Return whether all slots for inbound file-piece links are in use."""
+    return core.transfers.is_full
+
+
+def has_open_request_from(core: PeerCore, peer: str) -> bool:
+    """Return whether a direct request from `peer` awaits our response."""
+    return bool(core.responder.open.get(peer))
+
+
+# --- streams
+
+
+class PositionsView(Protocol):
+    """The read-only part of the stream positions."""
+
+    def of(self, stream: Stream) -> int:
+        """Return the next seq that this peer needs."""
+
+    def streams(self) -> list[Stream]:
+        """Return all known streams."""
+
+    def in_bucket(self, bucket: int) -> list[tuple[str, int, int]]:
+        """Return the origin, epoch and position of each stream in a digest bucket."""
+
+
+def positions_of(core: PeerCore) -> PositionsView:
+    """Return a live view of the stream positions."""
+    return core.positions
+
+
+def position_hashes(core: PeerCore) -> Mapping[int, str]:
+    """Return the hash of each digest bucket of the stream positions."""
+    return core.positions.digest.hashes()
+
+
+def is_catching_up(core: PeerCore, stream: Stream | None = None) -> bool:
+    """Return whether this peer is waiting for missing bundles of `stream`, or of any stream."""
+    return bool(core.catchup.wants) if stream is None else stream in core.catchup.wants
+
+
+def catch_up_targets(core: PeerCore) -> dict[Stream, int]:
+    """Return the highest position that a neighbour has announced, for each stream in which this peer is behind."""
+    return {stream: max(want.ahead.values()) for stream, want in core.catchup.wants.items() if want.ahead}
+
+
+def is_stream_blocked(core: PeerCore, stream: Stream) -> bool:
+    """Return whether a stream cannot advance, because this peer refuses its next bundle or has expired it."""
+    positions = core.positions
+    return core.eager_push.refusals.blocks(stream, positions.of(stream)) or stream in positions.tombstones.positions
+
+
+def is_comparing_positions(core: PeerCore) -> bool:
+    """Return whether an anti-entropy exchange is in progress."""
+    return core.antientropy.is_comparing
+
+
+def log_created_at(core: PeerCore) -> int:
+    """Return the creation time of the log, which identifies its numbering."""
+    return core.restart_state.created_at
+
+
+def verifier_of(core: PeerCore) -> IVerifier:
+    """Return the signature verifier."""
+    return core.eager_push.verifier
