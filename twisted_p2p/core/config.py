@@ -278,7 +278,8 @@ class Config:
     frontier_interval: float = 0.1
     """The interval at which a peer announces new bundles to its lazy neighbours.
 
-    It must be below `graft_timeout`, or repair starts late.
+    While the broadcast tree is stable, consecutive announcements are five times as far apart. That must still be below
+    `graft_timeout`, or repair starts late.
     """
     graft_timeout: float = 1.0
     """How long a peer waits for a missing message before requesting it from another neighbour.

@@ -69,7 +69,7 @@ class FrameDispatcher:
         if not line:
             return
         try:
-            frame = wire.decode(line)
+            frame = wire.decode_bundle(line) if line.startswith(wire.BUNDLE_PREFIX) else wire.decode(line)
         except wire.BadFrame:
             self._links.hang_up(link, Reason.BAD_FRAME)
             return

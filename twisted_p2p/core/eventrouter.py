@@ -190,8 +190,14 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         self._core.receipts.on_published(stream, seq, groups)
 
     def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
-        self._core.tree.on_accepted(link, stream, seq)
-        self._core.catchup.on_progress(link, stream, seq + 1)
+        core = self._core
+        core.tree.on_accepted(link, stream, seq)
+        if core.catchup.wants or core.promises.expected:
+            core.catchup.on_progress(link, stream, seq + 1)
+        elif link is not None:
+            if core.catchup.sources.last_link.get(stream) != link.id:
+                core.catchup.sources.on_bundle(link.id, stream)
+            core.turn.routine_bundles += stream[0] != core.peer
 
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
         self._core.catchup.on_out_of_order(link, stream, seq)

@@ -225,9 +225,8 @@ class RestartState:
             self.log.keep(_HAD_KEY, 1)
 
     def persist(self) -> None:
-        """Write this turn's changes to the log."""
-        for stream in self.positions.take_moved():
-            self.log.move(stream, self.positions.of(stream))
+        """Write all of this turn's changes to the log."""
+        self.positions.save_moved(self.log)
         is_member = self.baseline.is_member
         if self.downtime.is_confirmed:
             self._persist_dated_state()

@@ -40,6 +40,9 @@ class TurnContext:
     counts: Counter[str] = attrs.field(factory=Counter)
     ahead: float = 0.0
     """Seconds by which `date` is ahead of `now`."""
+    routine_bundles: int = 0
+    """The number of bundles in this turn that arrived in order and changed nothing but their stream's position."""
+
     _forwarded: dict[int, list[bytes]] = attrs.field(factory=dict)
     _writes: dict[int, list[bytes]] = attrs.field(factory=dict)
     _bytes: dict[int, int] = attrs.field(factory=dict)
@@ -110,11 +113,15 @@ class TurnContext:
 
     def take(self) -> Actions:
         """Return the turn's actions, and start the next turn."""
-        actions: list[Action] = [WriteLines(link, lines, forwarded=True) for link, lines in self._forwarded.items()]
-        actions += [WriteLines(link, lines) for link, lines in self._writes.items()]
+        actions: list[Action] = []
+        for link, lines in self._forwarded.items():
+            actions.append(WriteLines(link, lines, True))
+        for link, lines in self._writes.items():
+            actions.append(WriteLines(link, lines))
         actions += self._connections
         actions += self._notifications
         self._forwarded, self._writes, self._bytes, self._connections, self._notifications = {}, {}, {}, [], []
+        self.routine_bundles = 0
         return actions
 
     def after_about(self, interval: float, call: Callable[[], None]) -> Timer:

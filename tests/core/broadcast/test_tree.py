@@ -339,3 +339,37 @@ class GraftingTests(TreeCase):
         self.make_lazy(self.to_alice)
         self.to_alice.close()
         self.assertEqual(self.grafts(self.to_bob), [])
+
+
+class AnnouncementRateTests(TreeCase):
+    """How often a lazy link carries positions while bundles keep arriving."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.make_lazy(self.to_bob)
+        self.seq = 0
+
+    def announcements_in(self, intervals: int) -> int:
+        """Receive two bundles per `frontier_interval`, and return the number of announcements on the lazy link."""
+        self.to_bob.take_all()
+        for _ in range(2 * intervals):
+            self.seq += 1
+            self.to_alice.send_lines(self.alice.bundle(self.seq))
+            self.stage.pass_time(LAN.frontier_interval / 2)
+        return sum(isinstance(frame, wire.Frontier) for frame in self.to_bob.take_all())
+
+    def test_announcements_slow_down_once_the_tree_is_stable(self) -> None:
+        self.assertGreaterEqual(self.announcements_in(10), 6)
+        self.announcements_in(5)
+        self.assertEqual(self.announcements_in(10), 2)
+
+    def test_graft_restores_the_full_rate(self) -> None:
+        self.announcements_in(15)
+        self.to_carol.send(wire.Graft([], 1))
+        self.announcements_in(5)
+        self.assertGreaterEqual(self.announcements_in(5), 3)
+
+    def test_first_bundle_after_a_pause_is_announced_promptly(self) -> None:
+        self.announcements_in(15)
+        self.stage.pass_time(10 * LAN.frontier_interval)
+        self.assertEqual(self.announcements_in(2), 1)

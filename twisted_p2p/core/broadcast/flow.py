@@ -100,9 +100,10 @@ class BundleSender:
             elif flow.eager or not flow.live:
                 self._push(flow, stream, seq, line, write)
             else:
-                if stream not in flow.owed:
+                if flow.cursor and stream not in flow.owed:
                     flow.cursor.pop(stream, None)
-                self.events.on_not_pushed(flow, stream)
+                if stream not in flow.unannounced:
+                    self.events.on_not_pushed(flow, stream)
 
     def _push(self, flow: LinkFlow, stream: Stream, seq: int, line: bytes, write: Callable[[int, bytes], None]) -> None:
         cursor = flow.cursor.get(stream)
@@ -116,7 +117,7 @@ class BundleSender:
                 return
         if flow.live and not flow.link.congested and self.turn.payload_budget(flow.link.id) > 0:
             write(flow.link.id, line)
-            flow.link.count_payload(len(line))
+            flow.link.timing.payload += len(line)
             return
         flow.cursor[stream] = seq
         if flow.live:

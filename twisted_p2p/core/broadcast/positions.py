@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.broadcast.tombstones import Tombstones
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
-from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.interfaces import IMessageLog, Stream
 
 
 def _new_digest(positions: StreamPositions) -> BucketDigest[Stream]:
@@ -27,13 +27,25 @@ class StreamPositions:
     """The streams whose changed positions have yet to be written to the log."""
     idle_changed: dict[Stream, None] = attrs.field(factory=dict)
     """The streams whose changed idle state has yet to be written to the log."""
+    has_new_streams: bool = False
+    """Whether a stream was added since the last `take_moved`."""
     tombstones: Tombstones = attrs.field(factory=Tombstones)
 
     _at: dict[Stream, int] = attrs.field(factory=dict)
     _epochs: dict[str, dict[int, None]] = attrs.field(factory=dict)
     _idle: dict[Stream, float] = attrs.field(factory=dict)
     """The time at which each idle stream became idle."""
-    digest: BucketDigest[Stream] = attrs.field(default=attrs.Factory(_new_digest, takes_self=True))
+    _digest: BucketDigest[Stream] = attrs.field(default=attrs.Factory(_new_digest, takes_self=True))
+    _unhashed: dict[Stream, None] = attrs.field(factory=dict)
+    """The streams that have moved since the digest was last used."""
+
+    @property
+    def digest(self) -> BucketDigest[Stream]:
+        """The digest of the announced positions. It is updated on use, because positions move much more often."""
+        for stream in self._unhashed:
+            self._digest.touch(bucket_of(stream[0]), stream)
+        self._unhashed.clear()
+        return self._digest
 
     def of(self, stream: Stream) -> int:
         """Return the next expected seq of a stream."""
@@ -44,10 +56,11 @@ class StreamPositions:
         if stream not in self._at:
             self._epochs.setdefault(stream[0], {})[stream[1]] = None
             self.tombstones.discard(stream)
+            self.has_new_streams = True
         self._at[stream] = position
-        self.moved[stream] = None
-        self._mark_active(stream)
-        self.digest.touch(bucket_of(stream[0]), stream)
+        self.moved[stream] = self._unhashed[stream] = None
+        if stream in self._idle:
+            self._mark_active(stream)
 
     def restore(self, positions: Mapping[Stream, int], idle_times: Mapping[Stream, float]) -> None:
         """Restore positions and idle times from the log.
@@ -74,8 +87,13 @@ class StreamPositions:
 
     def take_moved(self) -> dict[Stream, None]:
         """Return the streams whose positions have changed since the last call."""
-        moved, self.moved = self.moved, {}
+        moved, self.moved, self.has_new_streams = self.moved, {}, False
         return moved
+
+    def save_moved(self, log: IMessageLog) -> None:
+        """Write the positions that have changed since the last call to the log."""
+        for stream in self.take_moved():
+            log.move(stream, self._at[stream])
 
     def take_idle_changed(self) -> dict[Stream, None]:
         """Return the streams that have become idle or active since the last call."""

@@ -33,7 +33,7 @@ class Promises:
 
     turn: TurnContext
     links: LinkManager
-    _expected: dict[int, dict[Stream, float]] = attrs.field(factory=dict)
+    expected: dict[int, dict[Stream, float]] = attrs.field(factory=dict)
     """For each link, the requested streams and the time of each request, oldest first."""
     _served: dict[int, float] = attrs.field(factory=dict)
     """When each link last delivered any bundle."""
@@ -45,29 +45,29 @@ class Promises:
 
     def expect(self, link_id: int, stream: Stream) -> None:
         """Record a request on a link whose peer has announced a higher position in `stream`."""
-        self._expected.setdefault(link_id, {}).setdefault(stream, self.turn.now)
+        self.expected.setdefault(link_id, {}).setdefault(stream, self.turn.now)
         if self._timer is None:
             self._timer = self.turn.timers.after(self.turn.config.ping_timeout, self._check_timeouts)
 
     @property
     def has_outstanding(self) -> bool:
         """Whether any request is outstanding."""
-        return bool(self._expected)
+        return bool(self.expected)
 
     def on_any_bundle(self, link: Link) -> None:
         """Record that a link delivered some bundle. The requested bundle may be queued after it."""
-        if link.id in self._expected:
+        if link.id in self.expected:
             self._served[link.id] = self.turn.now
 
     def cancel(self, link_id: int, stream: Stream) -> None:
         """Cancel the promise for a stream that we no longer need from this link. The caller notifies the neighbour."""
-        streams = self._expected.get(link_id)
+        streams = self.expected.get(link_id)
         if streams is not None and streams.pop(stream, None) is not None and not streams:
-            del self._expected[link_id]
+            del self.expected[link_id]
 
     def mark_kept(self, link: Link, stream: Stream) -> None:
         """Record that a link delivered a bundle of a requested stream, or reported why it cannot."""
-        streams = self._expected.get(link.id)
+        streams = self.expected.get(link.id)
         if streams is None or stream not in streams:
             return
         self.cancel(link.id, stream)
@@ -103,7 +103,7 @@ class Promises:
         """Return a link's penalty. The link with the lowest penalty is asked first."""
         link = self.links.by_id.get(link_id)
         score = self._scores.get(link.peer) if link is not None else None
-        streams, timeout = self._expected.get(link_id), self.turn.config.graft_timeout
+        streams, timeout = self.expected.get(link_id), self.turn.config.graft_timeout
         is_late = streams is not None and self.turn.now - next(iter(streams.values())) >= timeout
         return is_late + (self._decayed(score) if score is not None else 0.0)
 
@@ -111,22 +111,22 @@ class Promises:
         """Count one broken promise for each link that has ignored its requests, however many streams they cover."""
         self._timer = None
         now, timeout = self.turn.now, self.turn.config.ping_timeout
-        for link_id, streams in list(self._expected.items()):
+        for link_id, streams in list(self.expected.items()):
             since = max(next(iter(streams.values())), self._served.get(link_id, 0.0))
             if now - since < timeout:
                 continue
-            del self._expected[link_id]
+            del self.expected[link_id]
             link = self.links.by_id.get(link_id)
             if link is not None and not self.turn.health.has_stalled_since(since):
                 self.turn.counts["broken_promises"] += 1
                 self._mark_broken(link)
         self._scores = {peer: score for peer, score in self._scores.items() if self._decayed(score) > 0}
-        if self._expected:
+        if self.expected:
             self._timer = self.turn.timers.after(timeout / 2, self._check_timeouts)
 
     def on_link_lost(self, link: Link) -> None:
         """Forget a closed link, but keep its peer's score."""
-        self._expected.pop(link.id, None)
+        self.expected.pop(link.id, None)
         self._served.pop(link.id, None)
         self._over_limit.pop(link.id, None)
 

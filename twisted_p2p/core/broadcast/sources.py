@@ -19,16 +19,16 @@ class StreamSources:
 
     turn: TurnContext
     push: EagerPush
-    _streams: dict[Stream, int] = attrs.field(factory=dict)
+    last_link: dict[Stream, int] = attrs.field(factory=dict)
     """The id of the link that last delivered each stream."""
     _served: dict[int, float] = attrs.field(factory=dict)
     """When each link last delivered a bundle that was known to be missing."""
 
     def on_bundle(self, link_id: int, stream: Stream) -> None:
         """Record that a link delivered a new bundle of `stream`."""
-        if len(self._streams) >= self.turn.config.max_wants and stream not in self._streams:
-            del self._streams[next(iter(self._streams))]
-        self._streams[stream] = link_id
+        if len(self.last_link) >= self.turn.config.max_wants and stream not in self.last_link:
+            del self.last_link[next(iter(self.last_link))]
+        self.last_link[stream] = link_id
 
     def on_missing_bundle(self, link_id: int) -> None:
         """Record that a link delivered a bundle that was known to be missing."""
@@ -37,7 +37,7 @@ class StreamSources:
     def of(self, stream: Stream) -> int | None:
         """Return the link that is likely to deliver the next bundle. Its peer may have stopped pushing the stream."""
         flows = self.push.flows
-        link_id = self._streams.get(stream, 0)
+        link_id = self.last_link.get(stream, 0)
         if link_id in flows and not flows[link_id].eager:
             # The link is lazy because another link delivers the same bundles.
             eager = [link_id for link_id in self._served if link_id in flows and flows[link_id].eager]

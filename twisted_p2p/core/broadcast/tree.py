@@ -26,6 +26,13 @@ _PUNCHED_INTERVAL_FACTOR = 5
 """The factor by which announcements are less frequent on a hole-punched link. A peer behind NAT has several such links,
 as a fallback for when no relay is left.
 """
+_STABLE_INTERVAL_FACTOR = 5
+"""The factor by which consecutive announcements are spaced out while the tree is stable. Each announcement wakes a
+neighbour, so at the full rate they cost as much CPU time as 40 single messages per second do. The price is that a
+silent failure of the tree is noticed up to four intervals later.
+"""
+_STABLE_AFTER_INTERVALS = 10
+"""The tree counts as stable after this many announcement intervals without a GRAFT or a change of neighbours."""
 _CONGESTION_TIMEOUT_FACTOR = 2.0
 """How long a link may stay congested before it becomes lazy, in initial graft timeouts. When many peers share a
 machine's cores, each may stall for most of a second. That alone must not cut the tree, because a repaired tree carries
@@ -55,13 +62,18 @@ class BroadcastTree:
     _congestion_timers: dict[int, Timer] = attrs.field(factory=dict)
     """For each congested link, the timer that makes it lazy."""
     _announce_timer: Timer | None = None
+    _announced_at: float = float("-inf")
+    _graft_counts: dict[int, int] = attrs.field(factory=dict)
+    """The number of GRAFTs in both directions on each neighbour link, at the last announcement."""
+    _changed_at: float = 0.0
+    """When `_graft_counts` last changed."""
 
     # --- pruning
 
     def on_accepted(self, source: Link | None, stream: Stream, seq: int) -> None:
         """Consider a new bundle as the marker. `source` is None if it is our own or came from the reorder buffer."""
-        origin, now, config = stream[0], self.turn.now, self.turn.config
-        if not self._is_reference(origin):
+        origin, now, config = stream[0], self.turn.timers.now, self.turn.config
+        if not self._is_reference(origin, now):
             return
         age = now - self._marked_at
         if age < config.prune_interval:
@@ -79,13 +91,15 @@ class BroadcastTree:
         self._marker, self._duplicates = (stream, seq), {}
         self._parent = source.id if source is not None else 0
 
-    def _is_reference(self, origin: str) -> bool:
+    def _is_reference(self, origin: str, now: float) -> bool:
         """Return whether `origin` supplies the markers, which it does if it has the lowest id of all recent origins.
 
         All peers therefore choose the same origin, and soon choose the same successor if it falls silent.
         """
-        now, keep, last_bundle_at = self.turn.now, self.turn.config.reference_keep, self._last_bundle_at
+        keep, last_bundle_at = self.turn.config.reference_keep, self._last_bundle_at
         last_bundle_at[origin] = now
+        if len(last_bundle_at) == 1:
+            return True
         if len(last_bundle_at) > _MAX_TRACKED_ORIGINS:
             del last_bundle_at[max(last_bundle_at)]
         for other in [other for other in last_bundle_at if other < origin]:
@@ -185,6 +199,7 @@ class BroadcastTree:
         flow = self.push.flows.get(link.id)
         if flow is None or not flow.eager:
             return
+        self._announce_promptly()
         lazy = [other.link for other in self.push.flows.values() if not other.eager]
         if lazy:
             self.turn.counts["bridged"] += 1
@@ -210,14 +225,30 @@ class BroadcastTree:
             self._schedule_announcements()
 
     def _schedule_announcements(self) -> None:
-        if self._announce_timer is None:
-            self._announce_timer = self.turn.timers.after(
-                self.turn.jitter(self.turn.config.frontier_interval), self._send_announcements
-            )
+        if self._announce_timer is not None:
+            return
+        interval = self.turn.config.frontier_interval
+        delay = self.turn.jitter(interval)
+        if self._announced_at - self._changed_at > _STABLE_AFTER_INTERVALS * interval:
+            delay = max(delay, self._announced_at + _STABLE_INTERVAL_FACTOR * interval - self.turn.now)
+        self._announce_timer = self.turn.timers.after(delay, self._send_announcements)
+
+    def _announce_promptly(self) -> None:
+        """Return to the full rate of announcements, because the tree needs repair."""
+        self._changed_at = self.turn.now
+        timer = self._announce_timer
+        if timer is not None and timer.when > self.turn.now + self.turn.config.frontier_interval:
+            timer.cancel()
+            self._announce_timer = None
+            self._schedule_announcements()
 
     def _send_announcements(self) -> None:
         self._announce_timer = None
         size, now = self.turn.config.page, self.turn.now
+        self._announced_at = now
+        graft_counts = {link: flow.grafts_sent + flow.grafts_received for link, flow in self.push.flows.items()}
+        if graft_counts != self._graft_counts:
+            self._graft_counts, self._changed_at = graft_counts, now
         for flow in self.push.flows.values():
             if flow.link.congested or not flow.unannounced:
                 continue

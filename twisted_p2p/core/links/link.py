@@ -99,6 +99,7 @@ class LinkTiming:
             negative if the local clock is behind, and None until the remote end has sent its time.
         payload: Bytes of bundles and messages in both directions since the last PONG.
         unread: Bytes of control frames that the remote end may not have read yet.
+        has_received: Whether any data has arrived since the last PING.
     """
 
     answered_at: float = float("-inf")
@@ -106,6 +107,7 @@ class LinkTiming:
     ahead: float | None = None
     payload: int = 0
     unread: int = 0
+    has_received: bool = False
 
     def reset_backlog(self) -> None:
         """Reset the backlog, because the remote end has processed everything written to it."""
@@ -155,6 +157,9 @@ class Link:
     linger: Timer | None = None
     """The timer that closes the link if it is idle."""
     handshake: Handshake = attrs.field(factory=Handshake)
+    uncharged_lines: int = 0
+    uncharged_bytes: int = 0
+    """The received lines and bytes that have not been charged to `throttle` yet."""
     timing: LinkTiming = attrs.field(factory=LinkTiming)
 
     def count_payload(self, size: int) -> None:

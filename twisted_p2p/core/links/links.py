@@ -35,6 +35,9 @@ _SCREENED = {Reason.FOREIGN_LAN: RefusalReason.FOREIGN_LAN, Reason.UNVERIFIED_KE
 _REFUSED_US = {Reason.NOT_ADMITTED: RefusalReason.REFUSES_US, Reason.FOREIGN_LAN: RefusalReason.FOREIGN_TO_IT}
 """The refusals by the other end that are reported to the user."""
 
+_CHARGE_STEPS = 1_000
+"""Bundles are charged to a link's rate limits in batches of one thousandth of the burst size, not one by one."""
+
 
 @attrs.define(eq=False, repr=False)
 class LinkManager:
@@ -475,11 +478,11 @@ class LinkManager:
 
     def count_received(self, link: Link, lines: Sequence[bytes]) -> None:
         """Count received lines, and pause reading from the link if they exceed its rate limits."""
-        size, now = sum(map(len, lines)), self.turn.now
-        self.pings.on_data(link)
-        link.count_payload(size)
-        if link.throttle is None:
-            link.throttle = LinkThrottle.of(self.turn.config, now)
+        size, now, config = sum(map(len, lines)), self.turn.timers.now, self.turn.config
+        link.timing.has_received = True
+        link.timing.payload += size
+        link.uncharged_lines += len(lines)
+        link.uncharged_bytes += size
         direct = control = control_size = 0
         for line in lines:
             if not line.startswith(wire.BUNDLE_PREFIX):
@@ -488,11 +491,20 @@ class LinkManager:
                 else:
                     control += 1
                     control_size += len(line)
-        pause = link.throttle.count_lines(len(lines), size, now)
+        is_negligible = (
+            link.uncharged_lines * _CHARGE_STEPS < config.lines_burst
+            and link.uncharged_bytes * _CHARGE_STEPS < config.bytes_burst
+        )
+        if is_negligible and not direct and not control:
+            return
+        if link.throttle is None:
+            link.throttle = LinkThrottle.of(config, now)
+        pause = link.throttle.count_lines(link.uncharged_lines, link.uncharged_bytes, now)
+        link.uncharged_lines = link.uncharged_bytes = 0
         if direct:
             pause = max(pause, link.throttle.count_direct(direct, now))
         if control:
-            weight = 1 if link.is_neighbour else self.turn.config.stranger_weight
+            weight = 1 if link.is_neighbour else config.stranger_weight
             pause = max(pause, link.throttle.count_control(weight * control, weight * control_size, now))
         if pause:
             self.turn.counts["pauses"] += 1

@@ -49,7 +49,6 @@ class _PingState:
         deadline: The timeout for the pending PONG; None if none is pending.
         seen_at: When the last ping exchange completed, in either direction.
         is_late: Whether the PONG has been reported as overdue.
-        has_received: Whether any data has arrived since the last PING.
         was_congested: Whether the link has been congested since then.
     """
 
@@ -61,7 +60,6 @@ class _PingState:
     deadline: Timer | None = None
     seen_at: float = float("-inf")
     is_late: bool = False
-    has_received: bool = False
     was_congested: bool = False
 
 
@@ -88,6 +86,7 @@ class PingMonitor:
     def watch(self, link: Link) -> None:
         """Start pinging a link that has opened."""
         self._watches[link.id] = _PingState(link)
+        link.timing.has_received = False
         if self._timer is None:
             self._schedule_round()
 
@@ -99,12 +98,6 @@ class PingMonitor:
         if self._timer is not None and not self._watches:
             self._timer.cancel()
             self._timer = None
-
-    def on_data(self, link: Link) -> None:
-        """Record that data has arrived on the link."""
-        watch = self._watches.get(link.id)
-        if watch is not None:
-            watch.has_received = True
 
     def on_congested(self, link: Link) -> None:
         """Record that the remote end is reading slowly."""
@@ -139,7 +132,7 @@ class PingMonitor:
         """Report an overdue PONG, unless a local delay or queued traffic explains it."""
         health, timing, now = self.turn.health, watch.link.timing, self.turn.now
         timeout = self.turn.config.probe_timeout * health.factor + health.lag(now)
-        is_busy = watch.has_received or watch.was_congested or timing.unread + timing.payload > _IDLE_BYTES
+        is_busy = watch.link.timing.has_received or watch.was_congested or timing.unread + timing.payload > _IDLE_BYTES
         is_ours = health.has_stalled_since(watch.sent_at) or watch.link.paused_until > watch.sent_at
         if not (watch.is_late or is_busy or is_ours) and now - watch.sent_at > timeout:
             watch.is_late = True
@@ -154,7 +147,7 @@ class PingMonitor:
             watch.callbacks[watch.sent + 1] = then
         self._send_next(link, watch)
         if watch.deadline is None:
-            watch.has_received, watch.was_congested = False, link.congested
+            watch.link.timing.has_received, watch.was_congested = False, link.congested
             self._await_pong(link, watch, self.turn.config.ping_timeout)
 
     def _send_next(self, link: Link, watch: _PingState) -> None:
@@ -169,8 +162,8 @@ class PingMonitor:
                 self._await_pong(link, watch, waited)
                 return
             is_busy = watch.was_congested or link.timing.payload > self.turn.config.burst
-            if is_busy and watch.has_received and waited < self.turn.config.paused_timeout:
-                watch.has_received = False
+            if is_busy and watch.link.timing.has_received and waited < self.turn.config.paused_timeout:
+                watch.link.timing.has_received = False
                 self._send_next(link, watch)
                 self._await_pong(link, watch, waited + self.turn.config.ping_timeout)
             else:
