@@ -57,7 +57,7 @@ class StreamSourcesTests(TreeCase):
         self.begin(attrs.evolve(LAN, max_wants=2))
         for puppet in (self.alice, self.bob, self.carol):
             self.to_alice.send_lines(puppet.bundle(1))
-        self.assertEqual([*self.stage.core.catchup.sources._streams], [self.bob.stream, self.carol.stream])
+        self.assertEqual([*self.stage.core.catchup.sources.last_link], [self.bob.stream, self.carol.stream])
 
     def test_advancing_stream_is_not_requested(self) -> None:
         self.to_bob.send(wire.Frontier([(*self.alice.stream, 100)]))
