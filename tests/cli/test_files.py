@@ -16,8 +16,8 @@ from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
+from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.taskevents import KEEPALIVE_INTERVAL
 
 
 class FileCommandTests(CommandCase):

@@ -9,10 +9,7 @@ from typing import Any
 from weakref import WeakSet
 
 import msgspec
-from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IPushProducer
 from twisted.web.server import Request
-from zope.interface import implementer
 
 from twisted_p2p.errors import NotCaughtUp
 from twisted_p2p.nodes.completion import RETRY_ADVICE
@@ -20,12 +17,12 @@ from twisted_p2p.nodes.dictionary.changes import Change
 from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.events import encode_lines, escaped
+from twisted_p2p.nodes.events import escaped
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
-from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, read_body, start_event_stream
-from twisted_p2p.web.stream import KEEPALIVE_INTERVAL
+from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, read_body
+from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL, EventWriter, ResponseFlowControl
 
 SYNC_TIMEOUT = 18.0
 """Seconds for which a read waits for a dictionary to become complete. A round skips a silent member after 10 seconds.
@@ -176,49 +173,13 @@ def _value_of(dictionary: NodeDictionary, key: str) -> Any:
     return dictionary[key]
 
 
-@implementer(IPushProducer)
-class _ResponseFlowControl:
-    """Tracks a client's backpressure, so that a response is written only as fast as the client reads it."""
-
-    def __init__(self, request: Request) -> None:
-        self._request, self._waiting = request, list[Callable[[], object]]()
-        self.is_paused = False
-        request.registerProducer(self, True)
-
-    def when_ready(self, function: Callable[[], object]) -> None:
-        """Call `function` once the client can accept more data."""
-        if self.is_paused:
-            self._waiting.append(function)
-        else:
-            function()
-
-    def ready(self) -> Deferred[None]:
-        """Return a Deferred that fires once the client can accept more data."""
-        ready: Deferred[None] = Deferred()
-        self.when_ready(lambda: None if ready.called else ready.callback(None))
-        return ready
-
-    def pauseProducing(self) -> None:
-        """Stop writing, because the transport's buffer is full."""
-        self.is_paused = True
-
-    def resumeProducing(self) -> None:
-        """Resume writing, and run the waiting functions."""
-        self.is_paused = False
-        waiting, self._waiting = self._waiting, []
-        for function in waiting:
-            self.when_ready(function)
-
-    def stopProducing(self) -> None:
-        """Do nothing, because the request is cancelled when its client disconnects."""
-
-
 async def _write_all(replica: Replica, request: Request) -> bytes:
     """Stream a dictionary as one JSON object. It is written in chunks, because it may be hundreds of megabytes."""
     request.setHeader(b"Content-Type", b"application/json")
     request.setHeader(b"Cache-Control", b"no-store")
     request.setHeader(b"X-Content-Type-Options", b"nosniff")
-    flow, chunk, comma = _ResponseFlowControl(request), bytearray(b"{"), b""
+    flow, chunk, comma = ResponseFlowControl(), bytearray(b"{"), b""
+    request.registerProducer(flow, True)
     for key in replica.entries.keys():  # noqa: SIM118  # not a dict
         if value := replica.entries.value(key):
             chunk += b"%b%b:%b" % (comma, _encode(key), value)
@@ -239,27 +200,27 @@ async def _watch(replica: Replica, request: Request) -> bytes:
     A client that reconnects also gets the deleted keys, because it may have missed their deletion.
     """
     is_resumed = request.getHeader("last-event-id") is not None or query_flag(request, "deleted")
-    start_event_stream(request)
-    clock, flow = replica.clock, _ResponseFlowControl(request)
+    clock, writer = replica.clock, EventWriter(replica.clock, request)
+    writer.open()
 
     def send_change(change: Change) -> None:
         event = {"key": change.key, "peer": change.writer}
         event |= {} if change.is_deleted else {"value": change.value}
-        request.write(b"data: " + encode_lines([event]) + b"\n")
+        writer.send(event)
 
     def later(function: Callable[[], Awaitable[None] | None]) -> None:
-        clock.callLater(0, flow.when_ready, function)
+        clock.callLater(0, writer.when_ready, function)
 
-    # The id makes a browser send Last-Event-ID when it reconnects. Without data, it is not an event.
-    request.write(b"id: 0\n\n")
+    writer.send_id("0")  # makes a browser send Last-Event-ID when it reconnects
+    writer.start_keepalives()
     changes = replica.listen(send_change, later, own=True)
-    changes.is_paused = lambda: flow.is_paused
+    changes.is_paused = lambda: writer.is_paused
     for key in replica.entries.all_keys() if is_resumed else replica.entries.keys():
         changes.add(key)
     try:
         while not replica.is_ended():
             await pause(clock, KEEPALIVE_INTERVAL)
-            request.write(b":\n\n")
     finally:
         replica.remove_listener(send_change)
+        writer.close()
     return b""
