@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet.interfaces import (
     IAddress,
@@ -21,7 +22,8 @@ from twisted_p2p.net.tls import WholeReadProtocol, authenticated_peer, binding, 
 from twisted_p2p.net.wrongprotocol import detect_protocol
 
 if TYPE_CHECKING:
-    from twisted_p2p.net.connections import ConnectionManager
+    from twisted_p2p.core.actions import Reason
+    from twisted_p2p.core.config import Config
 
 
 LONG_LINE_BYTES = 4_096
@@ -122,6 +124,41 @@ def _split_lines(data: bytes) -> tuple[list[bytes], bytes]:
     return lines, data[begin:]
 
 
+class LinkObserver(Protocol):
+    """The members of `ConnectionManager` through which a link reports its events."""
+
+    clock: Any
+    config: Config
+    may_connect: Callable[[str], bool]
+
+    def is_open(self, link: LinkProtocol) -> bool:
+        """Return whether the link has completed its handshake."""
+
+    def on_link_made(self, link: LinkProtocol) -> None:
+        """Handle a new connection."""
+
+    def on_link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
+        """Handle a completed TLS handshake."""
+
+    def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
+        """Handle complete lines."""
+
+    def on_wrong_protocol(self, link: LinkProtocol, protocol_name: str) -> None:
+        """Handle a remote end that uses another protocol."""
+
+    def on_line_too_long(self, link: LinkProtocol) -> None:
+        """Handle a line that exceeds the limit."""
+
+    def on_congested(self, link: LinkProtocol) -> None:
+        """Handle a full write buffer."""
+
+    def on_drained(self, link: LinkProtocol) -> None:
+        """Handle a write buffer that has drained."""
+
+    def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
+        """Handle a closed connection."""
+
+
 @implementer(IPushProducer, IHandshakeListener)
 class LinkProtocol(WholeReadProtocol):
     """One connection. It makes no decisions, and reports all events to the `ConnectionManager`."""
@@ -129,7 +166,7 @@ class LinkProtocol(WholeReadProtocol):
     transport: ITCPTransport
     _buffer: AdaptiveBuffer
 
-    def __init__(self, connections: ConnectionManager, dial: int | None) -> None:
+    def __init__(self, connections: LinkObserver, dial: int | None) -> None:
         self.connections, self.dial = connections, dial
         self.number = 0
         self.hung_up = False
@@ -274,7 +311,7 @@ class LinkFactory(Factory):
 
     noisy = False
 
-    def __init__(self, connections: ConnectionManager, dial: int | None = None) -> None:
+    def __init__(self, connections: LinkObserver, dial: int | None = None) -> None:
         self.connections, self.dial = connections, dial
 
     def buildProtocol(self, addr: IAddress | None) -> LinkProtocol | None:
