@@ -717,7 +717,7 @@ RENAMED: dict[str, str] = {
     ),
     "net.boundedlog": (
         "LINES=MAX_LINES REMEMBERED=MAX_RECENT_LINES Budget=LogBudget Recent=RepeatFilter "
-        "LogBudget.unlogged=suppressed LogBudget.look=advance_period RepeatFilter.has=is_recent BoundedLog.say=emit"
+        "LogBudget.unlogged=suppressed LogBudget.look=advance_period BoundedLog.say=emit"
     ),
     "net.buffersize": (
         "LITTLE=MIN_BUFFER_SIZE LONG=LONG_LINE_BYTES SOON=FAST_DRAIN_SECONDS LATE=SLOW_DRAIN_SECONDS "
@@ -802,10 +802,12 @@ RENAMED: dict[str, str] = {
     ),
     "net.resolver": "AT_ONCE=MAX_CONCURRENT_LOOKUPS PATIENCE=LOOKUP_TIMEOUT",
     "net.retrylog": (
-        "FIRST=UNTHROTTLED_FAILURES PERIOD=REPEAT_INTERVAL Repeats=RepeatedFailures "
-        "RepeatedFailures.is_last_single=is_last_unthrottled RetryLog.failed=on_failure RetryLog.joined=on_joined"
+        "FIRST=UNTHROTTLED_FAILURES PERIOD=REPEAT_INTERVAL RetryLog.failed=on_failure RetryLog.joined=on_joined"
     ),
-    "net.routers": "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway",
+    "net.routers": (
+        "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway "
+        "address_towards=net.interfaces:source_address"
+    ),
     "net.service": (
         "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS MEMORY_COUNT=net.storage:MAX_MEMORY_BUNDLES "
         "RECOVER_FIRST=net.logrecovery:INITIAL_RETRY_DELAY"
@@ -1225,7 +1227,7 @@ RENAMED: dict[str, str] = {
         "made_at=entry_created_at is_left_over=is_stale_entry"
     ),
     "web.stream": "PULSE=KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
-    "web.taskevents": "PULSE=KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
+    "web.taskevents": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
 }
 """Current module path -> the renamed names of that module, separated by spaces.
 

@@ -26,6 +26,7 @@ from twisted_p2p.nodes.archive.pages import (
     unpack,
 )
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.pull.failures import BadReply
 
 PEER = f'"{ANN}"'
 REQUESTS = (
@@ -56,7 +57,7 @@ def server() -> PageServer:
 
 
 def fuzz_archive(data: bytes) -> None:
-    """Check that a request yields a readable page or AskError, and that a response parses or raises ValueError."""
+    """Check that a request yields a readable page or AskError, and that a response parses or is rejected."""
     choices = Choices(data)
     text = choices.pick(REQUESTS)
     for _ in range(choices.below(3)):
@@ -75,7 +76,7 @@ def fuzz_archive(data: bytes) -> None:
                 assert len(unpack(packed)) <= 10
     # Also parse the same bytes as a response from an archive.
     for untrusted in (choices.rest(), line):
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(BadReply):
             assert sum(map(len, unpack(untrusted))) <= PACKED_MAX
         with contextlib.suppress(ValueError, *UNREADABLE):
             read_block(msgspec.json.decode(untrusted))

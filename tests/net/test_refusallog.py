@@ -57,4 +57,4 @@ class RefusalLogTests(SynchronousTestCase):
         )
         for number in range(3 * MAX_RECENT_LINES):
             self.refuse(number, (number // MAX_LINES + 2) * PERIOD)
-        self.assertLessEqual(len(self.log._recent._logged), MAX_RECENT_LINES)
+        self.assertLessEqual(len(self.log._log._repeats._lines), MAX_RECENT_LINES)

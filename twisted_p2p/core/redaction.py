@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import re
 
-_INVITATION = re.compile(r"p2p:(?![0-9]{0,8}(?![0-9a-z]))(?=.{8}).*", re.IGNORECASE | re.DOTALL)
-"""Everything after the marker, unless a port number follows it: a wrapped invitation has several words."""
+INVITATION_PREFIX = re.compile(r"p2p:(?![0-9]{1,5}(?![0-9a-z]))")
+"""The prefix of an invitation, in lower case. With a port after it, it is the address of a host named p2p."""
+_INVITATION = re.compile(
+    INVITATION_PREFIX.pattern + r"(?=[0-9a-z].{7})(?![0-9]{6,8}(?![0-9a-z]))", re.IGNORECASE | re.DOTALL
+)
+"""The prefix, followed by enough text to reveal a secret. Up to eight digits count as a mistyped port."""
 _KEY = re.compile(r"[0-9a-z]{32,}", re.IGNORECASE)
 """With both letters and digits, this is a network key or a line of a wrapped invitation."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Any
 
 import attrs
@@ -53,48 +53,75 @@ class LogBudget:
 
 
 @attrs.define
-class RepeatFilter:
-    """Remembers recent log lines by subject and topic, to suppress repetitions.
+class _RepeatedLine:
+    """How often one line has been logged, when it was last logged, and how often it has been suppressed since."""
 
-    Args:
-        interval: Seconds until the same line may be logged again.
-    """
+    logged: int = 0
+    logged_at: float = 0.0
+    suppressed: int = 0
+
+
+@attrs.define
+class RepeatFilter:
+    """Lets each line pass `burst` times, and then once per `interval` seconds. A key identifies the line."""
 
     _interval: float
-    _logged: dict[tuple[str, str], float] = attrs.field(factory=dict)
-    """When each (peer or address, topic) was last logged, oldest first."""
+    _burst: int = 1
+    _lines: dict[Hashable, _RepeatedLine] = attrs.field(factory=dict)
+    """The lines by key, least recently logged first."""
 
-    def is_recent(self, subject: str, topic: str, now: float) -> bool:
-        """Return whether this line was logged too recently to be repeated."""
-        return now < self._logged.get((subject, topic), float("-inf")) + self._interval
+    def count(self, key: Hashable, now: float, may_log: Callable[[], bool] = lambda: True) -> int:
+        """Count an occurrence. Return the number of occurrences that its line represents, or 0 to suppress the line.
 
-    def add(self, subject: str, topic: str, now: float) -> None:
-        """Record that this line was logged."""
-        self._logged.pop((subject, topic), None)
-        self._logged[subject, topic] = now
-        if len(self._logged) > MAX_RECENT_LINES:
-            del self._logged[next(iter(self._logged))]
+        Args:
+            may_log: a further limit, which is checked only if the line is not a recent repetition.
+        """
+        line = self._lines.get(key) or _RepeatedLine()
+        is_recent = line.logged >= self._burst and now < line.logged_at + self._interval
+        if is_recent or not may_log():
+            line.suppressed += 1
+            return 0
+        self._lines.pop(key, None)
+        self._lines[key] = _RepeatedLine(line.logged + 1, now)
+        if len(self._lines) > MAX_RECENT_LINES:
+            del self._lines[next(iter(self._lines))]
+        return line.suppressed + 1
+
+    def is_end_of_burst(self, key: Hashable) -> bool:
+        """Return whether the line that has just passed was the last one to pass without a delay."""
+        return self._lines[key].logged == self._burst
+
+    def clear(self) -> None:
+        """Forget all lines, so that the next ones pass at once."""
+        self._lines.clear()
 
 
 class BoundedLog:
     """A rate-limited log for one kind of line.
 
     Args:
-        subject: Names the suppressed lines. It starts the sentence that announces the suppression.
+        subject: Names the suppressed lines. It starts the sentence that announces the suppression; "" omits that.
         summary: Ends the sentence that starts with the number of suppressed lines.
+        repeat_interval: Seconds until a line with the same `key` is logged again.
     """
 
-    def __init__(self, subject: str, summary: str) -> None:
-        self._subject, self._budget = subject, LogBudget("{n} " + summary)
+    def __init__(self, subject: str, summary: str, repeat_interval: float = 0.0, is_warning: bool = False) -> None:
+        self._subject, self._write = subject, _log.warn if is_warning else _log.info
+        self._budget, self._repeats = LogBudget("{n} " + summary), RepeatFilter(repeat_interval)
 
-    def emit(self, now: float, text: str, **values: object) -> bool:
-        """Log the line, or only count it if the limit is reached. Return whether it was logged."""
-        is_logged = self._budget.take(now)
+    def emit(self, now: float, text: str, key: Hashable = None, **values: object) -> bool:
+        """Log the line, unless it is a repetition or the limit is reached. Return whether it was logged."""
+        self._budget.advance_period(now)
+        is_logged = self._take(now) if key is None else self._repeats.count(key, now, lambda: self._take(now)) > 0
         if is_logged:
-            _log.info(text, **values)
-        elif self._budget.suppressed == 1:
-            _log.info("{what} are counted instead of logged for {period:g} s.", what=self._subject, period=PERIOD)
+            self._write(text, **values)
         return is_logged
+
+    def _take(self, now: float) -> bool:
+        is_allowed = self._budget.take(now)
+        if not is_allowed and self._budget.suppressed == 1 and self._subject:
+            _log.info("{what} are counted instead of logged for {period:g} s.", what=self._subject, period=PERIOD)
+        return is_allowed
 
 
 class RateLimitedLog:

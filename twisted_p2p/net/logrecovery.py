@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twisted_p2p.errors import LogError
-from twisted_p2p.net.retrylog import RepeatedFailures
+from twisted_p2p.net.retrylog import repeated_failure_filter
 
 INITIAL_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 30.0
 """The initial and the maximum delay, in seconds, before a failed log is retried."""
@@ -30,7 +30,7 @@ class LogRecovery:
         self._delay = INITIAL_RETRY_DELAY
         self._works_since: float | None = 0.0
         """When the log last recovered; None while it is failing."""
-        self._failures = RepeatedFailures()
+        self._failures = repeated_failure_filter()
         self.retry_timer: IDelayedCall | None = None
         """The scheduled retry, if there is one."""
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import attrs
 from twisted.logger import Logger
 
+from twisted_p2p.net.boundedlog import RepeatFilter
+
 UNTHROTTLED_FAILURES = 5
 """The number of failures that are logged individually. By then the retry backoff has nearly reached its maximum."""
 REPEAT_INTERVAL = 3_600.0
@@ -13,51 +15,16 @@ REPEAT_INTERVAL = 3_600.0
 _log = Logger(namespace="p2p")
 
 
-@attrs.define
-class _FailureLogState:
-    """The logging state of one repeated failure.
-
-    Attributes:
-        failures: The total number of failures.
-        unlogged: The number of failures since the last log line.
-        logged_at: The time of the last log line.
-    """
-
-    failures: int = 0
-    unlogged: int = 0
-    logged_at: float = 0.0
-
-
-@attrs.define
-class RepeatedFailures:
-    """Counts repeated failures by their text, and decides which to log."""
-
-    _states: dict[str, _FailureLogState] = attrs.field(factory=dict)
-
-    def count(self, text: str, now: float) -> int:
-        """Count a failure. Return the number of failures that its log line represents, or 0 to suppress the line."""
-        state = self._states.setdefault(text, _FailureLogState())
-        state.failures += 1
-        state.unlogged += 1
-        if state.failures > UNTHROTTLED_FAILURES and now < state.logged_at + REPEAT_INTERVAL:
-            return 0
-        times, state.unlogged, state.logged_at = state.unlogged, 0, now
-        return times
-
-    def is_last_unthrottled(self, text: str) -> bool:
-        """Return whether this was the last failure to be logged individually."""
-        return self._states[text].failures == UNTHROTTLED_FAILURES
-
-    def clear(self) -> None:
-        """Reset the counts after a success, so that the next failure is logged at once."""
-        self._states.clear()
+def repeated_failure_filter() -> RepeatFilter:
+    """Return a filter for the log lines of an operation that is retried until it succeeds."""
+    return RepeatFilter(REPEAT_INTERVAL, UNTHROTTLED_FAILURES)
 
 
 @attrs.define
 class RetryLog:
     """Logs the failed attempts to join a network."""
 
-    _repeats: RepeatedFailures = attrs.field(factory=RepeatedFailures)
+    _repeats: RepeatFilter = attrs.field(factory=repeated_failure_filter)
 
     def on_failure(self, why: str, after: float, now: float) -> None:
         """Log a failed attempt, subject to the rate limit.
@@ -71,7 +38,7 @@ class RetryLog:
             _log.warn("{why} Failed {n} more times; still retrying.", why=why, n=times)
         elif times:
             when = f"in {after:.1f} s" if after else "with the next address"
-            end = "; further failures are logged once an hour" if self._repeats.is_last_unthrottled(why) else ""
+            end = "; further failures are logged once an hour" if self._repeats.is_end_of_burst(why) else ""
             _log.warn("{why} Trying again {when}{end}.", why=why, when=when, end=end)
 
     def on_joined(self) -> None:

@@ -1,8 +1,7 @@
-"""Finds the default gateway, and this machine's address on the gateway's LAN."""
+"""Finds the default gateway."""
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterable
 
 from twisted_p2p.system.nettables import Route, parse_bsd_routes, parse_linux_routes, read_routes
@@ -37,10 +36,3 @@ def parse_windows_gateway(output: str) -> str | None:
 def find_router() -> str | None:
     """Return the address of the default gateway, or None if there is none."""
     return _default_gateway(read_routes())
-
-
-def address_towards(router: str) -> str:
-    """Return this machine's address on the router's LAN. This sends no packets."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.connect((router, 9))
-        return str(probe.getsockname()[0])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from twisted_p2p.net.boundedlog import BoundedLog, RepeatFilter
+from twisted_p2p.net.boundedlog import BoundedLog
 
 REPEAT_INTERVAL = 3_600.0
 """Seconds until the same address is logged again for the same protocol."""
@@ -28,13 +28,11 @@ class WrongProtocolLog:
     """Logs wrong-protocol clients with a rate limit. A recurring client, such as a health check, is logged hourly."""
 
     def __init__(self) -> None:
-        self._recent = RepeatFilter(REPEAT_INTERVAL)
-        self._lines = BoundedLog("Further such clients", "more connections from non-p2p clients were closed.")
+        self._lines = BoundedLog(
+            "Further such clients", "more connections from non-p2p clients were closed.", REPEAT_INTERVAL
+        )
 
     def record(self, host: str, port: int, spoke: str, now: float) -> None:
         """Log that a client used another protocol and was disconnected."""
-        if self._recent.is_recent(host, spoke, now):
-            return
         text = "Closed the connection from {host} port {port}: the client used {spoke}."
-        if self._lines.emit(now, text, host=host, port=port, spoke=spoke):
-            self._recent.add(host, spoke, now)
+        self._lines.emit(now, text, (host, spoke), host=host, port=port, spoke=spoke)

@@ -7,8 +7,9 @@ from typing import Any, Protocol
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine
+from twisted_p2p.net.interfaces import source_address
 from twisted_p2p.net.portmap import NONCE_BYTES, PORT, Address, PortMapper
-from twisted_p2p.net.routers import address_towards, find_router
+from twisted_p2p.net.routers import find_router
 
 
 class _SecretSource(Protocol):
@@ -42,7 +43,7 @@ class NatStatusReporter:
         report: Called with each line for the user.
         map_port: Request a port mapping as soon as the peer turns out not to be publicly reachable.
         find: Returns the router's address, or None if there is no router.
-        towards: Returns this machine's address on the router's network.
+        towards: Returns this machine's address on the router's network, or "" if there is no route.
     """
 
     def __init__(
@@ -52,7 +53,7 @@ class NatStatusReporter:
         report: Callable[[str], object],
         map_port: bool = False,
         find: Callable[[], str | None] = find_router,
-        towards: Callable[[str], str] = address_towards,
+        towards: Callable[[str], str] = source_address,
     ) -> None:
         self._node, self._reactor, self._report, self._map_port = node, reactor, report, map_port
         self._find, self._towards = find, towards
@@ -94,7 +95,7 @@ class NatStatusReporter:
     def _request_mapping(self) -> None:
         router = self._find()
         own = None if router is None else self._towards(router)
-        if router is None or own is None:
+        if router is None or not own:
             self._report("--map-port: cannot map a port, because no router was found.")
             return
         if is_public(own):
@@ -137,4 +138,4 @@ def interface_for_port_mapping(interface: str, find: Callable[[], str | None] = 
     A router cannot forward to 127.0.0.1, so loopback is replaced by this machine's address on the router's network.
     """
     router = find() if is_this_machine(interface) else None
-    return interface if router is None else address_towards(router)
+    return interface if router is None else source_address(router) or interface

@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
-_INVITATION = re.compile(r"p2p:(?![0-9]{1,5}(?![a-z0-9]))")
-"""The prefix of an invitation. With a port after it, it is the address of a host named p2p."""
+from twisted_p2p.core.redaction import INVITATION_PREFIX
+
 _BASE32 = re.compile(r"(?<![a-z0-9])(?=[a-f2-7]*[g-z])[a-z2-7]{32,}(?![a-z0-9])")
 """A piece of an invitation without its prefix. Hexadecimal ids do not match."""
 _PASSWORD = re.compile(r"://[^\s:/]*:(.+)@|password\s*=\s*(.+)", re.DOTALL)
@@ -59,7 +59,7 @@ def _invitations(words: Sequence[str]) -> Iterator[str]:
         is_open = is_open and not word.startswith("--")
         if is_open:
             yield word
-        elif prefix := _INVITATION.search(word):
+        elif prefix := INVITATION_PREFIX.search(word):
             is_open = True
             yield word[prefix.end() :]
         else:

@@ -191,7 +191,7 @@ class PageTests(SynchronousTestCase):
         self.assertEqual(unpack(pack([b"a", b"b"])), [b"a", b"b"])
         self.assertEqual(unpack(pack([])), [])
         for bad in (pack([bytes(pages.PACKED_MAX + 1)]), pack([b""] * 200_000), pack([b"a" * 1000])[:-3], b"nothing"):
-            with self.assertRaises(ValueError):
+            with self.assertRaises(BadReply):
                 unpack(bad)
         good = {"last": 1, "total": 1, "size": 1, "data": "YQ=="}
         self.assertEqual(read_block(good)[1], b"a")

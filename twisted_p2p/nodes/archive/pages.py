@@ -18,7 +18,8 @@ from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavaila
 from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange
 from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.pull.replies import Count, PeerId
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.replies import Count, PeerId, decompress
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING
 
 TOPIC = "p2p-archive"
@@ -99,16 +100,10 @@ def pack(lines: Sequence[bytes]) -> bytes:
 
 
 def unpack(packed: bytes) -> list[bytes]:
-    """Return the lines of a compressed page. Raises ValueError if the page is invalid or too long."""
-    reader = zlib.decompressobj()
-    try:
-        data = reader.decompress(packed, PACKED_MAX)
-    except zlib.error as error:
-        raise ValueError(f"a page that cannot be decompressed: {error}") from None
-    if not reader.eof:
-        raise ValueError("a page that is too long or truncated")
+    """Return the lines of a compressed page. Raises BadReply if the page is invalid or too long."""
+    data = decompress(packed, PACKED_MAX)
     if data.count(b"\n") >= LINES_MAX:
-        raise ValueError("a page with too many lines")
+        raise BadReply("a page with too many lines")
     return data.split(b"\n") if data else []
 
 
