@@ -18,9 +18,9 @@ from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.events import escaped
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, read_body
 from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL, EventWriter, ResponseFlowControl
 

@@ -17,8 +17,8 @@ from twisted_p2p.nodes.archive.merging import ArchiveMerger
 from twisted_p2p.nodes.archive.pages import BLOCK
 from twisted_p2p.nodes.archive.ranges import BundleRange
 from twisted_p2p.nodes.archive.selection import TIMEOUT, ArchiveSelection
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.timedwaits import pause
 
 COUNT = 40
 

@@ -16,7 +16,7 @@ from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.selection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.writer import HEAD_START
-from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.timedwaits import pause
 
 COUNT = 20
 ALL = [*range(COUNT)]

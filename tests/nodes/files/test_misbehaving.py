@@ -13,7 +13,7 @@ from tests.nodes.pull.misbehaviours import CASES, MISBEHAVIOURS, Misbehaviour
 from twisted_p2p import FileAbsent, NoAnswer, Node
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.nodes.files.jobs import FEATURE
-from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.testing import MemoryNetwork
 
 DATA = random.Random(0).randbytes(2 * MIN_PIECE_SIZE + 1_000)

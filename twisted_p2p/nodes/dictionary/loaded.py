@@ -11,8 +11,8 @@ from twisted_p2p.nodes.dictionary.logfollower import LogFollower
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.rounds import DictionaryRounds
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.neighbourwait import NeighbourWait
+from twisted_p2p.nodes.timedwaits import pause
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from twisted_p2p.nodes.dictionary.entries import PARTS
 from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 
 MAX_CONCURRENT_PEERS = 8

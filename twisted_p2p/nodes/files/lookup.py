@@ -15,10 +15,10 @@ from twisted_p2p.nodes.files.index import IndexCache
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, FEATURE, LOOKUP, LOOKUP_TIMEOUT, Holding, LookupReply, job_for
 from twisted_p2p.nodes.files.polling import FilePolls, OnHolder
 from twisted_p2p.nodes.files.serving import INDEX
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.timedwaits import pause
 
 MAX_LIKELY_HOLDERS = 4
 """The number of likely holders that are asked first."""

@@ -12,13 +12,13 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted_p2p.core.direct.requestclient import TOO_OLD
 from twisted_p2p.errors import AskError, LogError, NoAnswer, PeerAway, PeerLost
 from twisted_p2p.nodes.direct import DirectMessaging
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.budget import RequestBudget
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unreachable, UnsupportedRequest
 from twisted_p2p.nodes.pull.health import JobHealth
 from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.replies import REPLY_MAX, decode
 from twisted_p2p.nodes.pull.sources import SourceTable
+from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, TOO_MANY_REQUESTS
 
 HEDGE_RATE, DEADLINE_RATE = 8_192, 512
