@@ -1226,7 +1226,7 @@ RENAMED: dict[str, str] = {
         "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
         "made_at=entry_created_at is_left_over=is_stale_entry"
     ),
-    "web.stream": "PULSE=KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
+    "web.stream": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
     "web.taskevents": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
 }
 """Current module path -> the renamed names of that module, separated by spaces.

@@ -13,7 +13,6 @@ from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.direct import Direct, DirectMessaging
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.failures import BadReply
@@ -23,6 +22,7 @@ from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.reader import LogWaiters
 from twisted_p2p.nodes.summaries import ask_summary
+from twisted_p2p.nodes.timedwaits import pause
 
 __all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]
 

@@ -14,11 +14,11 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotCaughtUp, NotRunning
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.job import RoundResult, describe
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.round import Round
+from twisted_p2p.nodes.timedwaits import pause
 
 ADVANCING = 2.0
 """A new round waits while an earlier one has made progress within this many seconds: both would fetch the same data."""

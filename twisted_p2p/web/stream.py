@@ -6,30 +6,27 @@ from collections import deque
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.interfaces import IPushProducer
 from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET, Request
-from zope.interface import implementer
 
 from twisted_p2p.core.actions import CURSOR_BITS, Changed, Fork, Gap
 from twisted_p2p.errors import LogDamaged, P2PError
 from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
 from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
+from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, events_of
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 from twisted_p2p.nodes.topics import TopicFilter, matches_topic
-from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_parameter, start_event_stream
+from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_parameter
 from twisted_p2p.web.eventids import EventId, log_number
+from twisted_p2p.web.eventwriter import EventWriter
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.newest import find_newest
 
 MAX_QUEUED_CHANGES = 1_000
 """The maximum number of changes, such as `joined`, queued for a slow client. Further changes are only counted."""
-KEEPALIVE_INTERVAL = 15.0
-"""Seconds between keepalives. The peer can detect a vanished client only by writing to it."""
 
 _UNKNOWN_LOG_MESSAGE = (
     "Messages may be missing: this peer does not have the log that the client was reading. It has restarted without "
@@ -63,7 +60,6 @@ def serve_events(overview: NodeOverview, request: Request) -> Any:
             "The query parameter after must be the id or cursor of the last processed event (digits only)."
         )
     topic, own = query_parameter(request, "topic"), query_flag(request, "own")
-    start_event_stream(request)
     events = EventStream(overview, request, position, topic, own, most)
     if position is None and last is not None:
         events.begin_at_newest(last)
@@ -83,7 +79,6 @@ def _count_parameter(request: Request, name: str) -> int | None:
     return int(count)
 
 
-@implementer(IPushProducer)
 class EventStream:
     """Sends events to one client, with backpressure. Messages wait in the log, and changes in a bounded queue."""
 
@@ -98,7 +93,7 @@ class EventStream:
     ) -> None:
         self._node: Node = overview.node
         self._nick, self._inbox = overview.nick, overview.inbox
-        self._date, self._clock = overview.date, overview.node.shell.clock
+        self._date = overview.date
         self._request, self._topic = request, topic
         self._read_after = lambda cursor: self._node.messages(cursor, own=own, topic=topic)
         self._log_number = log_number(self._node)
@@ -118,10 +113,9 @@ class EventStream:
         """The newest cursor sent to the client."""
         self._changes: deque[Changed | Fork] = deque()
         self._dropped = 0
-        self._is_paused = self._is_finished = False
-        self._resumed: Deferred[None] | None = None
+        self._writer = EventWriter(overview.node.shell.clock, request)
+        self._writer.on_resumed = self._flush
         self._reading: Deferred[None] | None = None
-        self._keepalive_call: Any = None
 
     def _begin_after(self, after: EventId | None) -> MessageReader:
         """Return a reader that resumes at the client's position.
@@ -155,13 +149,12 @@ class EventStream:
 
     def start(self) -> None:
         """Start streaming, until the client disconnects or the peer stops."""
-        self._request.notifyFinish().addBoth(self._on_disconnect)
-        self._request.registerProducer(self, True)
+        self._writer.open(self._on_disconnect)
         if self._last is None:
             self._send_start()
         else:
             # Send a comment, so that the client sees at once that it is connected.
-            self._request.write(b":\n\n")
+            self._writer.send_comment()
         self._node.directory.subscribe(self._on_change)
         self._inbox.add(self._on_direct)
         self._reading = Deferred.fromCoroutine(self._read())
@@ -171,16 +164,16 @@ class EventStream:
         """Send the initial resume position, and start the keepalives."""
         if self._is_log_unknown:
             # Send this before the new id, so that a client that disconnects in between is warned again.
-            self._write_event({"event": "forgotten", "text": _UNKNOWN_LOG_MESSAGE})
+            self._writer.send({"event": "forgotten", "text": _UNKNOWN_LOG_MESSAGE})
         self._write(CursorCheckpoint(self._reader.cursor), self._reader.cursor)
-        self._schedule_keepalive()
+        self._writer.start_keepalives(self._send_cursor)
 
     async def _read(self) -> None:
         if self._last is not None:
             found = await find_newest(self._node, self._read_after, self._last)
             self._reader = self._read_after(await found.cursor_before(self._last))
             self._send_start()
-        while not self._is_finished:
+        while not self._writer.is_closed:
             await self._skip_backlog()
             try:
                 items = await self._reader.next_batch()
@@ -188,24 +181,22 @@ class EventStream:
                 # The next batch begins with a Gap for the damaged part.
                 continue
             except P2PError as error:
-                self._write_event({"event": "error", "error": str(error)})
+                self._writer.send({"event": "error", "error": str(error)})
                 break
             if not items:
                 break
             self._flush()
             for item in items:
                 # A batch of small messages can grow a hundredfold as events, so check for backpressure after each item.
-                while self._is_paused:
-                    self._resumed = Deferred()
-                    await self._resumed
+                while self._writer.is_paused:
+                    await self._writer.ready()
                 if self._is_live and isinstance(item, Message) and item.replayed:
                     continue
                 self._write(item if isinstance(item, Gap) else [item], item.cursor)
-        if not self._is_finished:
+        if not self._writer.is_closed:
             self._flush()
-            self._end()
-            self._request.unregisterProducer()
-            self._request.finish()
+            self._unsubscribe()
+            self._writer.finish()
 
     async def _skip_backlog(self) -> None:
         """If more than `most` messages are waiting, skip all but the newest `most // 2`."""
@@ -220,7 +211,7 @@ class EventStream:
     def _on_failure(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
             log_of(self._request).failure("Unhandled error in an event stream", failure)
-            if not self._is_finished:
+            if not self._writer.is_closed:
                 self._request.loseConnection()
 
     def _write(self, item: Any, cursor: int = 0) -> None:
@@ -230,10 +221,8 @@ class EventStream:
             if nick:
                 event["nick"] = nick
         self._sent_cursor = max(self._sent_cursor, cursor)
-        lines = encode_lines(events).splitlines()
         position = EventId(cursor, self._log_number, int(self._date() * 1000), self._is_live)
-        head = f"id: {position}\n".encode() if cursor else b""
-        self._request.write(b"".join(b"%bdata: %b\n\n" % (head, line) for line in lines))
+        self._writer.send_all(events, str(position) if cursor else "")
 
     # --- changes
 
@@ -241,44 +230,32 @@ class EventStream:
         is_told = changed.kind in OWN_CHANGE_KINDS or (
             changed.kind in PEER_CHANGE_KINDS and changed.peer != self._node.peer
         )
-        if is_told and not self._is_finished:
+        if is_told and not self._writer.is_closed:
             if len(self._changes) < MAX_QUEUED_CHANGES:
                 self._changes.append(changed)
             else:
                 self._dropped += 1
-            if not self._is_paused:
+            if not self._writer.is_paused:
                 self._flush()
 
     def _on_direct(self, direct: Direct) -> bool:
         """Send a direct message and return whether it was sent. A client that reads too slowly misses it."""
-        is_wanted = (self._topic is None or matches_topic(self._topic, direct.topic)) and not self._is_paused
+        is_wanted = (self._topic is None or matches_topic(self._topic, direct.topic)) and not self._writer.is_paused
         if is_wanted:
             self._write(direct)
         return is_wanted
 
     def _flush(self) -> None:
-        while self._changes and not self._is_paused:
+        while self._changes and not self._writer.is_paused:
             self._write(self._changes.popleft())
         if self._dropped and not self._changes:
-            self._write_event({"event": "dropped", "changes": self._dropped})
+            self._writer.send({"event": "dropped", "changes": self._dropped})
             self._dropped = 0
-        if self._progress is not None and not (self._is_paused or self._is_finished):
-            self._write_event({"event": "progress", "done": self._progress.done, "total": self._progress.total})
+        if self._progress is not None and not (self._writer.is_paused or self._writer.is_closed):
+            self._writer.send({"event": "progress", "done": self._progress.done, "total": self._progress.total})
             self._progress = None
 
-    def _write_event(self, event: dict[str, Any]) -> None:
-        """Write an event that exists only in this stream, and not in the `--events` file."""
-        self._request.write(b"data: %b\n\n" % encode_lines([event]).strip())
-
-    # --- keepalives and flow control
-
-    def _schedule_keepalive(self) -> None:
-        self._keepalive_call = self._clock.callLater(KEEPALIVE_INTERVAL, self._on_keepalive_timer)
-
-    def _on_keepalive_timer(self) -> None:
-        if not self._is_paused:
-            self._send_cursor()
-        self._schedule_keepalive()
+    # --- keepalives and disconnection
 
     def _send_cursor(self) -> None:
         """Send the reader's cursor if it has advanced, or else a keepalive comment.
@@ -290,33 +267,14 @@ class EventStream:
         if cursor > self._sent_cursor:
             self._write(CursorCheckpoint(cursor), cursor)
         else:
-            self._request.write(b":\n\n")
+            self._writer.send_comment()
 
-    def pauseProducing(self) -> None:
-        """Stop writing, because the transport's buffer is full."""
-        self._is_paused = True
+    def _on_disconnect(self) -> None:
+        self._unsubscribe()
+        if self._reading is not None:
+            self._reading.cancel()
 
-    def resumeProducing(self) -> None:
-        """Resume writing."""
-        self._is_paused = False
-        self._flush()
-        resumed, self._resumed = self._resumed, None
-        if resumed is not None:
-            resumed.callback(None)
-
-    def stopProducing(self) -> None:
-        """Do nothing, because `notifyFinish` reports the lost connection."""
-
-    def _on_disconnect(self, result: object) -> None:
-        if not self._is_finished:
-            self._end()
-            if self._reading is not None:
-                self._reading.cancel()
-
-    def _end(self) -> None:
-        self._is_finished = True
+    def _unsubscribe(self) -> None:
         self._reader.close()
         self._node.directory.unsubscribe(self._on_change)
         self._inbox.remove(self._on_direct)
-        if self._keepalive_call is not None and self._keepalive_call.active():
-            self._keepalive_call.cancel()

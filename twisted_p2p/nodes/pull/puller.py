@@ -17,7 +17,6 @@ from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.direct import DirectMessaging
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pendingqueries import PendingQueries, PollResult
 from twisted_p2p.nodes.pull.budget import RequestBudget
 from twisted_p2p.nodes.pull.failures import BadReply
@@ -29,6 +28,7 @@ from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.run import JobRunner
 from twisted_p2p.nodes.pull.source import PullContext, Source
 from twisted_p2p.nodes.pull.sources import SourceTable
+from twisted_p2p.nodes.timedwaits import pause
 
 POLL_TIMEOUT = 3.0
 """Seconds for a poll, including its wait for the rate limit."""
