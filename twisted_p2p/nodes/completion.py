@@ -11,13 +11,14 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotCaughtUp, NotRunning
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.job import RoundResult, describe
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.round import Round
+from twisted_p2p.nodes.timedwaits import pause
 
 ADVANCING = 2.0
 """A new round waits while an earlier one has made progress within this many seconds: both would fetch the same data."""
@@ -122,7 +123,7 @@ class Completion:
                 linked_within = 0.0
                 continue
             core = self._shell.core
-            newly_failed = dict.fromkeys(filter(core.membership.has_failed, result.departed), FAILED)
+            newly_failed = dict.fromkeys(filter(directory_of(core).has_failed, result.departed), FAILED)
             failed = {peer: FAILED for peer in failed if peer not in result.merged} | newly_failed
             if not result.complete_holders:
                 if newly_failed:
