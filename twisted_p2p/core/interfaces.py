@@ -79,6 +79,7 @@ class IMessageLog(Interface):
     """
 
     last: int = Attribute("The number of the newest entry ever written; 0 before the first.")
+    size: int = Attribute("The total bytes of the stored lines.")
     first: int = Attribute(
         "The entry number from which all entries are retained. Earlier entries may have been dropped."
     )

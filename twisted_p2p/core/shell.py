@@ -62,7 +62,7 @@ class IPeerShell(Interface):
     `sim`.
     """
 
-    core = Attribute("The PeerCore that this shell runs.")
+    core: PeerCore = Attribute("The PeerCore that this shell runs.")
     clock = Attribute("The shell's IReactorTime.")
     peer = Attribute("The peer's id.")
     port = Attribute("The port that it listens on.")

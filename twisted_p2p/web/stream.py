@@ -10,6 +10,7 @@ from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET, Request
 
 from twisted_p2p.core.actions import CURSOR_BITS, Changed, Fork, Gap
+from twisted_p2p.core.queries import log_created_at
 from twisted_p2p.errors import LogDamaged, P2PError
 from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
 from twisted_p2p.nodes.backlog import CursorCheckpoint
@@ -131,7 +132,7 @@ class EventStream:
             return reader
         log_of(self._request).warn("An HTTP API client has reconnected. {text}", text=_UNKNOWN_LOG_MESSAGE)
         self._is_log_unknown = self._is_live = True
-        is_new = after.date < self._node.shell.core.restart_state.created_at
+        is_new = after.date < log_created_at(self._node.shell.core)
         return self._read_after(0 if is_new else None)
 
     def begin_at_first(self, send_progress: bool) -> None:
