@@ -10,6 +10,8 @@ time of all processes. `bare` is the baseline: a relay built on the same librari
 duplicates per bundle received. p50 and p99 are the latency to the last peer. Join time runs from when all processes are
 up until every peer knows all others. `wrong` counts out-of-order and duplicate deliveries.
 
+`--systems nats:plaintext,memory nats` measures core NATS, and NATS with TLS and JetStream.
+
 Each round runs every scenario once on each system. Figures are medians, and the spread is the range of the CPU time or
 of p50. Rely on the ratios, which come from one run on one machine. Linux only.
 """
@@ -24,7 +26,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from tests.bench.meters import enter_network_namespace, machine
+from tests.bench.meters import commit, enter_network_namespace, machine
 from tests.bench.network import Network
 from tests.bench.report import Row, comparison, plot, tables, write
 from tests.bench.scenarios import SCENARIOS, Load
@@ -43,7 +45,7 @@ def measure(options: argparse.Namespace, systems: list[System]) -> list[Row]:
     for number in range(options.rounds):
         for scenario in options.scenarios:
             for system in systems:
-                if scenario == "late" and system.kind == BARE:
+                if scenario == "late" and system.kind != "ours":
                     continue
                 with Network(system, options.peers, options.folder) as network:
                     join = network.join()
@@ -51,13 +53,6 @@ def measure(options: argparse.Namespace, systems: list[System]) -> list[Row]:
                 rows.append({"round": number, "scenario": scenario, "system": system.name, **found, "join_s": join})
                 print(json.dumps(rows[-1]), file=sys.stderr, flush=True)
     return rows
-
-
-def commit(folder: Path) -> str:
-    """Return the commit that is checked out in `folder`, followed by "+" if the tree is dirty."""
-    command = ["git", "describe", "--always", "--abbrev=12", "--exclude=*", "--dirty=+"]
-    found = subprocess.run(command, cwd=folder, capture_output=True, text=True)
-    return found.stdout.strip() or "unknown"
 
 
 def compare(options: argparse.Namespace) -> list[Row]:

@@ -11,19 +11,17 @@ bare Twisted program, or to an empty Python program. Memory is the proportional 
 from __future__ import annotations
 
 import argparse
-import importlib.util
 import os
-import re
-import shutil
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 
+from tests.bench.broker import NOT_INSTALLED, Broker, is_nats_installed
 from tests.bench.meters import enter_network_namespace, machine, memory, thread_seconds
 from tests.bench.report import figure, write
 from tests.bench.workers import Worker
@@ -45,22 +43,13 @@ SETTLING = 5.0
 @contextmanager
 def hosts(member: str, peers: int) -> Iterator[Worker]:
     """Run the peers or the server that the measured program connects to."""
-    server, port = None, 0
-    if member == "nats":
-        server = subprocess.Popen(["nats-server", "-a", "127.0.0.1", "-p", "-1"], stderr=subprocess.PIPE, text=True)
-        assert server.stderr is not None
-        port = next(
-            int(found[1]) for line in server.stderr if (found := re.search(r"client connections.*:(\d+)", line))
-        )
-    words = {"nats": ["nats", port], "tls": ["tls"]}.get(member, ["ours", peers - 1])
-    worker = Worker(str(FOLDER / "hosts.py"), *words)
-    try:
+    with ExitStack() as stack:
+        words: list[object] = ["tls"] if member == "tls" else ["ours", peers - 1]
+        if member == "nats":
+            words = ["nats", stack.enter_context(Broker()).port]
+        worker = Worker(str(FOLDER / "hosts.py"), *words)
+        stack.callback(worker.kill)
         yield worker
-    finally:
-        worker.kill()
-        if server is not None:
-            server.kill()
-            server.wait()
 
 
 def command(member: str, port: int, count: int, folder: str) -> list[str]:
@@ -146,8 +135,8 @@ def main() -> None:
     options = parser.parse_args()
     enter_network_namespace()
     members = dict(MEMBERS)
-    if shutil.which("nats-server") is None or importlib.util.find_spec("nats") is None:
-        print("Skipping NATS: nats-server or nats-py is not installed.", file=sys.stderr)
+    if not is_nats_installed():
+        print(f"Skipping NATS. {NOT_INSTALLED}", file=sys.stderr)
         del members[NATS]
     rows: dict[str, list[list[float]]] = {name: [] for name in members}
     calls: dict[str, list[list[float]]] = {name: [] for name in COMMANDS}

@@ -1,4 +1,4 @@
-"""Reads CPU time, memory and loopback traffic from /proc. Linux only."""
+"""Reads CPU time, memory and loopback traffic from /proc, and describes the test environment. Linux only."""
 
 from __future__ import annotations
 
@@ -42,6 +42,13 @@ def machine() -> str:
     """Return a description of this machine."""
     cores = len(os.sched_getaffinity(0))
     return f"{cores} cores, Python {sys.version.split()[0]}, Linux {os.uname().release}"
+
+
+def commit(folder: Path) -> str:
+    """Return the commit that is checked out in `folder`, followed by "+" if the tree is dirty."""
+    command = ["git", "describe", "--always", "--abbrev=12", "--exclude=*", "--dirty=+"]
+    found = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    return found.stdout.strip() or "unknown"
 
 
 def enter_network_namespace() -> bool:

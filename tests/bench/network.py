@@ -9,9 +9,9 @@ from typing import Any
 
 import attrs
 
-from tests.bench.meters import loopback_bytes, memory
-from tests.bench.peer import FIRST_LATE_PEER
-from tests.bench.systems import System
+from tests.bench.broker import Broker
+from tests.bench.meters import loopback_bytes, memory, thread_seconds
+from tests.bench.systems import FIRST_LATE_PEER, System
 from tests.bench.workers import Worker
 
 STALL_TIMEOUT = 30.0
@@ -35,6 +35,8 @@ class Usage:
 class Network:
     """Runs `peers` peers of one system, each in its own process. As a context manager, it kills them on exit.
 
+    For NATS, the peers are clients of one server, whose CPU time and memory are included in the measurements.
+
     Args:
         folder: The directory for their logs, on the disk to be measured.
     """
@@ -44,7 +46,12 @@ class Network:
         self._folder = tempfile.TemporaryDirectory(dir=folder)
         self.workers: list[Worker] = []
         self.ports: list[int] = []
+        self.warmed_up: set[int] = set()
+        """The peers that have published their warm-up messages."""
+        self._broker: Broker | None = None
         try:
+            if system.kind == "nats":
+                self._broker = Broker(tls=system.tls, jetstream=system.synchronous is not None, folder=folder)
             self.workers = [self._start(number) for number in range(peers)]
             self.ports = [worker.receive("port")["port"] for worker in self.workers]
         except BaseException:
@@ -52,6 +59,10 @@ class Network:
             raise
 
     def _start(self, number: int) -> Worker:
+        if self._broker is not None:
+            return Worker(
+                "tests/bench/natsclient.py", self.system.name, number, self._broker.url, self._broker.certificate
+            )
         tree = [self.system.tree] if self.system.tree else []
         return Worker("tests/bench/peer.py", self.system.name, number, self._folder.name, *tree)
 
@@ -65,6 +76,8 @@ class Network:
         """Kill all processes, and delete their logs."""
         for worker in self.workers:
             worker.kill()
+        if self._broker is not None:
+            self._broker.stop()
         self._folder.cleanup()
 
     def join(self) -> float:
@@ -86,12 +99,15 @@ class Network:
         for worker in self.workers:
             worker.send(do="usage")
         reports = [worker.receive("usage") for worker in self.workers]
-        names = ("cpu", "bundles", "frames", "duplicates")
-        return Usage(at=time.monotonic(), wire=loopback_bytes(), **{n: sum(one[n] for one in reports) for n in names})
+        totals = {name: sum(one[name] for one in reports) for name in ("cpu", "bundles", "frames", "duplicates")}
+        if self._broker is not None:
+            totals["cpu"] += thread_seconds(self._broker.process.pid)
+        return Usage(at=time.monotonic(), wire=loopback_bytes(), **totals)
 
     def memory(self) -> float:
         """Return the mean memory per peer, in MiB."""
-        return sum(memory(worker.process.pid) for worker in self.workers) / len(self.workers)
+        server = 0.0 if self._broker is None else memory(self._broker.process.pid)
+        return (server + sum(memory(worker.process.pid) for worker in self.workers)) / len(self.workers)
 
     def publish(self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0) -> dict[str, Any]:
         """Make each peer in `plan` publish its number of messages, and wait until all are delivered.

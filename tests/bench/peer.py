@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 if sys.argv[4:]:
@@ -25,9 +25,11 @@ if sys.argv[4:]:
 from twisted.internet.defer import Deferred
 
 from tests.bench.ledger import Ledger, text
-from tests.bench.relay import BareRelay
-from tests.bench.systems import System
+from tests.bench.systems import FIRST_LATE_PEER, System
 from tests.bench.workers import bursts, respond, serve_commands
+
+if TYPE_CHECKING:
+    from tests.bench.relay import BareRelay
 
 _origin = attrgetter("origin")
 
@@ -101,6 +103,9 @@ def make(
     """Create a peer of the given system."""
     sync = system.synchronous
     if system.kind == "bare":
+        # Imported here because the relay uses internal names, which an older TREE may lack.
+        from tests.bench.relay import BareRelay
+
         path = folder / f"{number}.sqlite"
         return BareRelay(reactor, number, on_texts, tls=system.tls, signed=system.signed, synchronous=sync, path=path)
     options: dict[str, Any] = {"plaintext": not system.tls}
@@ -111,10 +116,6 @@ def make(
 
         options["history"] = History()
     return NodeAdapter(reactor, number, on_texts, **options)
-
-
-FIRST_LATE_PEER = 1000
-"""Peers with this number or higher join late, and request the full history."""
 
 
 def work(system: System, number: int, folder: Path) -> None:

@@ -1,26 +1,22 @@
 """Benchmark request/response latency to a neighbour, against a PING and NATS request/reply.
 
     python tests/bench/questions.py [--rounds 5] [--count 2000] [--size 100]
-                                    [--write docs/reference/performance.md:questions]
+                                    [--write docs/reference/performance.md:requests]
 
 One process sends sequential requests and another responds. Each round runs all systems. `ping` is the RTT of a
 keepalive on the same link, and `echo` is that of a line over a bare TLS connection, which is the lower bound. NATS
-requires `nats-server` (Debian) and `pip install nats-py`, and is skipped with a notice otherwise.
+requires `nats-server` (Debian) and `nats-py`, and is skipped with a notice otherwise.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import shutil
-import socket
-import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -31,7 +27,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import TCP4ClientEndpoint
 from twisted.internet.protocol import Factory, Protocol
 
-from tests.bench.meters import machine
+from tests.bench.broker import NOT_INSTALLED, Broker, is_nats_installed
+from tests.bench.meters import enter_network_namespace, machine
 from tests.bench.report import write
 from tests.bench.workers import Worker, respond, serve_commands
 
@@ -41,6 +38,7 @@ MAX_PINGS = 1500
 """The maximum number of pings measured. A peer that sends a burst of more than 2,000 loses its link."""
 RESPONSE_TIMEOUT = 10.0
 """The response timeout in seconds, so that a hang fails the run."""
+LABELS = {"echo": "bare TLS echo", "ping": "ping", "ours": "twisted_p2p `ask`", "NATS": "core NATS request"}
 Ask = Callable[[str], Any]
 
 
@@ -182,27 +180,13 @@ async def nats_answers(url: str) -> None:
 
 def ask_nats(count: int, size: int) -> list[float]:
     """Start a private broker and a responder, and measure the requests."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    url = f"nats://127.0.0.1:{port}"
-    quiet = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
-    with subprocess.Popen(["nats-server", "-a", "127.0.0.1", "-p", str(port)], **quiet) as broker:  # type: ignore[call-overload]
+    with Broker() as broker:
+        responder = Worker(__file__, "--work", "nats", broker.url)
         try:
-            end = time.monotonic() + 10
-            while time.monotonic() < end:
-                with socket.socket() as probe:
-                    if not probe.connect_ex(("127.0.0.1", port)):
-                        break
-                time.sleep(0.05)
-            answerer = Worker(__file__, "--work", "nats", url)
-            answerer.receive("port")
-            try:
-                return asyncio.run(nats(url, count, size))
-            finally:
-                answerer.end()
+            responder.receive("port")
+            return asyncio.run(nats(broker.url, count, size))
         finally:
-            broker.terminate()
+            responder.end()
 
 
 # --- running the benchmark
@@ -251,10 +235,10 @@ def play(system: str, count: int, size: int) -> list[float]:
 def table(found: dict[str, list[list[float]]]) -> str:
     """Return a Markdown table of the medians."""
     rtt = median(taken[len(taken) // 2] for taken in found["ping"])
-    lines = ["| | p50 ms | p99 ms | p50 relative to ping |", "|---|---|---|---|"]
+    lines = ["| system | p50 ms | p99 ms | p50 relative to ping |", "|---|---|---|---|"]
     for name, rounds in found.items():
         p50, p99 = (median(taken[int(len(taken) * part)] for taken in rounds) for part in (0.5, 0.99))
-        lines.append(f"| {name} | {p50 * 1000:.2f} | {p99 * 1000:.2f} | {p50 / rtt:.1f} |")
+        lines.append(f"| {LABELS[name]} | {p50 * 1000:.2f} | {p99 * 1000:.2f} | {p50 / rtt:.1f} |")
     return "\n".join(lines) + "\n"
 
 
@@ -266,12 +250,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--size", type=int, default=100, help="request size in characters")
     parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options = parser.parse_args(arguments)
+    enter_network_namespace()
     plays: dict[str, Callable[[int, int], list[float]]] = {system: partial(play, system) for system in ENDS}
     plays["ping"] = lambda count, size: play("ping", min(count, MAX_PINGS), size)
-    if shutil.which("nats-server") and find_spec("nats"):
+    if is_nats_installed():
         plays["NATS"] = ask_nats
     else:
-        print("Skipping NATS: nats-server or nats-py is not installed.", file=sys.stderr)
+        print(f"Skipping NATS. {NOT_INSTALLED}", file=sys.stderr)
     found: dict[str, list[list[float]]] = {name: [] for name in plays}
     for _ in range(options.rounds):
         for name, one in plays.items():

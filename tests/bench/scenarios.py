@@ -39,7 +39,10 @@ class Load:
 
 
 def warm(network: Network, load: Load, publishers: list[int]) -> None:
-    """Publish a few messages, so that the broadcast tree forms."""
+    """Publish a few messages, so that the broadcast tree forms, unless these publishers have already done so."""
+    if network.warmed_up.issuperset(publishers):
+        return
+    network.warmed_up.update(publishers)
     count = max(2, WARM_UP_MESSAGES // len(publishers))
     network.publish(dict.fromkeys(publishers, count), 100, 1, 2 * count / load.steady)
 

@@ -1,4 +1,4 @@
-"""The systems under test: twisted_p2p and the bare relay, with optional features disabled."""
+"""The systems under test: twisted_p2p, the bare relay and NATS, with optional features disabled."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import attrs
 
 LOGS = ("off", "normal", "full")
 _WORDS = ("plaintext", "memory", "unsigned", *LOGS)
+FIRST_LATE_PEER = 1000
+"""Peers with this number or higher join late, and request the full history."""
 
 
 @attrs.frozen
@@ -13,9 +15,9 @@ class System:
     """A system under test.
 
     Attributes:
-        name: "ours" or "bare", optionally followed by a colon and comma-separated options: `plaintext`; `memory`, or
-            SQLite's synchronous setting (`off`, `normal`, `full`); and `unsigned` for the bare relay, for which
-            `memory` means no log.
+        name: "ours", "bare" or "nats", optionally followed by a colon and comma-separated options: `plaintext`;
+            `memory`, or SQLite's synchronous setting (`off`, `normal`, `full`); and `unsigned` for the bare relay.
+            `memory` means no log for the bare relay, and no JetStream for NATS.
         tree: The checkout from which to import `twisted_p2p`, or "" for this one.
     """
 
@@ -23,12 +25,12 @@ class System:
     tree: str = ""
 
     def __attrs_post_init__(self) -> None:
-        if self.kind not in ("ours", "bare") or not self.words.issubset(_WORDS):
+        if self.kind not in ("ours", "bare", "nats") or not self.words.issubset(_WORDS):
             raise ValueError(f"Unknown system {self.name}. {System.__doc__}")
 
     @property
     def kind(self) -> str:
-        """Either "ours" or "bare"."""
+        """One of "ours", "bare" and "nats"."""
         return self.name.partition(":")[0].partition("@")[0]
 
     @property

@@ -7,7 +7,7 @@ from tempfile import TemporaryDirectory
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.bench import footprint, rivals
+from tests.bench import footprint, headline
 from tests.bench.ledger import Ledger, text
 from tests.bench.network import percentile
 from tests.bench.report import comparison, medians_of, spread, tables, write
@@ -87,15 +87,16 @@ class ReportTests(SynchronousTestCase):
             self.assertRaises(ValueError, write, f"{page}:that", "new\n")
 
 
-class RivalTests(SynchronousTestCase):
-    """Tests for the table that compares other systems."""
+class HeadlineTests(SynchronousTestCase):
+    """Tests for the tables of the performance page."""
 
-    def test_lossy_system_shows_its_highest_lossless_rate_and_its_loss(self) -> None:
-        kept = {"metric": "single", "rate": 9, "per_s": 50.0, "cpu_per_m": 10.0}
-        lost = {"metric": "single_lossy", "rate": 0, "got": 75, "lost": 25}
-        found = {"single": [kept], "single_lossy": [lost]}
-        self.assertEqual(rivals._load(found, "single", 5.0), "50 · 10 · 0 % · 2; at full speed 25 % is lost")
-        self.assertEqual(rivals._load({"single_lossy": [lost]}, "single", 5.0), "loses")
+    def test_table_shows_medians_half_ranges_and_our_figure_divided_by_the_other(self) -> None:
+        table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")})
+        self.assertEqual(table.format(ROWS).splitlines()[-1], "| CPU | 4 ±25 % | 2 ±25 % | 2.00 |")
+
+    def test_latency_is_measured_before_any_bulk_load(self) -> None:
+        self.assertEqual(headline.scenarios_of(headline.OURS), ["latency", "one", "all", "big"])
+        self.assertEqual(headline.scenarios_of(headline.JETSTREAM), ["latency", "one", "big"])
 
 
 class FootprintTests(SynchronousTestCase):

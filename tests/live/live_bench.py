@@ -7,6 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from tests.bench.broker import NOT_INSTALLED, is_nats_installed
+
 ROOT = Path(__file__).resolve().parents[2]
 SMALL = ["--peers", "3", "--rounds", "1", "--messages", "600", "--steady", "1"]
 
@@ -26,6 +30,19 @@ def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> N
         assert f"**{row['scenario']}**" in done.stdout
         assert all(row[name] > 0 for name in ("cpu_us", "p50_ms", "wire") if name in row)
     assert {row["scenario"] for row in rows if row.get("p99_ms", 0) >= row.get("p50_ms", 1)} == {"latency"}
+
+
+@pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
+def test_headline_benchmark_rewrites_its_tables_in_the_performance_page(tmp_path: Path) -> None:
+    page = tmp_path / "performance.md"
+    page.write_text((ROOT / "docs/reference/performance.md").read_text())
+    command = [sys.executable, "-m", "tests.bench.headline", *SMALL, "--folder", str(tmp_path), "--write", str(page)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert page.read_text().count("3 peers, 1 round,") == 4
+    rows = [json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")]
+    assert {row["system"] for row in rows} == {"ours", "bare", "nats", "nats:plaintext,memory"}
+    assert all(row["cpu_us"] > 0 and row["wire"] > 100 for row in rows)
 
 
 def test_compare_reports_ratio_between_two_result_files(tmp_path: Path) -> None:

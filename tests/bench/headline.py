@@ -1,0 +1,159 @@
+"""Measure throughput, latency and large messages for twisted_p2p, the bare relay and NATS, in one run.
+
+    python -m tests.bench.headline [--rounds 5] [--peers 8] [--write docs/reference/performance.md]
+
+In each round, every system starts one network and runs the scenarios of `python -m tests.bench` on it. A round takes
+about a minute on two cores. `--write` updates the tables after each round, so an interrupted run leaves the results of
+its complete rounds. Exits with 1 if a message was lost or out of order.
+
+Requires `nats-server` (Debian) and `nats-py` (in the dev extra). Linux only.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import attrs
+
+from tests.bench.broker import NOT_INSTALLED, is_nats_installed, nats_versions
+from tests.bench.meters import commit, enter_network_namespace, machine
+from tests.bench.network import Network
+from tests.bench.report import Row, figure, medians_of, spread, write
+from tests.bench.scenarios import SCENARIOS, Load
+from tests.bench.systems import System
+
+ROOT = Path(__file__).resolve().parents[2]
+OURS, BARE, CORE_NATS, JETSTREAM = "ours", "bare", "nats:plaintext,memory", "nats"
+LABELS = {OURS: "twisted_p2p", BARE: "bare relay", CORE_NATS: "core NATS", JETSTREAM: "NATS with TLS and JetStream"}
+
+
+@attrs.frozen
+class Table:
+    """A table that compares twisted_p2p with other systems.
+
+    Attributes:
+        others: The other systems, each of which gets a column of figures and a column of ratios.
+        lines: The scenario and the measurement for each line's title.
+    """
+
+    others: tuple[str, ...]
+    lines: dict[str, tuple[str, str]]
+
+    def format(self, rows: Sequence[Row]) -> str:
+        """Return the table in Markdown. A figure is the median, plus or minus half the range of the rounds."""
+        head = ["measurement", LABELS[OURS], *(title for other in self.others for title in (LABELS[other], "ratio"))]
+        lines = [head, ["---"] * len(head)]
+        for title, (scenario, name) in self.lines.items():
+            cells, ours = [title], medians_of(rows, scenario, OURS)[name]
+            for system in (OURS, *self.others):
+                value = medians_of(rows, scenario, system)[name]
+                cells.append(f"{figure(value)} ±{spread(rows, scenario, system, name) * 50:.0f} %")
+                if system != OURS:
+                    cells.append(f"{ours / value:.2f}" if value else "–")
+            lines.append(cells)
+        return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
+
+
+TABLES = {
+    "throughput": Table(
+        (BARE,),
+        {
+            "one sender: deliveries per second": ("one", "a_second"),
+            "one sender: CPU per delivery, µs": ("one", "cpu_us"),
+            "all peers send: deliveries per second": ("all", "a_second"),
+            "all peers send: CPU per delivery, µs": ("all", "cpu_us"),
+            "wire bytes per delivery": ("one", "wire"),
+        },
+    ),
+    "latency": Table(
+        (BARE,),
+        {
+            "median latency, ms": ("latency", "p50_ms"),
+            "99th percentile, ms": ("latency", "p99_ms"),
+            "CPU per delivery, µs": ("latency", "cpu_us"),
+            "wire bytes per delivery": ("latency", "wire"),
+        },
+    ),
+    "large": Table((BARE,), {"deliveries per second": ("big", "a_second"), "CPU per delivery, µs": ("big", "cpu_us")}),
+    "nats": Table(
+        (CORE_NATS, JETSTREAM),
+        {
+            "bulk: deliveries per second": ("one", "a_second"),
+            "bulk: CPU per delivery, µs": ("one", "cpu_us"),
+            "single message: median latency, ms": ("latency", "p50_ms"),
+            "single message: 99th percentile, ms": ("latency", "p99_ms"),
+            "64 KiB: deliveries per second": ("big", "a_second"),
+        },
+    ),
+}
+"""The tables, by the name of their markers in the document."""
+
+
+def scenarios_of(system: str) -> list[str]:
+    """Return the scenarios that the tables need from a system, in the order in which they run."""
+    tables = [table for table in TABLES.values() if system in (OURS, *table.others)]
+    needed = {scenario for table in tables for scenario, _ in table.lines.values()}
+    return [scenario for scenario in SCENARIOS if scenario in needed]
+
+
+def measure_round(number: int, peers: int, load: Load, folder: str | None) -> Iterator[Row]:
+    """Run each system once, and yield the measurements of each scenario."""
+    for system in LABELS:
+        with Network(System(system), peers, folder) as network:
+            network.join()
+            for scenario in scenarios_of(system):
+                yield {"round": number, "scenario": scenario, "system": system, **SCENARIOS[scenario](network, load)}
+
+
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the command line, and check that the benchmark can run."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.bench.headline", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    defaults = Load()
+    parser.add_argument("--peers", type=int, default=8)
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--messages", type=int, default=defaults.messages, help="messages in a throughput run")
+    parser.add_argument("--steady", type=float, default=defaults.steady, help="seconds of the latency measurement")
+    parser.add_argument("--folder", help="directory for the logs, on the disk to be measured")
+    parser.add_argument("--write", metavar="FILE", help="write the tables between their markers in a document")
+    options = parser.parse_args(arguments)
+    if options.rounds < 1 or options.peers < 2:
+        parser.error("The benchmark needs at least one round and two peers.")
+    if not is_nats_installed():
+        parser.error(NOT_INSTALLED)
+    return options
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark and print the tables. Return 1 if a message was lost or out of order."""
+    options = parse(arguments)
+    if not enter_network_namespace():
+        print("Cannot create a network namespace; wire bytes include all loopback traffic.", file=sys.stderr)
+    load, revision = Load(messages=options.messages, steady=options.steady), commit(ROOT)
+    rows: list[Row] = []
+    texts: dict[str, str] = {}
+    for number in range(options.rounds):
+        for row in measure_round(number, options.peers, load, options.folder):
+            print(json.dumps(row), file=sys.stderr, flush=True)
+            rows.append(row)
+        if any(row["lost"] or row["wrong"] for row in rows):
+            print(f"Round {number} lost or reordered messages, so its figures are invalid.", file=sys.stderr)
+            return 1
+        rounds = f"{number + 1} rounds" if number else "1 round"
+        for name, table in TABLES.items():
+            versions = f"\n{nats_versions()}." if CORE_NATS in table.others else ""
+            texts[name] = f"{table.format(rows)}\n\n{options.peers} peers, {rounds}, commit {revision}, {machine()}."
+            texts[name] += versions
+            if options.write:
+                write(f"{options.write}:{name}", texts[name])
+    print("\n\n".join(f"**{name}**\n\n{text}" for name, text in texts.items()))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
