@@ -10,9 +10,11 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.core.actions import Receipt
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.entry import ALIVE
 from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
 from twisted_p2p.core.files.manifest import Manifest
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.nodes.files.jobs import Holding
 from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
@@ -59,9 +61,7 @@ class FileReceipts:
 
     def on_completion_notice(self, peer: str, file: str) -> None:
         """Record a peer's notice that it has the whole file."""
-        self._notices[file, peer] = None
-        if len(self._notices) > MAX_NOTICES:
-            del self._notices[next(iter(self._notices))]
+        put_bounded(self._notices, (file, peer), None, MAX_NOTICES, refresh=False)
         for query in [*self._open]:
             if query.file == file:
                 self._add_holders(query, [peer])
@@ -71,7 +71,7 @@ class FileReceipts:
     ) -> Receipt:
         """Wait until all peers have a file, or until the timeout. `size` is its true size in bytes, if known."""
         clock = self.shell.clock
-        peers = tuple(record.peer for record in self.shell.core.membership.others())
+        peers = tuple(record.peer for record in directory_of(self.shell.core).others())
         notified = {peer: None for of, peer in self._notices if of == file}
         query = _FileReceiptQuery(file, size, peers, progress, notified)
         self._open.append(query)
@@ -111,7 +111,7 @@ class FileReceipts:
 
     def _receipt(self, query: _FileReceiptQuery) -> Receipt:
         waiting, gone, silent = list[str](), list[str](), list[str]()
-        membership = self.shell.core.membership
+        membership = directory_of(self.shell.core)
         for peer in query.peers:
             if peer in query.has:
                 continue
