@@ -1,6 +1,6 @@
 """Benchmark a shared dictionary against plain broadcasts of the same values.
 
-    python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/reference/performance.md:dictionary]
+    python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/internals/benchmarks.md:dictionary]
 
 One process writes the values. A second process then joins and receives them all, by dictionary synchronisation or as
 broadcast history. Each round uses new processes and data directories. Linux only.

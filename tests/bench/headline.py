@@ -146,7 +146,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             return 1
         rounds = f"{number + 1} rounds" if number else "1 round"
         for name, table in TABLES.items():
-            versions = f"\n{nats_versions()}." if CORE_NATS in table.others else ""
+            versions = f" {nats_versions()}." if CORE_NATS in table.others else ""
             texts[name] = f"{table.format(rows)}\n\n{options.peers} peers, {rounds}, commit {revision}, {machine()}."
             texts[name] += versions
             if options.write:

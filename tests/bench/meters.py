@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -41,7 +42,8 @@ def loopback_bytes() -> int:
 def machine() -> str:
     """Return a description of this machine."""
     cores = len(os.sched_getaffinity(0))
-    return f"{cores} cores, Python {sys.version.split()[0]}, Linux {os.uname().release}"
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    return f"{cores} cores ({model[1] if model else os.uname().machine}), Python {sys.version.split()[0]}, Linux {os.uname().release}"
 
 
 def commit(folder: Path) -> str:

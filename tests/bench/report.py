@@ -11,6 +11,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from tests.pages.wrapping import wrapped
+
 Row = dict[str, Any]
 
 COLUMNS = {
@@ -121,7 +123,7 @@ def write(place: str, text: str) -> None:
     _, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{path} has no markers for {mark}")
-    path.write_text(f"{before}{begin}\n{text.strip()}\n\n{end}{after}")
+    path.write_text(f"{before}{begin}\n{wrapped(text).strip()}\n\n{end}{after}")
 
 
 def plot(rows: Sequence[Row], path: str | os.PathLike[str]) -> None:
