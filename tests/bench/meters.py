@@ -43,7 +43,8 @@ def machine() -> str:
     """Return a description of this machine."""
     cores = len(os.sched_getaffinity(0))
     model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
-    return f"{cores} cores ({model[1] if model else os.uname().machine}), Python {sys.version.split()[0]}, Linux {os.uname().release}"
+    processor = model[1] if model else os.uname().machine
+    return f"{cores} cores ({processor}), Python {sys.version.split()[0]}, Linux {os.uname().release}"
 
 
 def commit(folder: Path) -> str:
