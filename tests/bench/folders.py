@@ -83,7 +83,9 @@ class Servers:
 
     def _start(self, *command: object) -> None:
         quiet = subprocess.DEVNULL
-        process = self._stack.enter_context(subprocess.Popen([*map(str, command)], stdin=subprocess.PIPE, stdout=quiet, stderr=quiet))
+        process = self._stack.enter_context(
+            subprocess.Popen([*map(str, command)], stdin=subprocess.PIPE, stdout=quiet, stderr=quiet)
+        )
         self._stack.callback(process.terminate)
         self._pids.append(process.pid)
 
@@ -123,7 +125,7 @@ class Servers:
         """Make both peers forget their folders, including the hash cache."""
         for peer in (self._ann, self._bob):
             for folder in peer.request("GET", "/api/folders"):
-                peer.request("DELETE", f"/api/folders?folder={folder['folder']}")
+                peer.request("DELETE", f"/api/folders/{folder['folder']}")
 
     def cpu_seconds(self) -> float:
         """Return the CPU time of this process, the servers, and their finished children."""
@@ -182,7 +184,9 @@ def main() -> None:
     print(machine(), "\n\n| case | tool | elapsed | CPU | ratio of elapsed times |\n| --- | --- | --- | --- | --- |")
     for (case, tool), (elapsed, cpu) in sorted(medians.items(), key=lambda item: [*titles].index(item[0][0])):
         base, what = (("first", tool), f"{options.files:,} files") if case == "large" else ((case, "rsync"), "rsync")
-        print(f"| {titles[case]} | {tool} | {elapsed:.2f} s | {cpu:.2f} s | {elapsed / medians[base][0]:.1f} x {what} |")
+        print(
+            f"| {titles[case]} | {tool} | {elapsed:.2f} s | {cpu:.2f} s | {elapsed / medians[base][0]:.1f} x {what} |"
+        )
 
 
 if __name__ == "__main__":

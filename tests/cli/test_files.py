@@ -81,7 +81,7 @@ class FileCommandTests(CommandCase):
             nested = '{"file":' + "[" * depth + "]" * depth + "}"
             self.assertRaisesRegex(CommandLineError, "nested", self.run_p2p, "fetch", nested, str(self.copies / "copy"))
 
-    def test_share_of_several_paths_reports_a_folder_and_shares_the_files(self) -> None:
+    def test_share_of_several_paths_reports_an_empty_folder_and_shares_the_files(self) -> None:
         (self.folder / "b").write_bytes(b"b")
         words = [str(path) for path in sorted(self.folder.iterdir())]
         self.assertEqual([Path(word).name for word in words], ["a film.mkv", "b", "copies"])
@@ -89,7 +89,7 @@ class FileCommandTests(CommandCase):
         self.assertEqual(
             [line.split(" (")[0] for line in self.printed().splitlines()[::2]], ["Sharing a film.mkv", "Sharing b"]
         )
-        self.assertIn(f"Cannot share {self.copies}: it is not a regular file.", self.err.getvalue())
+        self.assertIn(f"Cannot share {self.copies.resolve()}: it contains no files.", self.err.getvalue())
         self.assertEqual(self.run_p2p("share", *words[:2], "--json"), EXIT_SUCCESS)
         self.assertEqual([json.loads(line)["name"] for line in self.printed().splitlines()], ["a film.mkv", "b"])
 

@@ -52,7 +52,9 @@ def test_follow_applies_each_change_that_watch_publishes(peers: Peers, source: P
     command, target = (sys.executable, "-m", "twisted_p2p"), tmp_path / "copy"
     with Network(data_dir=tmp_path / "ann") as ann, Network(data_dir=tmp_path / "bob") as bob:
         bob.join_network("127.0.0.1", ann.port)
-        sharing = peers.process(*command, "share", "--data-dir", tmp_path / "ann", "--watch", "--wait-all", source, name="share")
+        sharing = peers.process(
+            *command, "share", "--data-dir", tmp_path / "ann", "--watch", "--wait-all", source, name="share"
+        )
         sharing.wait_output("p2p fetch project@")
         options = "--data-dir", tmp_path / "bob", "--follow", "--delete"
         following = peers.process(*command, "fetch", *options, "project", target, name="fetch")
@@ -68,7 +70,7 @@ NAT_PEER_PROGRAM = """
 import sys
 from twisted_p2p import TEST, Network
 address, role, folder, *join = sys.argv[1:]
-with Network(5050, address, config=TEST) as peer:
+with Network(5050, interface=address, config=TEST) as peer:
     if join:
         peer.join_network(join[0], 5050)
     print("joined", flush=True)

@@ -185,7 +185,7 @@ def fetch(peer: ControlClient, screen: Screen, options: Namespace) -> int:
             _fetch(peer, screen, options, file, path)
             return EXIT_SUCCESS
         # Only a request with a target can be for a folder.
-        if options.path is None or options.overwrite or not folders.may_be_name(wanted):
+        if options.path is None or options.overwrite or not folders.may_be_name(peer, wanted):
             raise RequestRejected(_unknown_file_message(wanted) + " To fetch a folder: p2p fetch NAME/ TARGET")
         return folders.fetch_folder(peer, screen, options, wanted, path, hint=_unknown_file_message(wanted))
     if options.path is None:

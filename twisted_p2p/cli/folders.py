@@ -7,7 +7,7 @@ import re
 import time
 from argparse import Namespace
 from typing import Any
-from urllib.parse import urlencode
+from urllib.parse import quote
 
 from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.screen import CommandLineError, Screen
@@ -30,9 +30,13 @@ def is_folder_reference(file: Any) -> bool:
     return bool(re.fullmatch(r"folder:.*|.+/|.+@[0-9a-f]{8,64}", file))
 
 
-def may_be_name(word: str) -> bool:
-    """Return whether a word can be the name of a folder."""
-    return bool(word) and word.isprintable() and "/" not in word
+def may_be_name(peer: ControlClient, word: str) -> bool:
+    """Return whether a word that names no known file is worth looking up as a folder."""
+    if not word or not word.isprintable() or "/" in word:
+        return False
+    # A peer that is alone would wait for the whole timeout.
+    has_others = any(not each["self"] and each["state"] == "here" for each in peer.request("GET", "/api/peers"))
+    return has_others or any(each.get("name") == word for each in list_folders(peer))
 
 
 def _full_name(folder: dict[str, Any]) -> str:
@@ -87,7 +91,7 @@ def unshare_folder(peer: ControlClient, word: str, path: str) -> Any:
     paths = [each["path"] for each in folders if each["path"] == path] or [
         each["path"] for each in folders if word.rstrip("/") in (each.get("name"), _full_name(each), each["folder"])
     ]
-    answers = [peer.request("DELETE", f"/api/folders?{urlencode({'folder': each})}") for each in dict.fromkeys(paths)]
+    answers = [peer.request("DELETE", f"/api/folders/{quote(each, safe='')}") for each in dict.fromkeys(paths)]
     return answers[0] if answers else None
 
 

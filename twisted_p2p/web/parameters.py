@@ -23,7 +23,7 @@ _API_TERMS = frozenset(
     {"to", "peer", "nick", "cursor", "wait", "timeout", "value"}.union(*QUERY_PARAMETERS.values()) - {"id"}
 )
 """Names that mean something elsewhere in the API, and so are not cache busters. "id" is too common to include."""
-_WITH_BODY = ("messages", "questions", "files", "fetches", "invitations", "dictionaries")
+_WITH_BODY = ("messages", "questions", "files", "fetches", "folders", "folder-fetches", "invitations", "dictionaries")
 """Routes whose POST or PUT requests have a body."""
 _NAME_MAX = 32
 """Parameter names are truncated to this length for comparison and display."""

@@ -13,7 +13,7 @@ from twisted_p2p.nodes.folders.references import parse_folder_reference
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.store.folders.changes import FolderResult
-from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_parameter, read_body
+from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, read_body
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskevents import TaskEventStream
 
@@ -45,7 +45,7 @@ def folder_routes(node: Node) -> dict[str, ApiEndpoint]:
             {
                 "GET": lambda request: _list_folders(node),
                 "POST": lambda request: _share(node, read_body(request, ShareFolderBody)),
-                "DELETE": lambda request: _unshare(node, query_parameter(request, "folder") or ""),
+                "DELETE": lambda request: _unshare(node, b"/".join(request.postpath or ()).decode(errors="replace")),
             }
         ),
         "folder-fetches": ApiEndpoint(
