@@ -148,7 +148,6 @@ def measurements(root: Path, servers: Servers, files: int, rounds: int) -> Itera
     small, large, rng = root / "small", root / "large", random.Random(0)
     paths = write_tree(small, files)
     write_tree(large, 10 * files)
-    os.sync()
     # Files that changed within this time are hashed again by the next scan, which a real update rarely needs.
     time.sleep(CTIME_GRANULARITY_NS / 1e9)
     tools = {"rsync": servers.rsync, "commands": servers.commands, "API": servers.api}
@@ -160,10 +159,8 @@ def measurements(root: Path, servers: Servers, files: int, rounds: int) -> Itera
                 path.write_bytes(rng.randbytes(path.stat().st_size + 1))
             yield "update", tool, servers.measure(copy, small, target)
             servers.forget_folders()
-    for tool, copy in tools.items():
-        os.sync()
-        yield "large", tool, servers.measure(copy, large, root / tool)
-        servers.forget_folders()
+    for tool in ("rsync", "commands"):
+        yield "large", tool, servers.measure(tools[tool], large, root / tool)
 
 
 def main() -> None:

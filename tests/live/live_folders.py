@@ -70,7 +70,7 @@ NAT_PEER_PROGRAM = """
 import sys
 from twisted_p2p import TEST, Network
 address, role, folder, *join = sys.argv[1:]
-with Network(5050, interface=address, config=TEST) as peer:
+with Network(address, port=5050, config=TEST) as peer:
     if join:
         peer.join_network(join[0], 5050)
     print("joined", flush=True)
