@@ -20,7 +20,7 @@ def run(folder: Path, *arguments: str | Path) -> subprocess.CompletedProcess[str
 def test_fuzzer_performs_the_requested_runs_and_reports_speed_and_memory(tmp_path: Path) -> None:
     done = run(tmp_path, "framing", "--runs", "2000")
     assert done.returncode == 0, done.stderr
-    line = r"framing: 2000 runs, \d+ a second, at most \d+ MiB resident, [+-]\d+\.\d MiB since a tenth of the runs\n"
+    line = r"framing: 2000 runs, \d+/s, peak RSS \d+ MiB, [+-]\d+\.\d MiB since the first tenth of the runs\n"
     assert re.fullmatch(line, done.stdout)
     assert [*tmp_path.iterdir()] == []
 

@@ -84,7 +84,7 @@ class RecordingNode:
     @property
     def connections_so_far(self) -> int:
         """The total number of connections since the node started."""
-        return self.node.shell.connections._numbers
+        return self.node.shell.connections._last_link_id
 
     def changes_of(self, *kinds: Kind) -> list[tuple[Kind, str]]:
         """Return the recorded changes of these kinds, with their reasons."""
@@ -175,7 +175,7 @@ async def test_peer_detects_its_own_address_with_one_dial_and_joins_through_anot
         peer.node.join_network(*own)
         found.append((peer, own))
     for peer, own in found:
-        await until(lambda peer=peer: len(peer.told(Kind.RETRY)) >= 5, "five attempts")
+        await until(lambda peer=peer: len(peer.changes_of(Kind.RETRY)) >= 5, "five attempts")
         assert {(change.ip_addr, change.port, change.reason) for change in peer.changes} == {
             (*read_contact(*own), "own-address")
         }
@@ -260,7 +260,7 @@ async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(
         genesis = nodes.genesis(config=config)
         pairs.append((genesis, nodes.start(genesis, config=config)))
     for _, other in pairs:
-        await until(lambda other=other: other.told(Kind.READY), "joined")
+        await until(lambda other=other: other.changes_of(Kind.READY), "joined")
     for number in range(5):
         for pair in pairs:
             await until(lambda pair=pair: are_linked(pair), "one link, the same for both")
@@ -271,7 +271,7 @@ async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(
             peer.break_links()
             peer.node.broadcast(f"{number} after")
         for peer in nodes.all:
-            await until(lambda peer=peer, n=number: len(peer.told(Kind.LINK_DOWN)) > n, "the link is down")
+            await until(lambda peer=peer, n=number: len(peer.changes_of(Kind.LINK_DOWN)) > n, "the link is down")
     wanted = [f"{number} {when}" for number in range(5) for when in ("before", "after")]
     for pair in pairs:
         for peer in pair:
@@ -316,7 +316,7 @@ async def test_half_open_link_times_out_at_both_ends_and_recovers(
         proxy.freeze()
     await genesis.node.broadcast("into the void")
     for peer in pair:
-        await until(lambda peer=peer: peer.told(Kind.LINK_DOWN), "down")
+        await until(lambda peer=peer: peer.changes_of(Kind.LINK_DOWN), "down")
         assert peer.changes_of(Kind.LINK_DOWN) == [(Kind.LINK_DOWN, "ping-timeout")]
     for proxy in (one, two):
         proxy.thaw()
@@ -422,7 +422,7 @@ async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: Nod
     members = [genesis, *[nodes.start(genesis, config=config) for _ in range(9)]]
     ids = {each.node.peer for each in members}
     for each in members:
-        await until(lambda each=each: each.others | {each.node.peer} == ids, "all know each other")
+        await until(lambda each=each: each.known_peers | {each.node.peer} == ids, "all know each other")
     leaver = members.pop()
     await until(lambda: leaver.node.peer not in suspects(members), "no peer suspects it")
     suspected: set[str] = set()
@@ -433,7 +433,7 @@ async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: Nod
 
     stopped = leaver.node.stopService()
     for each in members:
-        await until(lambda each=each: each.told(Kind.LEFT), "it has left")
+        await until(lambda each=each: each.changes_of(Kind.LEFT), "it has left")
     probes = sum(each.connections_so_far for each in members) + 60
     await until(is_probed, "probes")
     assert stopped.called
@@ -455,7 +455,7 @@ async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: No
         await victim.crash()
         nodes.all.remove(victim)
         victim = nodes.start(genesis, port=port)
-        await until(lambda victim=victim: victim.told(Kind.READY), f"restart {number}")
+        await until(lambda victim=victim: victim.changes_of(Kind.READY), f"restart {number}")
         await victim.node.broadcast(number)
         for peer in steady:
             await until(lambda peer=peer, number=number: number in peer.heard, f"{number} is received")
@@ -491,16 +491,16 @@ async def test_newcomers_join_when_most_suggested_peers_have_just_crashed(nodes:
     members = [nodes.start(genesis, config=config) for _ in range(8)]
     all_ids = {each.node.peer for each in nodes.all}
     for each in nodes.all:
-        await until(lambda each=each: each.others | {each.node.peer} == all_ids, "all know each other")
+        await until(lambda each=each: each.known_peers | {each.node.peer} == all_ids, "all know each other")
     await gatherResults([dead.crash() for dead in members[1:]])
     nodes.all[2:] = []
     newcomers = [nodes.start(through, config=config) for through in (genesis, members[0]) * 3]
     for each in newcomers:
-        await until(lambda each=each: each.told(Kind.READY), "joined")
+        await until(lambda each=each: each.changes_of(Kind.READY), "joined")
         assert each.changes_of(Kind.RETRY) == []
     alive = {each.node.peer for each in nodes.all}
     for each in nodes.all:
-        await until(lambda each=each: each.others | {each.node.peer} == alive, "only the live peers are listed")
+        await until(lambda each=each: each.known_peers | {each.node.peer} == alive, "only the live peers are listed")
 
 
 @pytest_twisted.ensureDeferred
@@ -520,7 +520,7 @@ async def test_peers_back_off_with_jitter_and_join_once_the_genesis_appears(
     proxy.target = genesis.node.port
     start, tries = time.monotonic(), [len(each.changes_of(Kind.RETRY)) for each in waiting]
     for each in waiting:
-        await until(lambda each=each: each.told(Kind.READY), "joined")
+        await until(lambda each=each: each.changes_of(Kind.READY), "joined")
     # One more failing attempt may have been in progress.
     assert all(len(each.changes_of(Kind.RETRY)) <= tried + 1 for each, tried in zip(waiting, tries, strict=True))
     # Peers that the full genesis refuses retry after a pause.

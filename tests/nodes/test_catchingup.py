@@ -19,8 +19,8 @@ SLOW = attrs.evolve(LAN, burst=10_000)
 """A turn carries about 30 bundles, so that catching up takes a while."""
 
 
-class CatchingUpTests(NodeCase):
-    """A new or returning peer that needs earlier messages."""
+class CatchingUpCase(NodeCase):
+    """The set-up and helpers of the quick and the long `CatchingUpTests`."""
 
     def broadcast_many(self, node: Node, count: int = MANY) -> None:
         """Broadcast `count` messages, each in its own bundle."""
@@ -34,26 +34,41 @@ class CatchingUpTests(NodeCase):
         self.peers[node].history = History()
         return node, received_by(node)
 
-    def test_newcomer_has_all_history_when_caught_up_but_not_when_ready(self) -> None:
-        one = self.node(config=SLOW, genesis=True)
-        two = self.node(config=SLOW, join=[one.address])
-        for node in (one, two):
-            node.startService()
-        self.world.run(3)
-        self.broadcast_many(one)
-        node, received = self.newcomer(one, two)
-        ready, caught_up = node.when_ready(), node.when_caught_up(None)
+    def restarted(self, host: str, *, friend_runs: bool, has_failed: bool) -> tuple[Node, SimPeer]:
+        """Return a node that was killed and restarted, and its only known peer, which was at `host`.
+
+        Args:
+            friend_runs: if True, the known peer has broadcast a message, is frozen, and is found by discovery.
+                Otherwise it was killed.
+            has_failed: whether the node had detected that failure before it was killed itself.
+        """
+        one, two = self.world.add(address=("127.0.0.1", 4001)), self.world.add(address=(host, 4002))
+        Node(self.world, shell=lambda reactor, settings: two, config=self.world.config)  # it responds to requests
+        two.start()
+        two.join([], genesis=True)
+        one.start()
+        one.join([two.address])
+        self.world.run(5)
+        if friend_runs:
+            one.kill()
+            two.broadcast([b'"missed"'])
+            self.world.run(1)
+            two.freeze()
+            one.near = [two.address]
+        else:
+            two.kill()
+            self.world.run(60 * has_failed)
+            one.kill()
+        self.assertEqual(one.core.membership.has_failed(two.peer), has_failed)
+        one.load()
+        node = Node(self.world, shell=lambda reactor, settings: one, config=self.world.config)
         node.startService()
-        self.assertTrue(self.world.run_until(lambda: ready.called, 60))
-        self.assertLess(len(received), MANY)
-        self.assertNoResult(caught_up)
-        # New broadcasts do not count, or the node might never catch up.
-        self.assertTrue(self.world.run_until(lambda: one.broadcast("more") and caught_up.called, 60))
-        self.successResultOf(caught_up)
-        self.assertEqual([each for each in received if each != "more"], [*range(MANY)])
-        again = node.when_caught_up()
-        self.world.run(0.1)
-        self.successResultOf(again)
+        node.join_network()
+        return node, two
+
+
+class CatchingUpTests(CatchingUpCase):
+    """A new or returning peer that needs earlier messages."""
 
     def test_messages_not_yet_announced_by_a_neighbour_are_awaited(self) -> None:
         self.world.latency = (0.02, 0.05)
@@ -127,38 +142,6 @@ class CatchingUpTests(NodeCase):
         self.assertNoResult(waiting)
         self.world.run(2)
         self.successResultOf(waiting)
-
-    def restarted(self, host: str, *, friend_runs: bool, has_failed: bool) -> tuple[Node, SimPeer]:
-        """Return a node that was killed and restarted, and its only known peer, which was at `host`.
-
-        Args:
-            friend_runs: if True, the known peer has broadcast a message, is frozen, and is found by discovery.
-                Otherwise it was killed.
-            has_failed: whether the node had detected that failure before it was killed itself.
-        """
-        one, two = self.world.add(address=("127.0.0.1", 4001)), self.world.add(address=(host, 4002))
-        Node(self.world, shell=lambda reactor, settings: two, config=self.world.config)  # it responds to requests
-        two.start()
-        two.join([], genesis=True)
-        one.start()
-        one.join([two.address])
-        self.world.run(5)
-        if friend_runs:
-            one.kill()
-            two.broadcast([b'"missed"'])
-            self.world.run(1)
-            two.freeze()
-            one.near = [two.address]
-        else:
-            two.kill()
-            self.world.run(60 * has_failed)
-            one.kill()
-        self.assertEqual(one.core.membership.has_failed(two.peer), has_failed)
-        one.load()
-        node = Node(self.world, shell=lambda reactor, settings: one, config=self.world.config)
-        node.startService()
-        node.join_network()
-        return node, two
 
     def test_dead_peer_on_the_same_machine_is_not_awaited(self) -> None:
         for has_failed in (False, True):

@@ -2,7 +2,6 @@
 
 import json
 import math
-import tracemalloc
 from collections import Counter
 from typing import Any
 
@@ -252,18 +251,6 @@ class DecodeTests(SynchronousTestCase):
         self.assertEqual(
             [(m.message, m.id[-1], m.time) for m in messages], [("a", "0", 1.5), ("b", "3", 1.5), ("c", "0", 1.5)]
         )
-
-    def test_bundle_with_half_a_million_tiny_items_uses_bounded_memory(self) -> None:
-        many = 500_000
-        tracemalloc.start()
-        self.addCleanup(tracemalloc.stop)
-        for values in ([b"1e400"] + [b"1"] * many, [b"1e400"] + [b"[]"] * (many // 2), [b"1"] * many):
-            messages = decode(bundle(part(*values)))
-            self.assertTrue(MESSAGES_MAX - 1 <= len(messages) <= MESSAGES_MAX, len(messages))
-            self.assertIn(messages[0].id[-1], "01")
-        for groups in ([b"1"] * many, [b"{}"] * (many // 2)):
-            self.assertEqual(decode(bundle(*groups, part(b"2"))), [])
-        self.assertLess(tracemalloc.get_traced_memory()[1], 64 * 2**20)
 
     def test_extremely_nested_value_is_skipped(self) -> None:
         deep = b"[" * 100_000 + b"]" * 100_000

@@ -194,7 +194,7 @@ class OptionsTests(SynchronousTestCase):
             ),
             (
                 ["--advertise", "Ann's-PC"],
-                "is not a valid address: a host name must consist of labels of letters, digits, hyphens and underscores",
+                "is not a valid address: a host name must consist of labels of letters, digits, hyphens",
             ),
             (
                 ["--advertise", "müller.local"],

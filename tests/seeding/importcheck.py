@@ -14,7 +14,7 @@ HARMLESS = {"twisted_p2p.net.tls"}
 
 def main(selected: list[str]) -> None:
     """Check the `selected` modules, or all. In the output, `random` stands for the global generator."""
-    paths = sorted([*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("tests/sim/long_*.py")])
+    paths = sorted([*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("tests/**/long_*.py")])
     modules = selected or [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in paths]
     with seeded("imports") as streams:
         state = random.getstate()

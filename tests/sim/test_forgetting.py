@@ -17,8 +17,8 @@ FORGET_TIME = CONFIG.departed_keep + 2 * CONFIG.retention_age
 """Seconds after which all peers have forgotten the streams of a departed peer."""
 
 
-class ForgettingTests(SynchronousTestCase):
-    """Four peers, one of which has broadcast and then departs permanently or for a long time."""
+class ForgettingCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `ForgettingTests`."""
 
     def setUp(self) -> None:
         self.world = World(1, CONFIG)
@@ -33,6 +33,10 @@ class ForgettingTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 60), [])
         self.assertEqual(integrity(self.world, self.world.running), [])
         self.assertEqual([peer.gaps for peer in self.world.running if peer.gaps], [])
+
+
+class ForgettingTests(ForgettingCase):
+    """Four peers, one of which has broadcast and then departs permanently or for a long time."""
 
     def test_restart_shortly_before_stream_is_forgotten_causes_no_duplicates(self) -> None:
         self.speaker.leave()
@@ -53,46 +57,6 @@ class ForgettingTests(SynchronousTestCase):
         honest = self.world.honest
         self.assertFalse(any(peer.core.positions.epochs(speaker.peer) for peer in honest))
         self.assertEqual(integrity(self.world, honest), [])
-
-    def test_peer_returning_after_departed_stream_is_forgotten_causes_no_duplicates(self) -> None:
-        self.other.kill()
-        self.world.run(30)
-        self.speaker.leave()
-        self.world.run(FORGET_TIME + 120)
-        self.other.restart()
-        self.assert_once()
-
-    def test_peer_returning_just_before_departed_stream_is_forgotten_causes_no_duplicates(self) -> None:
-        """The other peers still know the stream, but no longer announce it."""
-        self.other.kill()
-        self.world.run(30)
-        self.speaker.leave()
-        self.world.run(FORGET_TIME - 60)
-        self.other.restart()
-        self.assert_once()
-
-    def test_origin_restarting_after_its_stream_is_forgotten_causes_no_duplicates(self) -> None:
-        self.speaker.kill()
-        self.world.run(FORGET_TIME + 120)
-        self.speaker.restart()
-        self.assert_once()
-
-    def test_origin_resuming_after_its_stream_is_forgotten_causes_no_duplicates(self) -> None:
-        """This models a suspended laptop."""
-        self.speaker.freeze()
-        self.world.run(FORGET_TIME + 120)
-        self.speaker.thaw()
-        self.assert_once()
-
-    def test_long_outage_of_all_peers_causes_no_duplicates(self) -> None:
-        peers = self.world.running
-        for peer in peers:
-            peer.kill()
-        self.world.run(FORGET_TIME + 120)
-        for peer in peers:
-            peer.restart()
-        self.world.run(10)
-        self.assert_once()
 
     def test_messages_that_expired_while_waiting_to_join_are_reported_as_gap(self) -> None:
         lonely, away = self.world.add(), ("10.9.9.9", 5050)

@@ -9,22 +9,15 @@ from functools import cache
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.scale import sized
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.contract import validity
-from twisted_p2p.sim.faults import FAULTS
 from twisted_p2p.sim.hostile import make_hostile
-from twisted_p2p.sim.plan import FaultPlan, FaultStep, PlanRunner, describe
+from twisted_p2p.sim.plan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
-
-SEEDS = sized(10, 100)
-"""The number of seeds to run here. Use `python -m twisted_p2p.sim fuzz --seeds 2000` for more."""
-SMALL_NETWORK = 4
-"""The network size for plans that are run repeatedly."""
 
 
 def command(*arguments: str) -> tuple[int, str]:
@@ -33,27 +26,6 @@ def command(*arguments: str) -> tuple[int, str]:
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(io.StringIO()):
         code = main(arguments)
     return code, output.getvalue()
-
-
-class PlanTests(SynchronousTestCase):
-    """Randomly generated plans."""
-
-    def test_contract_holds_for_the_first_seeds(self) -> None:
-        for seed in range(SEEDS):
-            self.assertEqual((seed, list(fuzz.play(fuzz.generate_plan(seed)).violations)), (seed, []))
-
-    def test_same_seed_gives_same_plan_and_run(self) -> None:
-        self.assertEqual(fuzz.generate_plan(3), fuzz.generate_plan(3))
-        self.assertNotEqual(fuzz.generate_plan(3), fuzz.generate_plan(4))
-        one, again = fuzz.play(fuzz.generate_plan(3)), fuzz.play(fuzz.generate_plan(3))
-        self.assertEqual((one.events, one.happened), (again.events, again.happened))
-
-    def test_each_fault_can_be_injected_repeatedly(self) -> None:
-        for what in FAULTS:
-            steps = tuple(FaultStep(at, what, chance) for chance, at in enumerate((1.0, 1.5, 2.0, 9.0)))
-            plan = FaultPlan(1, 5, fuzz.generate_plan(1).config, (0.001, 0.01), 0.0, 0.0, steps)
-            result = fuzz.play(plan)
-            self.assertEqual((what, result.happened[what], list(result.violations)), (what, 4, []))
 
 
 class RegressionPlanTests(SynchronousTestCase):
@@ -114,8 +86,8 @@ class PauseTests(SynchronousTestCase):
         self.assertEqual(self.world.running, self.peers)
 
 
-class BrokenCoreTests(SynchronousTestCase):
-    """The fuzzer runs a core that drops deliveries."""
+class BrokenCoreCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `BrokenCoreTests`."""
 
     def setUp(self) -> None:
         """Make the core accept every tenth bundle of a stream without delivering it."""
@@ -130,33 +102,17 @@ class BrokenCoreTests(SynchronousTestCase):
         # Searching, shrinking and checking minimality run the same deterministic plans, so cache the results.
         self.patch(fuzz, "play", cache(fuzz.play))
 
-    def test_violation_is_printed_with_minimal_plan_and_exits_with_1(self) -> None:
-        """Removing any one step from the printed plan makes the contract hold."""
-        plans = ((seed, fuzz.generate_plan(seed, SMALL_NETWORK)) for seed in range(20, 400))
-        short = (each for each in plans if len(each[1].steps) < 6)  # quick to find and to run
-        seed = next(seed for seed, plan in short if fuzz.play(plan).violations)
-        shrink, shrunk = fuzz.shrink, list[FaultPlan]()
 
-        def note(plan: FaultPlan) -> FaultPlan:
-            shrunk.append(shrink(plan))
-            return shrunk[0]
-
-        self.patch(fuzz, "shrink", note)
-        code, output = command("fuzz", "--seeds", "1", "--first", str(seed), "--peers", str(SMALL_NETWORK))
-        self.assertEqual(code, 1)
-        for expected in (
-            f"seed {seed}\n",
-            "VIOLATED silent loss",
-            f"fuzz --first {seed} --seeds 1 --peers {SMALL_NETWORK}",
-        ):
-            self.assertIn(expected, output)
-        [plan] = shrunk
-        self.assertIn(describe(plan), output)
-        self.assertTrue(fuzz.play(plan).violations)
-        for n in range(len(plan.steps)):
-            fewer = attrs.evolve(plan, steps=plan.steps[:n] + plan.steps[n + 1 :])
-            self.assertFalse(fuzz.play(fewer).violations)
+class BrokenCoreTests(BrokenCoreCase):
+    """The fuzzer runs a core that drops deliveries."""
 
     def test_fuzz_exits_with_1_if_a_fault_never_occurred(self) -> None:
         code, output = command("fuzz", "--seeds", "0")
         self.assertEqual((code, "did not occur: one talks" in output), (1, True))
+
+
+class SamplePlanTests(SynchronousTestCase):
+    """A quick sample of the plans in `long_fuzz.py`."""
+
+    def test_contract_holds_for_a_small_plan(self) -> None:
+        self.assertEqual(list(fuzz.play(fuzz.generate_plan(0, 4)).violations), [])

@@ -5,7 +5,6 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Kind
-from twisted_p2p.core.broadcast.baseline import BaselinePhase
 from twisted_p2p.sim.checks import settles, violations
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import broadcast_from, build
@@ -86,8 +85,8 @@ class NoGenesisTests(SynchronousTestCase):
         self.assertEqual(violations(self.world), [])
 
 
-class WithdrawnTests(SynchronousTestCase):
-    """The application withdraws a seed address."""
+class WithdrawnCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `WithdrawnTests`."""
 
     def setUp(self) -> None:
         """Create two peers, and start the first."""
@@ -102,6 +101,10 @@ class WithdrawnTests(SynchronousTestCase):
         self.world.run(seconds)
         peer.withdraw(address)
 
+
+class WithdrawnTests(WithdrawnCase):
+    """The application withdraws a seed address."""
+
     def test_peer_that_withdraws_unreachable_seed_can_be_joined(self) -> None:
         self.try_and_give_up(self.one, self.nobody)
         self.two.start()
@@ -111,27 +114,6 @@ class WithdrawnTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 2), [])
         self.assertEqual([len(peer.received) for peer in (self.one, self.two)], [1, 1])
         self.assertEqual(violations(self.world), [])
-
-    def test_withdrawal_at_any_time_leaves_peer_either_alone_or_a_member(self) -> None:
-        stayed_in = 0
-        for step in range(40):
-            world = World(step)
-            members = build(world, 3)
-            peer = world.add()
-            peer.start()
-            peer.join([members[0].address])
-            world.run(step * 0.002)
-            peer.withdraw(members[0].address)
-            is_in = peer.core.has_company
-            stayed_in += is_in
-            world.run(20)
-            known = {other.peer for other in (peer, *members * is_in)}
-            self.assertEqual({*peer.core.membership.entries}, known, step)
-            self.assertEqual(peer.peer in members[0].core.membership.entries, is_in, step)
-            self.assertEqual(peer.core.baseline.phase is BaselinePhase.ALONE, not is_in, step)
-            peer.join([members[0].address])
-            self.assertEqual(settles(world, 15), [], step)
-        self.assertTrue(0 < stayed_in < 40)
 
     def test_join_continues_with_remaining_seeds(self) -> None:
         self.two.start()

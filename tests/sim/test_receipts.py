@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 
-import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import RELEASES
 from tests.released.peers import add_released, released
-from tests.scale import sized
 from twisted_p2p.core.actions import Receipt, WriteLines
-from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import answers, streams
-from twisted_p2p.sim.paper.network import PAPER
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -61,31 +57,6 @@ class ReceiptCase(SynchronousTestCase):
 class CostTests(ReceiptCase):
     """A receipt costs one wave and one echo per peer."""
 
-    def test_receipt_in_idle_network_costs_300_bytes_per_peer_and_0_2_seconds(self) -> None:
-        # Sampled directories and no probes keep a large network cheap to simulate.
-        self.world = World(5, attrs.evolve(PAPER, active_target=LAN.active_target, active_max=LAN.active_max))
-        speaker = self.world.genesis()
-        others = sized(60, 1_000) - 1
-        for _ in range(others):
-            self.world.newcomer()
-            self.world.run(0.01)
-        self.world.run(3)
-        self.talk(speaker)
-        broadcast_from([speaker])
-        self.count()
-        began = self.world.now
-        caller = speaker.ask_who_has(speaker.sent[-1][1], 10.0)
-
-        def have_all() -> bool:
-            receipt = speaker.seen[caller]
-            return receipt is not None and len(receipt.has) + receipt.others == others
-
-        self.assertTrue(self.world.run_until(have_all, 5))
-        took = self.world.now - began
-        self.assertEqual((self.frames["#WAVE"], self.frames["#ECHO"]), (others, others))
-        self.assertLessEqual(self.bytes["#WAVE"] + self.bytes["#ECHO"], 300 * others)
-        self.assertLess(took, 0.2)
-
     def test_broadcast_without_receipt_sends_no_waves(self) -> None:
         peers = build(self.world, 8)
         self.count()
@@ -93,8 +64,8 @@ class CostTests(ReceiptCase):
         self.assertEqual((self.frames["#WAVE"], self.frames["#ECHO"]), (0, 0))
 
 
-class FaultTests(ReceiptCase):
-    """Receipts list the missing peers, and list only real recipients as having the message."""
+class FaultCase(ReceiptCase):
+    """The set-up and helpers of the quick and the long `FaultTests`."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -104,33 +75,9 @@ class FaultTests(ReceiptCase):
     def assertHold(self) -> None:
         self.assertEqual(answers.receipts_accurate(self.world, self.world.honest), [])
 
-    def test_receipt_lists_survivors_at_once_and_crashed_peers_once_detected(self) -> None:
-        broadcast_from(self.peers[:1])
-        for peer in self.peers[-4:]:
-            peer.kill()
-        caller = self.peers[0].ask_who_has(self.peers[0].sent[-1][1], 60.0)
-        self.world.run(4)
-        receipt = self.peers[0].seen[caller]
-        assert receipt is not None
-        self.assertEqual(len(receipt.has), 11)
-        self.world.run(40)
-        self.assertEqual(str(self.peers[0].seen[caller]), "11 of 15 have it, 4 gone")
-        self.assertHold()
 
-    def test_receipt_lists_senders_half_and_completes_after_partition_heals(self) -> None:
-        near, far = self.peers[:8], self.peers[8:]
-        self.world.partition(near, far)
-        broadcast_from(near[:1])
-        caller = near[0].ask_who_has(near[0].sent[-1][1], 60.0)
-        self.world.run(10)
-        receipt = near[0].seen[caller]
-        assert receipt is not None
-        self.assertLessEqual({*receipt.has}, {peer.peer for peer in near})
-        self.assertHold()
-        self.world.heal()
-        self.world.run(40)
-        self.assertEqual(str(near[0].seen[caller]), "15 of 15 have it")
-        self.assertHold()
+class FaultTests(FaultCase):
+    """Receipts list the missing peers, and list only real recipients as having the message."""
 
     def test_receipt_never_lists_peers_that_joined_later(self) -> None:
         for step in range(12):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from twisted_p2p.sim.checks import settles, violations
+from twisted_p2p.sim.checks import violations
 from twisted_p2p.sim.cores import eager_neighbours, tree_connected
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import broadcast_from, build
@@ -14,8 +14,8 @@ from twisted_p2p.sim.world import World
 PEERS = sized(24, 40)
 
 
-class TreeTests(SynchronousTestCase):
-    """A network of a few dozen peers."""
+class TreeCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `TreeTests`."""
 
     def setUp(self) -> None:
         """Build a network, and wait until the views are stable."""
@@ -41,6 +41,10 @@ class TreeTests(SynchronousTestCase):
             broadcast_from([self.world.rng.choice([peer for peer in speakers if peer.running])])
             self.world.run(1 / rate)
 
+
+class TreeTests(TreeCase):
+    """A network of a few dozen peers."""
+
     def test_first_bundle_builds_the_tree_and_later_ones_cause_no_duplicates(self) -> None:
         broadcast_from(self.members[5:6])
         self.world.run(1)
@@ -59,66 +63,3 @@ class TreeTests(SynchronousTestCase):
         self.assertEqual((self.links(), self.grafts()), (PEERS - 1, 0))
         self.assertEqual(tree_connected(self.world, self.members), [])
         self.assertEqual(violations(self.world), [])
-
-    def test_tree_is_stable_while_all_peers_broadcast_continuously(self) -> None:
-        self.talk(self.members, 1)
-        tree, duplicates = [eager_neighbours(peer) for peer in self.members], self.count("duplicate")
-        self.talk(self.members, 3, 200)
-        self.assertEqual([eager_neighbours(peer) for peer in self.members], tree)
-        self.assertEqual((self.count("duplicate"), self.links(), self.grafts()), (duplicates, PEERS - 1, 0))
-
-    def test_bundles_queued_on_saturated_links_are_not_requested_elsewhere(self) -> None:
-        """Their announcements on the other links arrive up to a second earlier."""
-        self.world = World(1, bandwidth=1e6)
-        self.members = build(self.world, 8)
-        self.talk(self.members, 1)
-        duplicates = self.count("duplicate")
-        for _ in range(60):
-            for peer in self.members:
-                for _ in range(5):
-                    if peer.core.unsent() < 8:
-                        broadcast_from([peer], text="x" * 20_000)
-            self.world.run(0.05)
-        self.assertEqual(settles(self.world, 60), [])
-        bundles = sum(peer.core.positions.of(peer.core.eager_push.own) - 1 for peer in self.members)
-        self.assertGreater(bundles, 500)
-        self.assertLess(self.count("duplicate") - duplicates, 0.02 * bundles * (len(self.members) - 1))
-
-    def test_tree_is_repaired_within_seconds_after_a_third_crash(self) -> None:
-        self.talk(self.members, 1)
-        for peer in self.world.rng.sample(self.members[1:], PEERS // 3):
-            peer.kill()
-        self.talk(self.members, 6)
-        self.assertEqual(self.links(), len(self.world.running) - 1)
-        self.assertEqual(tree_connected(self.world, self.world.running), [])
-        self.assertEqual(settles(self.world, 30), [])
-
-    def test_tree_routes_around_paused_peer_which_catches_up_later(self) -> None:
-        self.talk(self.members, 1)
-        speaker = self.members[0]
-        others = [peer for peer in self.members if peer is not speaker]
-        stopped = max(others, key=lambda peer: len(eager_neighbours(peer)))
-        self.assertGreater(len(eager_neighbours(stopped)), 2)
-        stopped.freeze()
-        for _ in range(8):
-            broadcast_from([speaker], text="x" * 20_000, at_once=10)
-            self.world.run(0.5)
-        feeding = [peer for peer in self.members if stopped.peer in eager_neighbours(peer)]
-        self.assertGreater(self.count("pruned_slow"), 0)
-        self.assertLessEqual(len(feeding), 1)
-        broadcast_from([speaker])
-        self.world.run(0.1)
-        position = speaker.core.positions.of(speaker.stream)
-        late = [peer for peer in others if peer.core.positions.of(speaker.stream) < position]
-        self.assertEqual(late, [stopped])
-        stopped.thaw()
-        self.talk(self.members, 3)
-        self.assertEqual(settles(self.world, 20), [])
-
-    def test_newcomers_are_added_to_the_tree_during_broadcasts(self) -> None:
-        self.talk(self.members, 1)
-        for _ in range(10):
-            self.world.newcomer()
-        self.talk(self.members, 6)
-        self.assertEqual(self.links(), PEERS + 10 - 1)
-        self.assertEqual(settles(self.world, 10), [])

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from hashlib import sha256
 
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
@@ -455,17 +452,6 @@ def digest(seed: int) -> str:
 
 class DeterminismTests(SynchronousTestCase):
     """A run is a function of its seed."""
-
-    def test_same_seed_gives_same_traffic_for_any_hash_seed(self) -> None:
-        found = set()
-        for hash_seed in ("0", "1"):
-            command = "from tests.sim.test_world import digest; print(digest(3))"
-            path = os.pathsep.join(entry or os.getcwd() for entry in sys.path)
-            environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}
-            done = subprocess.run([sys.executable, "-c", command], env=environment, capture_output=True, text=True)
-            self.assertEqual((done.returncode, done.stderr), (0, ""))
-            found.add(done.stdout.strip())
-        self.assertEqual(found, {digest(3)})
 
     def test_different_seeds_give_different_traffic(self) -> None:
         self.assertNotEqual(digest(3), digest(4))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import NATPuppet, befriend
+from tests.core.natpuppet import NATPuppet, befriend
 from tests.core.puppet import Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Reason, RequestFault, RequestOutcome

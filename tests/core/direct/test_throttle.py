@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import NATPuppet, befriend
+from tests.core.natpuppet import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Stage
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import Letter, Returned

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.homes import NATPuppet
+from tests.core.natpuppet import NATPuppet
 from tests.core.overlay.test_dialback import ROUTER, ReachCase, public
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire

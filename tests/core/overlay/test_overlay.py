@@ -492,8 +492,8 @@ class ReplacedLinkTests(OverlayCase):
         )
 
 
-class CrossingRequestTests(SynchronousTestCase):
-    """Two peers that send each other requests at once end up as neighbours on the same single link."""
+class CrossingRequestCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `CrossingRequestTests`."""
 
     def crossing(self, one: int, two: int, met: bool = False) -> Pair:
         """Return two cores that have dialled each other, with nothing delivered yet."""
@@ -514,10 +514,9 @@ class CrossingRequestTests(SynchronousTestCase):
             self.assertEqual(end.change_kinds(Kind.LINK_UP, Kind.LINK_DOWN), [Kind.LINK_UP], order)
             self.assertEqual(end.core.detection.suspicions, {}, order)
 
-    def test_every_delivery_order_ends_with_one_shared_link(self) -> None:
-        for one, two, met in ((0x10, 0x20, False), (0x20, 0x10, False), (0x10, 0x20, True)):
-            played = every_order(lambda one=one, two=two, met=met: self.crossing(one, two, met), self.check)
-            self.assertGreater(played, 300)
+
+class CrossingRequestTests(CrossingRequestCase):
+    """Two peers that send each other requests at once end up as neighbours on the same single link."""
 
     def test_broadcasts_arrive_once_after_every_delivery_order(self) -> None:
 

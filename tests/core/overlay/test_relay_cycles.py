@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.homes import NATPuppet
+from tests.core.natpuppet import NATPuppet
 from tests.core.overlay.test_failuredetector import ALICE, DetectionCase
 from tests.core.puppet import peer_id
 

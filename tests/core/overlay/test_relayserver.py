@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import NATPuppet, befriend
+from tests.core.natpuppet import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core.actions import JoinCircuit, Reason
 from twisted_p2p.core.overlay.relayserver import (

@@ -6,7 +6,7 @@ import random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import NATPuppet
+from tests.core.natpuppet import NATPuppet
 from tests.core.overlay.test_holepunch import PunchingCase
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial

@@ -2,8 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.bench.rounds import measure_idle_traffic
-from tests.nodes.dictionary.play import SHORT
+from tests.nodes.dictionary.cluster import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import DataDirError, NotRunning
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
@@ -90,13 +89,3 @@ class ClosingTests(SynchronousTestCase):
             other.broadcast_prepared([other.prepare(None, "p2p.dictionary.d")._replace(value=value)])
         self.network.settle()
         self.assertEqual([*self.fetch()], ["200", "ann"])
-
-
-class IdleTests(SynchronousTestCase):
-    """Dictionaries that are open and unused."""
-
-    def test_idle_dictionaries_cost_no_traffic_of_their_own(self):
-        """This also holds if the two peers have different dictionaries."""
-        one = measure_idle_traffic(1, 1)
-        self.assertLess(measure_idle_traffic(30, 30), 1.2 * one)
-        self.assertLess(measure_idle_traffic(30, 2), 1.2 * one)

@@ -7,7 +7,7 @@ from unittest import mock
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import DictionaryCluster
+from tests.nodes.dictionary.cluster import DictionaryCluster
 from twisted_p2p import AskError, DictionaryFull, KeyLocked, NotCaughtUp
 from twisted_p2p.nodes.dictionary import exchange, server
 from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, PARTS, Entry, part_of

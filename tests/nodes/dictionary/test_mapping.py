@@ -5,7 +5,7 @@ import threading
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import DictionaryCluster
+from tests.nodes.dictionary.cluster import DictionaryCluster
 from tests.nodes.test_jsonvalues import VALUES
 from twisted_p2p import Change, MessageTooBig, NotJSON
 from twisted_p2p.nodes.dictionary.entries import Entry, LwwMap

@@ -2,9 +2,8 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import SHORT, DictionaryCluster
-from tests.scale import sized
-from twisted_p2p import LAN, NotCaughtUp, NotRunning
+from tests.nodes.dictionary.cluster import SHORT, DictionaryCluster
+from twisted_p2p import NotCaughtUp, NotRunning
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -21,31 +20,6 @@ class NewcomerTests(SynchronousTestCase):
         play.network.result(play[late].when_complete())
         self.assertEqual(dict(play[late]), dict(play[0]))
         self.assertEqual(len(play[late]), 3_000)
-
-    def test_newcomer_has_all_confirmed_writes_despite_concurrent_writers(self):
-        for seed in range(sized(1, 5)):
-            play = DictionaryCluster(3, seed, LAN, latency=(0.01, 0.4))
-            confirmed, number = set(), 0
-
-            def write(play=play, confirmed=confirmed):
-                nonlocal number
-                number += 1
-                key = f"key {number}"
-                here = play[number % 3]
-                here[key] = number
-                here.who_has(key, 30).addCallback(lambda receipt: receipt.complete and confirmed.add(key))
-                play.network.world.callLater(0.05, write)
-
-            write()
-            play.network.advance(3)
-            for _ in range(sized(3, 5)):
-                late = play.add()
-                play.network.result(play.nodes[late].when_ready())
-                had = {*confirmed}
-                self.assertGreater(len(had), 5)
-                play.network.result(play[late].when_complete())
-                self.assertEqual(had - {*play[late]}, set())
-                play.network.advance(0.3)
 
     def test_timeout_raises_not_caught_up(self):
         play = DictionaryCluster(2)

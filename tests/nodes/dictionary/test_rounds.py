@@ -50,8 +50,8 @@ def dictionary_dialect(holder):
     )
 
 
-class MisbehaviourTests(SynchronousTestCase):
-    """The table of misbehaving peers, beside one healthy holder."""
+class MisbehaviourCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `MisbehaviourTests`."""
 
     def begin(self, is_first):
         network = MemoryNetwork(latency=(0.01, 0.02))
@@ -59,24 +59,9 @@ class MisbehaviourTests(SynchronousTestCase):
         network.settle()
         return network, *((first, second) if is_first else (second, first))
 
-    def test_dictionary_arrives_at_once_and_the_call_returns(self):
-        """The keys never wait for the faulty member, and a healthy member is never skipped."""
-        for behaviour, is_first in CASES:
-            with self.subTest(behaviour=behaviour.name, is_first=is_first):
-                network, faulty, holder = self.begin(is_first)
-                holder.dictionary("d").update(KEYS)
-                network.advance(1)
-                newcomer = network.node()
-                network.settle()
-                behaviour.install(network, faulty, dictionary_dialect(holder))
-                # The members are asked in the order of their penalties.
-                newcomer.puller.sources.penalise("dictionary", (holder if is_first else faulty).peer)
-                copy = newcomer.dictionary("d")
-                done = copy.when_complete()
-                network.advance(4)
-                self.assertEqual(dict(copy), KEYS)
-                network.result(done, 20)
-                self.assertLessEqual({*copy.skipped}, {faulty.peer})
+
+class MisbehaviourTests(MisbehaviourCase):
+    """The table of misbehaving peers, beside one healthy holder."""
 
     def test_anti_entropy_repairs_a_copy(self):
         """A faulty member delays the turn of the healthy one by one turn at most."""

@@ -6,7 +6,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import DictionaryCluster
+from tests.nodes.dictionary.cluster import DictionaryCluster
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.dictionary.entries import part_of
 from twisted_p2p.store.dictionarydb import DictionaryDatabase

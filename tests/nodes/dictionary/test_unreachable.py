@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import SHORT
+from tests.nodes.dictionary.cluster import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import AskError, DataDirError, NotCaughtUp
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY

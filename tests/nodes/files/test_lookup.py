@@ -8,19 +8,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.files.peers import files_of, honest_reply, intercept
-from twisted_p2p import Node
-from twisted_p2p.nodes.files import lookup
+from tests.nodes.files.peers import files_of, intercept
 from twisted_p2p.testing import MemoryNetwork
 
 
-def omit_index(node: Node) -> list[Any]:
-    """Make a node ignore requests for an index, as release 1.1.0 does. Return its request log."""
-    return intercept(node, lambda request: honest_reply(node, request | {"index": None}))
-
-
-class SeekingTests(SynchronousTestCase):
-    """Requests to all peers are rate limited, so known holders are asked directly."""
+class SeekingCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `SeekingTests`."""
 
     def create(self, holders: int, files: int) -> list[dict[str, Any]]:
         """Create a network whose holders share files in turn. Return the files."""
@@ -35,6 +28,10 @@ class SeekingTests(SynchronousTestCase):
         for file in files:
             self.network.result(self.fetcher.fetch(file))
         return float(self.network.world.now - began)
+
+
+class SeekingTests(SeekingCase):
+    """Requests to all peers are rate limited, so known holders are asked directly."""
 
     def test_holders_that_take_turns_are_found_without_rate_limit(self) -> None:
         """Sixty files from six peers in turn take seconds, not a second each."""
@@ -56,22 +53,6 @@ class SeekingTests(SynchronousTestCase):
             costs.append((self.fetch_all(files), files_of(self.fetcher).puller.health.counts["file", "requests"]))
         for one, twenty in zip(*costs, strict=True):
             self.assertLess(twenty, 2 * one)
-
-    def test_more_holders_than_direct_limit_degrade_gradually(self) -> None:
-        """With one holder too many and no index, few look-ups need a poll, and each look-up stays bounded."""
-        self.patch(lookup, "DIRECT_MAX", 12)
-        files = self.create(13, 21 * 13)
-        logs = [omit_index(node) for node in self.holders]
-        self.fetch_all(files[:13])
-        polls = 0
-        for file in files[13:]:
-            self.fetch_all([file])
-            lookups = [each for log in logs for each in log if each["file"] == file["file"]]
-            lookups = [each for each in lookups if not {"part", "whole"} & {*each}]
-            polls += len(lookups) > 12
-            self.assertLessEqual(len(lookups), 12 + 13)
-        # Each of the 260 samples misses with a probability of 1/13, so the mean is 20 and the deviation 4.3.
-        self.assertLess(polls, 40)
 
     def test_silent_holder_delays_one_lookup(self) -> None:
         """A holder that has timed out does not delay the next look-ups."""

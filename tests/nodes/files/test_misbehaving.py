@@ -9,10 +9,9 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.files.peers import HUGE_CLAIM, JUNK, dialect_of, files_of, honest_reply, intercept
-from tests.nodes.pull.misbehaviours import CASES, MISBEHAVIOURS, Misbehaviour
+from tests.nodes.pull.misbehaviours import MISBEHAVIOURS, Misbehaviour
 from twisted_p2p import FileAbsent, NoAnswer, Node
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
-from twisted_p2p.nodes.files.jobs import FEATURE
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.testing import MemoryNetwork
 
@@ -24,8 +23,8 @@ STAGES = {
 }
 
 
-class MisbehavingHolderTests(SynchronousTestCase):
-    """A fetcher, a healthy peer and a faulty one."""
+class MisbehavingHolderCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `MisbehavingHolderTests`."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -61,18 +60,9 @@ class MisbehavingHolderTests(SynchronousTestCase):
 
         Misbehaviour(behaviour.name, reply).install(self.network, node, dialect_of(node))
 
-    def test_file_arrives_beside_each_faulty_holder(self) -> None:
-        """One faulty holder costs some seconds at most, whether or not it is the preferred source."""
-        for stage in STAGES:
-            for behaviour, is_first in CASES:
-                with self.subTest(stage=stage, behaviour=behaviour.name, is_first=is_first):
-                    self.setUp()
-                    file = self.share(DATA, self.healthy, self.faulty)["file"]
-                    first = self.faulty if is_first else self.healthy
-                    files_of(self.fetcher).puller.sources.promote(FEATURE, first.peer)
-                    self.misbehave(behaviour, stage)
-                    self.assertEqual(self.network.result(self.fetcher.fetch(file), limit=8), DATA)
-                    self.assertEqual(files_of(self.fetcher).puller.health.running, {})
+
+class MisbehavingHolderTests(MisbehavingHolderCase):
+    """A fetcher, a healthy peer and a faulty one."""
 
     def test_only_holder_is_faulty_and_fetch_ends_naming_it(self) -> None:
         """The fetch succeeds or names the holder. It never reports an absence, and junk does not keep it running."""

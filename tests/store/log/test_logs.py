@@ -5,9 +5,11 @@ from typing import Any
 from unittest.mock import patch
 
 import attrs
+from hypothesis import settings
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
+from tests.scale import sized
 from tests.store.log.model import STREAMS, NaiveLog, log_scenarios
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
@@ -510,6 +512,7 @@ class MemoryLogTests(LogSuite, SynchronousTestCase):
         log.close()
         return log, log.load()
 
+    @settings(max_examples=sized(8, 100))
     @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -549,6 +552,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         log.rollback()
         self.assertEqual(seqs(log, A, 2), [2, 3])
 
+    @settings(max_examples=sized(8, 100))
     @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -557,6 +561,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         with patch.multiple("twisted_p2p.store.log.linecache", MIN_LINE_BYTES=10, MAX_CACHE_BYTES=60):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
+    @settings(max_examples=sized(8, 100))
     @log_scenarios
     def test_random_operations_match_model_with_small_batches_and_segments(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -568,6 +573,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         ):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
+    @settings(max_examples=sized(8, 100))
     @log_scenarios
     def test_random_operations_match_model_when_every_run_is_killed(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int

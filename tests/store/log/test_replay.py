@@ -1,16 +1,13 @@
 """Tests for recovery after a crash, a power failure or damage, when the segments and the index disagree."""
 
-import os
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 from unittest.mock import patch
 
 import attrs
 
 from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
-from tests.store.log.test_sqlitelog import ROOT, SqliteLogCase
+from tests.store.log.test_sqlitelog import SqliteLogCase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import LogEntry, SavedState
 from twisted_p2p.store.log.segments import list_segments
@@ -95,64 +92,8 @@ class CrashTests(ReplayCase):
         log, saved = self.reopen()
         self.assertEqual((seqs(log, A, 1), saved.is_whole), ([1, 2, 3, 4, 5, 6], True))
 
-    def test_acknowledged_turns_survive_kill_at_any_time(self) -> None:
-        last_turn = 0
-        for count in (1, 40, 130, 260, 400):
-            command = [sys.executable, "-c", KILLED, str(self.path)]
-            environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-            with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as child:
-                assert child.stdout is not None
-                for _ in range(count):
-                    line = child.stdout.readline()
-                child.kill()
-                line = (line + child.stdout.read()).split(b"\n")[-2]
-            turn, a, b = map(int, line.split())
-            self.assertGreater(turn, last_turn)
-            log = SqliteLog(self.path, SMALL)
-            saved = log.load()
-            last_turn, positions = saved.values["turn"], (saved.positions[A], saved.positions[B])
-            self.assertTrue(saved.is_whole)
-            self.assertIn(last_turn, (turn, turn + 1))
-            if last_turn == turn:
-                self.assertEqual(positions, (a, b))
-            for stream, position in zip((A, B), positions, strict=True):
-                floor = log.floor(stream) or position
-                self.assertEqual(seqs(log, stream, floor), [*range(floor, position)])
-            log.close()
-
 
 SMALL = attrs.evolve(LAN, retention_count=300)
-KILLED = """
-import os, random, sys
-from unittest.mock import patch
-from tests.store.log.test_logs import A, B
-from tests.store.log.test_replay import SMALL
-from twisted_p2p.store.log.sqlitelog import SqliteLog
-patch("twisted_p2p.store.log.unindexed.BATCH_BYTES", 50_000).start()
-patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 100_000).start()
-log = SqliteLog(sys.argv[1], SMALL)
-saved = log.load()
-nexts, turn = {A: saved.positions.get(A, 1), B: saved.positions.get(B, 1)}, saved.values.get("turn", 0)
-rng = random.Random(turn)
-while True:
-    turn += 1
-    if rng.random() < 0.05:
-        log.append(A, nexts[A], b"never", 0.0)
-        log.history(0.0, None, 3)
-        log.rollback()
-    if rng.random() < 0.05:
-        nexts[B] = max(1, nexts[B] - 1)
-        log.withdraw(B, nexts[B])
-    for stream in rng.choice(([A], [B], [A, B])):
-        for _ in range(rng.choice((1, 1, 5))):
-            log.append(stream, nexts[stream], b"%d" % nexts[stream] + b"." * rng.choice((9, 99, 9999)), 0.0)
-            nexts[stream] += 1
-    for stream in nexts:
-        log.move(stream, nexts[stream])
-    log.keep("turn", turn)
-    log.commit()
-    os.write(1, b"%d %d %d\\n" % (turn, nexts[A], nexts[B]))
-"""
 
 
 class PowerFailureTests(ReplayCase):

@@ -4,6 +4,7 @@ import contextlib
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
+from typing import ClassVar
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -22,8 +23,22 @@ COUNT = 3_000
 class DamageCase(SynchronousTestCase):
     """Provides a log with 3,000 bundles of A, a few of B, and peers, for the tests to damage."""
 
+    _files: ClassVar[dict[str, bytes]] = {}
+    """The files of the undamaged log, by name. Writing the log takes longer than most tests, so it is written once."""
+
     def setUp(self) -> None:
         self.path = Path(self.mktemp()).absolute()
+        folder = self.path.parent
+        if not self._files:
+            self._write_log()
+            self._files.update(
+                {str(file.relative_to(folder)): file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+            )
+        for name, content in self._files.items():
+            (folder / name).parent.mkdir(exist_ok=True)
+            (folder / name).write_bytes(content)
+
+    def _write_log(self) -> None:
         log = self.opened()
         filled(log, B, 1, 3)
         filled(log, A, 1, COUNT, size=1_000)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -13,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import BEFORE_1
 from tests.released.peers import add_released
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import HandOver, Kind, WriteLines
+from twisted_p2p.core.actions import HandOver, Kind
 from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS
 from twisted_p2p.core.overlay.relayserver import PUNCH_TIMEOUT
 from twisted_p2p.core.overlay.scheduledpunch import SLOT_SECONDS
@@ -117,36 +116,11 @@ class DirectLinkTests(RelayCase):
         self.begin(NatPortPolicy.KEEPS, latency=(0.02, 0.025), refuse=True)
         self.assertEqual((self.direct, self.count("punched_in_vain")), ([3] * 4, 0))
 
-    def test_punching_backs_off_behind_symmetric_nats(self) -> None:
-        self.begin(NatPortPolicy.DRAWS, peers=9)
-        self.assertEqual(self.direct, [0] * 8)
-        tried = [self.count("punched_in_vain")]
-        for _ in range(3):
-            self.world.run(600)
-            tried.append(self.count("punched_in_vain"))
-        self.assertLess(tried[-1] - tried[-2], 8 * 3)
-        self.assert_no_faults()
-
     def test_public_peers_set_no_hole_punching_timer(self) -> None:
         world = World(1)
         peers = [world.genesis(), *(world.newcomer() for _ in range(5))]
         world.run(60)
         self.assertEqual([peer.core.direct_links._timer for peer in peers], [None] * 6)
-
-    def test_direct_links_carry_little_traffic_while_a_relay_exists(self) -> None:
-        lines = {}
-        for ports in (NatPortPolicy.DRAWS, NatPortPolicy.KEEPS):
-            self.begin(ports, peers=9)
-            self.world.run(60)
-            peers = [self.relay, *self.nat_peers]
-            before = [peer.traffic.lines_out for peer in peers]
-            for _ in range(200):
-                broadcast_from(self.nat_peers)
-                self.world.run(0.1)
-            relay, *nat_peers = (peer.traffic.lines_out - least for peer, least in zip(peers, before, strict=True))
-            lines[ports] = relay, sum(nat_peers)
-        self.assertLess(lines[NatPortPolicy.KEEPS][0], 1.1 * lines[NatPortPolicy.DRAWS][0])
-        self.assertLess(lines[NatPortPolicy.KEEPS][1], 2.5 * lines[NatPortPolicy.DRAWS][1])
 
     def test_broadcasts_reach_all_peers_after_the_only_relay_fails(self) -> None:
         self.begin(NatPortPolicy.CHOOSES, peers=7)
@@ -197,41 +171,6 @@ class ScheduledPunchTests(RelayCase):
         self.begin(NatPortPolicy.KEEPS)
         self.world.run(SLOT_SECONDS)
         self.assertEqual([peer.core.scheduled_punches._timer for peer in self.world.peers], [None] * 5)
-
-
-class RandomPunchFrameTests(RelayCase):
-    """Relays and NATed peers send each other random `#PUNCH` frames while file links are requested."""
-
-    def say_anything(self, rng: random.Random, speaker: SimPeer, names: list[str]) -> None:
-        """Send one `#PUNCH` with plausible random values on a random link of the peer."""
-        links = [link for link in speaker.core.links.by_id.values() if link.is_open]
-        hosts = [*self.world.routers.public_ips.values(), self.relay.address[0], "127.0.0.1", "name", "", ""]
-        peer = rng.choice([self.relay, *self.nat_peers]).peer
-        flags, port = (rng.random() < 0.5, rng.random() < 0.5), rng.choice([0, 1, 5050, 40_000])
-        frame = Punch(rng.choice(names), peer, *flags, rng.choice(hosts), port)
-        if links:
-            self.world.write(speaker, WriteLines(rng.choice(links).id, [wire.encode(frame)]))
-
-    def test_random_punch_frames_cause_no_errors_leaks_bans_or_isolation(self) -> None:
-        for seed, ports in enumerate(NatPortPolicy):
-            rng = random.Random(seed)
-            self.begin(ports, peers=6)
-            names = ["0" * 32]
-
-            def note(action: WriteLines, names: list[str] = names) -> None:
-                names += [wire.decode(line).n for line in action.lines if line.startswith(b'{"title":"#PUNCH"')]  # type: ignore[union-attr]
-
-            self.world.on_write = note
-            for _ in range(200):
-                self.say_anything(rng, rng.choice([self.relay, *self.nat_peers]), names[-6:])
-                one, other = rng.sample(self.nat_peers, 2)
-                if rng.random() < 0.2:
-                    one.do(lambda now, one=one, other=other: one.core.carry(other.peer, False, now))
-                self.world.run(rng.choice([0, 0.002, 0.01, 0.1, 1]))
-            self.world.run(60)
-            self.assertLess(max(len(peer.core.punching._attempts) for peer in self.nat_peers), 4)
-            self.assertEqual(self.relay.core.relay_server._rendezvous, {})
-            self.assertEqual([peer for peer in self.world.peers if peer.banned or not peer.core.overlay.active], [])
 
 
 class ReleasedTests(SynchronousTestCase):

@@ -3,7 +3,7 @@
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import SHORT
+from tests.nodes.dictionary.cluster import SHORT
 from tests.scale import sized
 from twisted_p2p.testing import MemoryNetwork
 

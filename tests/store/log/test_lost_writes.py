@@ -4,27 +4,18 @@ import contextlib
 import sqlite3
 from unittest.mock import patch
 
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs
 from tests.store.log.test_replay import ReplayCase
-from twisted_p2p.core.interfaces import LogEntry, Stream
+from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.store.log import holes
 from twisted_p2p.store.log.cleanshutdown import LOSS_JUMP
-from twisted_p2p.store.log.database import PAGE_BYTES
 from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 
-def append(log: SqliteLog, stream: Stream, first: int, last: int) -> None:
-    """Commit these bundles and the stream's position in one turn."""
-    for seq in range(first, last + 1):
-        log.append(stream, seq, b"%d" % seq, 0.0)
-    log.move(stream, last + 1)
-    log.commit()
-
-
-class HoleTests(ReplayCase):
-    """A reader never passes missing entries silently."""
+class HoleCase(ReplayCase):
+    """The set-up and helpers of the quick and the long `HoleTests`."""
 
     def execute(self, statement: str) -> None:
         """Change the index of the closed log."""
@@ -38,36 +29,9 @@ class HoleTests(ReplayCase):
         log.load()
         return log
 
-    def test_any_stale_page_loses_nothing(self) -> None:
-        """Whichever page has its older content, all entries and positions are there after at most one repair."""
-        log, _ = self.reopen()
-        append(log, A, 1, 300)
-        log.close()
-        old = self.path.read_bytes()
-        log.load()
-        append(log, B, 1, 200)
-        append(log, A, 301, 800)
-        expected = log.entries(0, NO_BYTE_LIMIT)
-        log.close()
-        files = {path: path.read_bytes() for path in self.folder.iterdir()}
-        new = files[self.path]
-        pages = [slice(at, at + PAGE_BYTES) for at in range(0, len(old), PAGE_BYTES)]
-        changed = [page for page in pages if old[page] != new[page]]
-        self.assertGreater(len(changed), 5)
-        for page in changed:
-            for path in self.folder.iterdir():
-                path.unlink()
-            for path, data in (files | {self.path: new[: page.start] + old[page] + new[page.stop :]}).items():
-                path.write_bytes(data)
-            log.load()
-            with contextlib.suppress(LogDamaged):
-                log.entries(0, NO_BYTE_LIMIT)
-                log.read(A, 1, NO_BYTE_LIMIT)
-                log.read(B, 1, NO_BYTE_LIMIT)
-            self.assertEqual(log.load().positions, {A: 801, B: 201}, page)
-            self.assertTrue(log.entries(0, NO_BYTE_LIMIT) == expected, page)
-            self.assertEqual((seqs(log, A, 1), seqs(log, B, 1)), ([*range(1, 801)], [*range(1, 201)]), page)
-            log.close()
+
+class HoleTests(HoleCase):
+    """A reader never passes missing entries silently."""
 
     def test_missing_rows_are_restored_at_any_position(self) -> None:
         """Rows that are missing at the start, in the middle or at the end come back from the segments."""

@@ -1,65 +1,12 @@
 """Tests that replicas converge after crashes, partitions and clock skew."""
 
-from hypothesis import HealthCheck, given, note, settings
-from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import DictionaryCluster
-from tests.scale import sized
-
-PEERS = st.integers(0, 3)
-KEYS = st.sampled_from("abc")
-STEPS = st.one_of(
-    st.tuples(st.just("set"), PEERS, KEYS),
-    st.tuples(st.just("set"), PEERS, KEYS),
-    st.tuples(st.just("delete"), PEERS, KEYS),
-    st.tuples(st.just("kill"), PEERS),
-    st.tuples(st.just("restart"), PEERS),
-    st.tuples(st.just("cut"), st.sets(PEERS, min_size=1, max_size=3)),
-    st.tuples(st.just("heal")),
-    st.tuples(st.just("wait"), st.sampled_from([0.01, 1.0, 10.0, 100.0])),
-    st.tuples(st.just("clock"), PEERS, st.sampled_from([0.0, -4e4, 4e4, -1.5e9, 1e9])),
-    st.tuples(st.just("join")),
-)
-
-
-def apply_step(play, number, step, *details):
-    """Apply one step of a schedule."""
-    if step == "set":
-        play.write(*details, number)
-    elif step == "delete":
-        play.write(*details, None)
-    elif step == "kill":
-        play.kill(*details)
-    elif step == "restart":
-        play.restart(*details)
-    elif step == "cut":
-        left = [play.nodes[each] for each in details[0]]
-        play.network.partition(left, [node for node in play.nodes if node not in left])
-    elif step == "heal":
-        play.network.heal()
-    elif step == "wait":
-        play.network.advance(*details)
-    elif step == "clock":
-        play.skews[details[0]] = details[1]
-    elif step == "join" and len(play.nodes) < 6:
-        play.add()
+from tests.nodes.dictionary.cluster import DictionaryCluster
 
 
 class ConvergenceTests(SynchronousTestCase):
     """Peers that write, crash and restart."""
-
-    @settings(max_examples=sized(15, 2_000), deadline=None, suppress_health_check=[*HealthCheck])
-    @given(st.lists(STEPS, min_size=5, max_size=30), st.integers(0, 100_000))
-    def test_replicas_converge_under_random_faults(self, steps, seed):
-        """No overwritten value ever wins, regardless of clock skew."""
-        play = DictionaryCluster(4, seed)
-        for number, step in enumerate(steps, 1):
-            apply_step(play, number, *step)
-        waited = play.converge()
-        note(f"{play.states()} after {waited}")
-        self.assertIsNotNone(waited)
-        self.assertEqual(play.entries(0) & play.replaced, set())
 
     def test_deletion_and_offline_write_survive_a_year_of_downtime(self):
         play = DictionaryCluster(3)

@@ -13,6 +13,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
 
 from tests.net.memory import Net, Wire
+from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.tls import TLSCredentials, TLSFactory
@@ -20,7 +21,7 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 NETWORK, NONCE = "p2p", "0" * 32
 SIGNER = Ed25519Signer.from_seed(bytes(range(32)))
-CONNECTIONS, TLS_CONNECTIONS = 1000, 100
+CONNECTIONS, TLS_CONNECTIONS = sized(50, 1000), sized(10, 100)
 """The number of connections per test. It is lower with TLS, whose handshake takes milliseconds."""
 
 

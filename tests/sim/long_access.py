@@ -1,0 +1,50 @@
+"""A long simulation of a key rotation."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.scale import sized
+from tests.sim.test_access import failed
+from twisted_p2p.core.actions import Reason
+from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.scenarios import key_steps
+from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.world import World
+
+
+def lose_links(world: World) -> None:
+    """Break all connections."""
+    for peer in world.running:
+        for number in list(peer.connections):
+            peer.do(lambda now, peer=peer, number=number: peer.core.link_fault(number, Reason.CLOSED, now))  # type: ignore[misc]
+    assert not any(peer.connections for peer in world.running)
+
+
+class KeyChangeTests(SynchronousTestCase):
+    """The network key is rotated in steps, with the peers in any order."""
+
+    def test_stepwise_key_rotation_keeps_both_halves_connected(self) -> None:
+        """At each step all links are broken and reopened, newcomers join through the other half, and all messages
+        arrive.
+        """
+        for seed, first in ((1, slice(0, 4)), (2, slice(4, 8)), (3, slice(0, 8, 2)))[: sized(2, 3)]:
+            world = World(seed)
+            world.access, *steps = key_steps(world.network)
+            members = build(world, 8)
+            halves = members[first], [peer for peer in members if peer not in members[first]]
+            for step in steps:
+                for half, other in (halves, halves[::-1]):
+                    for peer in half:
+                        peer.admit(step)
+                    lose_links(world)
+                    self.assertEqual(settles(world, 30), [])
+                    world.access = step
+                    newcomer = world.newcomer(world.rng.choice(other))
+                    broadcast_from(world.running)
+                    self.assertEqual(settles(world, 20), [], (seed, step))
+                    newcomer.leave()
+                    self.assertEqual(settles(world, 20), [])
+            self.assertEqual(failed(members), set())
+            links = (link for peer in members for link in peer.core.links.by_id.values() if link.is_open)
+            self.assertEqual({link.key for link in links}, {*steps[2].keys})

@@ -1,0 +1,73 @@
+"""Long simulations of the cost and accuracy of receipts."""
+
+from __future__ import annotations
+
+import attrs
+
+from tests.scale import sized
+from tests.sim.test_receipts import FaultCase, ReceiptCase
+from twisted_p2p.core.config import LAN
+from twisted_p2p.sim.paper.network import PAPER
+from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.world import World
+
+
+class CostTests(ReceiptCase):
+    """A receipt costs one wave and one echo per peer."""
+
+    def test_receipt_in_idle_network_costs_300_bytes_per_peer_and_0_2_seconds(self) -> None:
+        # Sampled directories and no probes keep a large network cheap to simulate.
+        self.world = World(5, attrs.evolve(PAPER, active_target=LAN.active_target, active_max=LAN.active_max))
+        speaker = self.world.genesis()
+        others = sized(60, 1_000) - 1
+        for _ in range(others):
+            self.world.newcomer()
+            self.world.run(0.01)
+        self.world.run(3)
+        self.talk(speaker)
+        broadcast_from([speaker])
+        self.count()
+        began = self.world.now
+        caller = speaker.ask_who_has(speaker.sent[-1][1], 10.0)
+
+        def have_all() -> bool:
+            receipt = speaker.seen[caller]
+            return receipt is not None and len(receipt.has) + receipt.others == others
+
+        self.assertTrue(self.world.run_until(have_all, 5))
+        took = self.world.now - began
+        self.assertEqual((self.frames["#WAVE"], self.frames["#ECHO"]), (others, others))
+        self.assertLessEqual(self.bytes["#WAVE"] + self.bytes["#ECHO"], 300 * others)
+        self.assertLess(took, 0.2)
+
+
+class FaultTests(FaultCase):
+    """Receipts list the missing peers, and list only real recipients as having the message."""
+
+    def test_receipt_lists_survivors_at_once_and_crashed_peers_once_detected(self) -> None:
+        broadcast_from(self.peers[:1])
+        for peer in self.peers[-4:]:
+            peer.kill()
+        caller = self.peers[0].ask_who_has(self.peers[0].sent[-1][1], 60.0)
+        self.world.run(4)
+        receipt = self.peers[0].seen[caller]
+        assert receipt is not None
+        self.assertEqual(len(receipt.has), 11)
+        self.world.run(40)
+        self.assertEqual(str(self.peers[0].seen[caller]), "11 of 15 have it, 4 gone")
+        self.assertHold()
+
+    def test_receipt_lists_senders_half_and_completes_after_partition_heals(self) -> None:
+        near, far = self.peers[:8], self.peers[8:]
+        self.world.partition(near, far)
+        broadcast_from(near[:1])
+        caller = near[0].ask_who_has(near[0].sent[-1][1], 60.0)
+        self.world.run(10)
+        receipt = near[0].seen[caller]
+        assert receipt is not None
+        self.assertLessEqual({*receipt.has}, {peer.peer for peer in near})
+        self.assertHold()
+        self.world.heal()
+        self.world.run(40)
+        self.assertEqual(str(near[0].seen[caller]), "15 of 15 have it")
+        self.assertHold()

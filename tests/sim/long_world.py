@@ -1,0 +1,26 @@
+"""Checks in subprocesses that the simulator does not depend on the hash seed."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.sim.test_world import digest
+
+
+class DeterminismTests(SynchronousTestCase):
+    """A run is a function of its seed."""
+
+    def test_same_seed_gives_same_traffic_for_any_hash_seed(self) -> None:
+        found = set()
+        for hash_seed in ("0", "1"):
+            command = "from tests.sim.test_world import digest; print(digest(3))"
+            path = os.pathsep.join(entry or os.getcwd() for entry in sys.path)
+            environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}
+            done = subprocess.run([sys.executable, "-c", command], env=environment, capture_output=True, text=True)
+            self.assertEqual((done.returncode, done.stderr), (0, ""))
+            found.add(done.stdout.strip())
+        self.assertEqual(found, {digest(3)})
