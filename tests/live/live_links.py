@@ -99,7 +99,7 @@ class RecordingNode:
         """Imitate kill -9: close the sockets without any further action or notification."""
         shell = self.node.shell
         shell._close()
-        port, shell._place._listening = shell._place._listening, None
+        port, shell._listen_address._listening = shell._listen_address._listening, None
         self.break_links()
         return port.stopListening()
 
@@ -275,7 +275,7 @@ async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(
     wanted = [f"{number} {when}" for number in range(5) for when in ("before", "after")]
     for pair in pairs:
         for peer in pair:
-            await until(lambda peer=peer: len(peer.heard) >= len(wanted), "all messages")
+            await until(lambda peer=peer: len(peer.received) >= len(wanted), "all messages")
         await until(lambda pair=pair: are_linked(pair) and all(len(peer.connections) == 1 for peer in pair), "one link")
         assert [peer.received for peer in pair] == [wanted, wanted]
 
@@ -458,7 +458,7 @@ async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: No
         await until(lambda victim=victim: victim.changes_of(Kind.READY), f"restart {number}")
         await victim.node.broadcast(number)
         for peer in steady:
-            await until(lambda peer=peer, number=number: number in peer.heard, f"{number} is received")
+            await until(lambda peer=peer, number=number: number in peer.received, f"{number} is received")
             await until(lambda peer=peer, victim=victim: victim.node.peer in peer.others, "it is listed")
     assert [peer.received for peer in steady] == [list(range(50))] * 3
     last = {peer.node.peer for peer in (*steady, victim)}

@@ -130,7 +130,7 @@ async def test_idle_links_beyond_the_limit_neither_evict_a_neighbour_nor_block_a
         held = await deferToThread(open_idle_links, genesis.node.port, MAX_LINKS + 20)
         assert len(genesis.node.shell.core.links.by_id) <= MAX_LINKS
         newcomer: RecordingNode = nodes.start(genesis)
-        await until(lambda newcomer=newcomer: newcomer.told(Kind.READY), "joined")
+        await until(lambda newcomer=newcomer: newcomer.changes_of(Kind.READY), "joined")
         for raw in held:
             raw.close()
     assert genesis.changes_of(Kind.LINK_DOWN) == friend.changes_of(Kind.LINK_DOWN) == []
