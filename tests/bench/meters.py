@@ -1,8 +1,9 @@
-"""Reads CPU time, memory and loopback traffic from /proc. Linux only."""
+"""Reads CPU time, memory and loopback traffic from /proc, and describes the test environment. Linux only."""
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -41,7 +42,16 @@ def loopback_bytes() -> int:
 def machine() -> str:
     """Return a description of this machine."""
     cores = len(os.sched_getaffinity(0))
-    return f"{cores} cores, Python {sys.version.split()[0]}, Linux {os.uname().release}"
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    processor = model[1] if model else os.uname().machine
+    return f"{cores} cores ({processor}), Python {sys.version.split()[0]}, Linux {os.uname().release}"
+
+
+def commit(folder: Path) -> str:
+    """Return the commit that is checked out in `folder`, followed by "+" if the tree is dirty."""
+    command = ["git", "describe", "--always", "--abbrev=12", "--exclude=*", "--dirty=+"]
+    found = subprocess.run(command, cwd=folder, capture_output=True, text=True)
+    return found.stdout.strip() or "unknown"
 
 
 def enter_network_namespace() -> bool:
