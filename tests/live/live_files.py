@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.fakenode import threaded
-from tests.live.homes import NatLab, available
+from tests.live.natlab import NatLab, available
 from tests.live.processes import Host, Peers, Process, wait_until
 from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, FileError, Network, Progress, Receipt
@@ -227,12 +227,12 @@ def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
 
         public = start(lab.public[0], "public")
         shared = {"public": file_of(public)}
-        homes = [start(lab.lans[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
+        nat_peers = [start(lab.lans[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
         if not symmetric_nat:
-            homes[0].say("wait")
-            homes[0].wait_output("direct")
-        shared |= {home.name: file_of(home) for home in homes}
-        for downloader, holder in ((homes[0], "public"), (homes[0], "bob"), (public, "ann")):
+            nat_peers[0].say("wait")
+            nat_peers[0].wait_output("direct")
+        shared |= {home.name: file_of(home) for home in nat_peers}
+        for downloader, holder in ((nat_peers[0], "public"), (nat_peers[0], "bob"), (public, "ann")):
             downloader.say(shared[holder])
             downloader.wait_output(f"fetched {sizes[holder]}\n")
             print(downloader.name, "from", holder, *downloader.stderr.splitlines()[-1:])

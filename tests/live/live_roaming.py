@@ -7,7 +7,7 @@ import re
 import attrs
 import pytest
 
-from tests.live.live_meeting import lab, p2p, run
+from tests.live.live_joining import lab, p2p, run
 from tests.live.netlab import ip
 from twisted_p2p import Network
 from twisted_p2p.core.invitation import Invitation, read_invitation

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.homes import PORT, NatLab, available
+from tests.live.natlab import PORT, NatLab, available
 from tests.live.netlab import ip
 from tests.live.processes import ROOT, Host, Peers, Process
 from twisted_p2p.nodes.catchingup import FIRST_LINK_TIMEOUT

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.live.homes import NatLab, available
+from tests.live.natlab import NatLab, available
 from tests.live.processes import Host, Peers, Process
 
 PROGRAM = """

@@ -1,6 +1,6 @@
 """Peers behind NAT routers, with default settings. With --full, the networks are larger and run for longer.
 
-    python -m pytest -s tests/live/live_homes.py --full
+    python -m pytest -s tests/live/live_nat.py --full
 
 The Internet and the private networks are network namespaces; the tests are skipped where those are not permitted. Each
 test prints its measurements.
@@ -18,7 +18,7 @@ from pathlib import Path
 import attrs
 import pytest
 
-from tests.live.homes import PORT, NatLab, available
+from tests.live.natlab import PORT, NatLab, available
 from tests.live.network import LiveNetwork
 from tests.live.processes import Event, Peers, TwistdPeer, wait_until
 from tests.live.talk import CONVERGENCE_TIMEOUT, BackgroundTraffic, spread
@@ -55,8 +55,8 @@ def internet(network: LiveNetwork) -> Iterator[Internet]:
     yield make
     # Kill the peers, because in a graceful shutdown they would wait for each other.
     network.destroy()
-    for homes in made:
-        homes.__exit__()
+    for lab in made:
+        lab.__exit__()
 
 
 @pytest.fixture
@@ -70,11 +70,11 @@ def start(network: LiveNetwork, lab: NatLab) -> tuple[list[TwistdPeer], list[Twi
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
     public = [genesis, *(network.start("--join", genesis.address, host=host) for host in lab.public[1:])]
-    homes = [network.start("--join", genesis.address, host=host) for home in lab.lans for host in home]
-    for peer in (*public, *homes):
+    nat_peers = [network.start("--join", genesis.address, host=host) for home in lab.lans for host in home]
+    for peer in (*public, *nat_peers):
         peer.wait("ready", CONVERGENCE_TIMEOUT)
     wait_until(network.directories_complete, "complete directories", CONVERGENCE_TIMEOUT)
-    return public, homes
+    return public, nat_peers
 
 
 def isolated_seconds(peer: TwistdPeer, since: float) -> float:
@@ -141,14 +141,14 @@ def test_forty_nat_peers_with_one_public_peer_are_stable(
 def check_one_public(lab: NatLab, network: LiveNetwork, crowd: NatWorkload) -> None:
     """Check that all peers join, exchange messages and keep their links."""
     began = time.time()
-    [genesis], homes = start(network, lab)
+    [genesis], nat_peers = start(network, lab)
     print(f"\njoined after {time.time() - began:.1f} s")
     since = time.time() + JOIN_TIMEOUT
     spent = cpu_time(genesis)
     broadcast_and_check(network, crowd.seconds + JOIN_TIMEOUT)
     print(f"the public peer took {(cpu_time(genesis) - spent) / (crowd.seconds + JOIN_TIMEOUT):.1%} of a core")
     check_steady(network.alive, since)
-    assert all(len(peer.find("hidden")) == 1 for peer in homes)
+    assert all(len(peer.find("hidden")) == 1 for peer in nat_peers)
     assert not genesis.find("hidden")
 
 
@@ -156,11 +156,11 @@ def test_only_the_killed_nat_peer_is_declared_failed_in_a_mostly_public_network(
     internet: Internet, network: LiveNetwork, crowd: NatWorkload
 ) -> None:
     lab = internet(12 if crowd.nat_peers > 10 else 4, [1] * 4)
-    _, homes = start(network, lab)
+    _, nat_peers = start(network, lab)
     since = time.time() + JOIN_TIMEOUT
     broadcast_and_check(network, 0.75 * crowd.seconds)
     check_steady(network.alive, since)
-    victim, began = homes[-1], time.monotonic()
+    victim, began = nat_peers[-1], time.monotonic()
     network.kill(victim)
     network.wait_everyone_saw("failed", about=victim.peer)
     print(f"all peers detected the killed NATed peer after {time.monotonic() - began:.1f} s")
@@ -197,15 +197,15 @@ def test_nat_peers_reconnect_soon_after_the_only_public_peer_restarts(
     options = "--genesis", "--data-dir", str(tmp_path / "genesis")
     genesis = network.start(*options, host=lab.public[0])
     genesis.wait("ready")
-    homes = [network.start("--join", genesis.address, host=home[0]) for home in lab.lans]
+    nat_peers = [network.start("--join", genesis.address, host=home[0]) for home in lab.lans]
     wait_until(network.directories_complete, "complete directories", CONVERGENCE_TIMEOUT)
     network.kill(genesis)
-    wait_until(lambda: not any(peer.neighbours() for peer in homes), "all links are down")
+    wait_until(lambda: not any(peer.neighbours() for peer in nat_peers), "all links are down")
     time.sleep(MINUTE / 4)
     again = network.start(*options, host=lab.public[0])
     again.wait("ready")
     began = time.monotonic()
-    wait_until(lambda: all(peer.neighbours() for peer in homes), "all have a link again", CONVERGENCE_TIMEOUT)
+    wait_until(lambda: all(peer.neighbours() for peer in nat_peers), "all have a link again", CONVERGENCE_TIMEOUT)
     print(f"\nall NATed peers reconnected {time.monotonic() - began:.1f} s after the genesis restarted")
     assert time.monotonic() - began < JOIN_TIMEOUT
     network.exchange_messages("back again")

@@ -1,6 +1,6 @@
 """Peers behind NAT connect directly by hole punching, and keep working after the only public peer fails.
 
-    python -m pytest -s tests/live/live_doors.py
+    python -m pytest -s tests/live/live_hole_punching.py
 
 The Internet and the private networks are network namespaces. The tests are skipped if these cannot be created.
 """
@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.homes import NatLab
-from tests.live.live_homes import Internet
-from tests.live.live_homes import internet as internet  # a fixture
+from tests.live.live_nat import Internet
+from tests.live.live_nat import internet as internet  # a fixture
+from tests.live.natlab import NatLab
 from tests.live.network import LiveNetwork
 from tests.live.processes import Host, TwistdPeer, wait_until
 from tests.live.talk import CONVERGENCE_TIMEOUT
@@ -34,11 +34,11 @@ def start(network: LiveNetwork, lab: NatLab, *old: Host) -> tuple[TwistdPeer, li
     return genesis, nat_peers
 
 
-def wait_direct(homes: list[TwistdPeer], least: int = 1) -> None:
+def wait_direct(nat_peers: list[TwistdPeer], least: int = 1) -> None:
     """Wait until each NATed peer has at least `least` links to the other NATed peers."""
-    ids = {peer.peer for peer in homes}
+    ids = {peer.peer for peer in nat_peers}
     wait_until(
-        lambda: all(len(peer.neighbours() & ids) >= least for peer in homes), "direct links", CONVERGENCE_TIMEOUT
+        lambda: all(len(peer.neighbours() & ids) >= least for peer in nat_peers), "direct links", CONVERGENCE_TIMEOUT
     )
 
 
