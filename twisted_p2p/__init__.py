@@ -34,6 +34,7 @@ if TYPE_CHECKING:
         DataDirError,
         DictionaryFull,
         FileError,
+        InvalidMessage,
         JoinError,
         KeyLocked,
         LogError,
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messages import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
+    from twisted_p2p.nodes.signatures import verify
 
 __all__ = [
     "LAN",
@@ -86,6 +88,7 @@ __all__ = [
     "History",
     "HistoryProgress",
     "HistoryReader",
+    "InvalidMessage",
     "JoinError",
     "KeyLocked",
     "Kind",
@@ -108,6 +111,7 @@ __all__ = [
     "Receipt",
     "UnknownMessage",
     "WrongThread",
+    "verify",
 ]
 
 # Public names are imported lazily. Importing all of them takes half a second, which is too slow for the `p2p` command.
@@ -138,6 +142,7 @@ _DEFINING_MODULES = {
     "Message": "nodes.messages",
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",
+    "verify": "nodes.signatures",
 }
 """The module that defines each public name. Unlisted names are in `errors`."""
 

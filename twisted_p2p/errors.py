@@ -78,6 +78,10 @@ class NotJSON(P2PError, TypeError):
     __doc__ = "Only JSON values can be broadcast: strings, finite numbers, booleans, None, and lists and dicts of them."
 
 
+class InvalidMessage(P2PError, ValueError):
+    __doc__ = "The message was not sent, because one of this peer's validators rejected it."
+
+
 class DictionaryFull(P2PError):
     __doc__ = "The dictionary is full; deleted keys also take up space. Use a dictionary with a new name."
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from typing import Any, NoReturn
 
-from twisted_p2p.cli import dictionaries, files, sending, streams, subcommands
+from twisted_p2p.cli import dictionaries, files, identity, sending, streams, subcommands
 from twisted_p2p.cli.client import PeerUnavailable, RequestRejected, find_peer
 from twisted_p2p.cli.screen import CommandLineError, Screen
 from twisted_p2p.cli.values import (
@@ -41,7 +41,7 @@ SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 
 COMMANDS = (
     *("run", "archive", "status", "peers", "send", "ask", "follow", "share", "unshare", "fetch"),
-    *("get", "set", "unset", "watch", "forget", "bans", "reload", "invite", "leave", "doctor"),
+    *("get", "set", "unset", "watch", "forget", "id", "bans", "reload", "invite", "leave", "doctor"),
 )
 _COMMAND_SYNONYMS = {
     "run": ("start", "join", "up", "serve", "connect", "chat"),
@@ -54,6 +54,7 @@ _COMMAND_SYNONYMS = {
     "unset": ("delete", "remove", "del", "rm"),
     "leave": ("stop", "quit", "exit", "kill", "down", "disconnect"),
     "status": ("info", "health", "whoami"),
+    "id": ("identity", "key", "keygen"),
 }
 """Names that other tools use for these commands. They are used only for suggestions."""
 _COMMAND_REQUIRED = f"Specify a command: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
@@ -298,6 +299,8 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         "text", nargs="?", type=parse_text, metavar="TEXT", help="the value [default: all of standard input]"
     )
     put.add_argument("--value", type=parse_text, metavar="JSON", help="set a JSON value, such as 3, instead of text")
+    own_id = add("id", identity.print_id, "print the peer's id; with --data-dir, the peer need not be running")
+    own_id.add_argument("--create", action="store_true", help="create the data directory and its key if necessary")
     bans = add("bans", subcommands.bans, "list or lift bans")
     lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="lift the ban on this peer or address")
     lift.completer = lambda **_: []  # type: ignore[attr-defined]  # disables file name completion

@@ -86,7 +86,7 @@ class PenaltyTracker:
                 del self._points[next(iter(self._points))]
             self._points[subject] = min(total, _BAN_THRESHOLD), self.turn.now
         else:
-            self._ban(subject, reason)
+            self.ban(subject, reason.value)
 
     def _has_innocent_member(self, host: str) -> bool:
         """Return whether a member without penalties or bans advertises `host`."""
@@ -94,20 +94,31 @@ class PenaltyTracker:
         others = (record for record in self.membership.others() if record.peer not in blamed)
         return any(host in (record.ip_addr, parse_reachability(record.more).public_ip) for record in others)
 
-    def _ban(self, subject: str, reason: Reason) -> None:
-        now, config = self.turn.now, self.turn.config
-        last, until = self._last_bans.get(subject, (0.0, 0.0))
-        is_again = now < until + config.ban_max
-        term = min(2 * last, config.ban_max) if is_again else config.ban_time
-        if len(self.banned) >= config.bans_max and subject not in self.banned:
+    def ban(self, subject: str, reason: str, seconds: float | None = None) -> float:
+        """Ban a peer or an address, and return the monotonic time at which the ban ends.
+
+        Args:
+            seconds: The duration. By default, it doubles with each ban, and never shortens a current ban.
+        """
+        now = self.turn.now
+        term = max(self._next_term(subject), self.banned.get(subject, now) - now) if seconds is None else seconds
+        if len(self.banned) >= self.turn.config.bans_max and subject not in self.banned:
             del self.banned[min(self.banned, key=self.banned.__getitem__)]
-        self._last_bans.pop(subject, None)
+        self.banned[subject] = now + term
+        self.turn.counts["bans"] += 1
+        self.turn.notify(Banned(subject, self.turn.date + term, reason))
+        return now + term
+
+    def _next_term(self, subject: str) -> float:
+        """Return the duration of a new ban, and record it."""
+        now, config = self.turn.now, self.turn.config
+        last, until = self._last_bans.pop(subject, (0.0, 0.0))
+        is_again = now < until + config.ban_max and last > 0
+        term = min(2 * last, config.ban_max) if is_again else config.ban_time
         if len(self._last_bans) >= config.penalties_max:
             del self._last_bans[next(iter(self._last_bans))]
         self._last_bans[subject] = term, now + term
-        self.banned[subject] = now + term
-        self.turn.counts["bans"] += 1
-        self.turn.notify(Banned(subject, self.turn.date + term, reason.value))
+        return term
 
     def set_bans(self, bans: Mapping[str, float]) -> None:
         """Replace all bans with `bans`, which gives the wall-clock end of each.

@@ -78,6 +78,11 @@ def bundle_bytes(network: str, origin: str, epoch: int, seq: int, messages: byte
     return _text("p2p bundle", network, origin, epoch, seq, sha256(messages).hexdigest())
 
 
+def application_bytes(data: bytes) -> bytes:
+    """Return the bytes that a peer signs for application data. No other signed text has this first line."""
+    return b"p2p application\n" + data
+
+
 def relayed_header(network: str, recipient_run_id: int, sender_run_id: int) -> bytes:
     """Return the inner header of a relayed message, which binds it to one run of its recipient and of its sender."""
     return _text("p2p letter", network, recipient_run_id, sender_run_id, "")

@@ -1,0 +1,82 @@
+"""Validates bundles before they are stored and forwarded, and skips those that an origin sent during its ban."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+
+import attrs
+
+from twisted_p2p.core.actions import Bundle, Gap
+from twisted_p2p.core.broadcast.originbans import OriginBans
+from twisted_p2p.core.interfaces import IMessageLog, Stream
+from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.wire import Broadcast
+
+
+@attrs.define(eq=False, repr=False)
+class ValidationRule:
+    """The application's rule for valid bundles. A shell passes the same instance to each of its cores.
+
+    Attributes:
+        check: Returns whether all messages of a bundle are valid, and raises nothing. None if there is no validator.
+        rejected: The number of bundles that `check` has rejected.
+    """
+
+    check: Callable[[Bundle], bool] | None = None
+    rejected: int = 0
+
+    def accepts(self, bundle: Bundle) -> bool:
+        """Return whether a bundle with a verified signature is valid."""
+        check = self.check
+        if check is None or check(bundle):
+            return True
+        self.rejected += 1
+        return False
+
+
+class FilterOutcome(enum.Enum):
+    """What happens to the next bundle of a stream."""
+
+    ACCEPT = enum.auto()
+    STALL = enum.auto()  # the bundle is dropped, and the position stays
+    SKIP = enum.auto()  # the bundle is dropped, and the position advances
+
+
+@attrs.define(eq=False, repr=False)
+class BundleFilter:
+    """Decides about each bundle when it is next in its stream, so that all peers accept the same prefix."""
+
+    turn: TurnContext
+    log: IMessageLog
+    rule: ValidationRule
+    bans: OriginBans
+    _skipped: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
+    """The first and last seq of each gap that has yet to be reported. The bundles of one turn share a gap."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether any bundle can be dropped."""
+        return self.rule.check is not None or bool(self.bans.ends or self._skipped)
+
+    def decide(self, frame: Broadcast) -> FilterOutcome:
+        """Decide about another peer's bundle, whose signature has been verified. An invalid one bans its origin."""
+        if self.bans.is_banned(frame.origin):
+            return FilterOutcome.STALL
+        if self.bans.predates_end(frame):
+            self.turn.counts["bundles_skipped"] += 1
+            self._skipped[frame.stream] = self._skipped.get(frame.stream, (frame.seq,))[0], frame.seq
+            return FilterOutcome.SKIP
+        if frame.stream in self._skipped:
+            self.report_gaps()
+        if self.rule.accepts(Bundle(frame.origin, frame.epoch, frame.seq, frame.messages)):
+            return FilterOutcome.ACCEPT
+        self.bans.on_invalid_message(frame.origin)
+        return FilterOutcome.STALL
+
+    def report_gaps(self) -> None:
+        """Report the skipped bundles. Call this before the log gets a later entry of their streams."""
+        if self._skipped:
+            skipped, self._skipped = self._skipped, {}
+            for stream, (first, last) in skipped.items():
+                self.turn.notify(Gap(*stream, first, last, self.log.skip(stream, first, last, self.turn.now)))

@@ -1,0 +1,106 @@
+"""The application's message validators, which run on the peer's own broadcasts and on received bundles."""
+
+from __future__ import annotations
+
+import inspect
+import threading
+from collections.abc import Callable
+
+import msgspec
+from twisted.logger import Logger
+
+from twisted_p2p.core.actions import Bundle
+from twisted_p2p.core.broadcast.validation import ValidationRule
+from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
+from twisted_p2p.errors import InvalidMessage
+from twisted_p2p.net.boundedlog import RateLimitedLog
+from twisted_p2p.nodes.arguments import check_callback, read_topic_filter
+from twisted_p2p.nodes.messages import Message, Prepared, decode
+from twisted_p2p.nodes.usertext import is_same_name
+
+MessageCheck = Callable[[Message], object]
+"""A validator. A true result accepts the message."""
+
+_logger = Logger(namespace="p2p")
+
+
+class Validators:
+    """The validators of one peer. All methods are thread-safe."""
+
+    def __init__(self) -> None:
+        self._checks: tuple[tuple[MessageCheck, str | None], ...] = ()
+        """Each validator with its topic. The tuple is replaced, so that readers need no lock."""
+        self._rule = ValidationRule()
+        self._lock = threading.RLock()
+        self._log = RateLimitedLog(_logger)
+
+    def attach(self, rule: ValidationRule) -> None:
+        """Apply these validators, and later ones, to the bundles that a shell receives."""
+        with self._lock:
+            self._rule = rule
+            self._update_rule()
+
+    def add(self, check: MessageCheck, topic: str | None) -> None:
+        """Add a validator for a topic, or for all application topics. Raises TypeError, ValueError."""
+        check_callback("validate", check)
+        topic = read_topic_filter(topic)
+        if topic is not None and topic.startswith(RESERVED_PREFIX):
+            raise ValueError(
+                f"The topic {topic!r} is reserved for the protocol, and cannot be validated. Choose a topic that does "
+                f"not begin with {RESERVED_PREFIX!r}."
+            )
+        with self._lock:
+            self._checks += ((check, topic),)
+            self._update_rule()
+
+    def remove(self, check: object) -> bool:
+        """Remove a validator from all topics, and return whether it was registered."""
+        with self._lock:
+            before, self._checks = self._checks, tuple(each for each in self._checks if each[0] != check)
+            self._update_rule()
+            return len(self._checks) < len(before)
+
+    def _update_rule(self) -> None:
+        self._rule.check = self._accepts_bundle if self._checks else None
+
+    def _checks_for(self, topic: str) -> list[MessageCheck]:
+        if topic.startswith(RESERVED_PREFIX):
+            return []
+        return [check for check, wanted in self._checks if wanted is None or is_same_name(wanted, topic)]
+
+    def check_own(self, prepared: Prepared, origin: str, topic: str) -> Prepared:
+        """Return a message that this peer is about to broadcast. Raises InvalidMessage."""
+        if not self._checks:
+            return prepared
+        for check in self._checks_for(topic):
+            # Receivers see the decoded JSON, in which a tuple has become a list, for example.
+            message = Message(msgspec.json.decode(prepared.value), prepared.time, origin, 0, 0, prepared.id, topic=topic)
+            try:
+                is_valid = _passes(check, message)
+            except Exception as error:
+                raise InvalidMessage(f"{_refusal(check, topic)}: it raised {type(error).__name__}: {error}") from error
+            if not is_valid:
+                raise InvalidMessage(f"{_refusal(check, topic)}. A validator must return True for a valid message.")
+        return prepared
+
+    def _accepts_bundle(self, bundle: Bundle) -> bool:
+        try:
+            return all(_passes(check, each) for each in decode(bundle) for check in self._checks_for(each.topic))
+        except BaseException:  # noqa: BLE001  # as for other callbacks: an exception would stop the protocol
+            self._log.failure("A validator failed, so a message from {peer} was rejected", peer=bundle.origin)
+            return False
+
+
+def _passes(check: MessageCheck, message: Message) -> bool:
+    result = check(message)
+    if result is not True and inspect.isawaitable(result):
+        # It is a true value, so every message would pass.
+        if inspect.iscoroutine(result):
+            result.close()
+        raise TypeError("A validator must be synchronous, but this one returned an awaitable.")
+    return bool(result)
+
+
+def _refusal(check: MessageCheck, topic: str) -> str:
+    name = getattr(check, "__name__", type(check).__name__)
+    return f"The message{f' on the topic {topic!r}' if topic else ''} was not sent: the validator {name} rejected it"
