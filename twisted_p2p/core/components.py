@@ -17,13 +17,16 @@ from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.flow import BundleSender
 from twisted_p2p.core.broadcast.graftserver import GraftServer
+from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.broadcast.polls import Polls
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.broadcast.receipts import Receipts
+from twisted_p2p.core.broadcast.refusals import RefusedBundles
 from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
 from twisted_p2p.core.broadcast.tree import BroadcastTree
+from twisted_p2p.core.broadcast.validation import BundleFilter, ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.relayed import RelayedMessaging
@@ -80,9 +83,10 @@ class CoreComponents:
         has_piece_links: bool,
         shares_ports: bool,
         screening: Screening,
+        validation: ValidationRule,
     ) -> None:
         self.config, self.network, self.peer, self.log = config, network, signer.peer, log
-        self.screening = screening
+        self.screening, self.validation = screening, validation
         turn = self.turn = TurnContext(config, rng)
 
         # --- directory and links
@@ -109,6 +113,8 @@ class CoreComponents:
 
         # --- broadcast
         positions = self.positions = StreamPositions()
+        self.origin_bans = OriginBans(turn, self.penalties, log)
+        self.bundle_filter = BundleFilter(turn, log, validation, self.origin_bans)
         self.sender = BundleSender(turn, links, positions, log, events)
         push = self.eager_push = EagerPush(
             turn,
@@ -121,6 +127,8 @@ class CoreComponents:
             sender=self.sender,
             new_streams=NewStreamLimit(turn, membership),
             events=events,
+            bundle_filter=self.bundle_filter,
+            refusals=RefusedBundles(config.max_wants, self.origin_bans),
         )
         self.promises = Promises(turn, links)
         self.catchup = CatchUp(turn, membership, links, positions, push, self.promises, events)

@@ -185,12 +185,16 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_log_loaded(self, values: Mapping[str, int]) -> None:
         self._core.receipts.waves.delivered.load(values)
+        self._core.origin_bans.load(values)
 
     def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         self._core.receipts.on_published(stream, seq, groups)
 
     def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
         self._core.tree.on_accepted(link, stream, seq)
+        self._core.catchup.on_progress(link, stream, seq + 1)
+
+    def on_skipped(self, link: Link | None, stream: Stream, seq: int) -> None:
         self._core.catchup.on_progress(link, stream, seq + 1)
 
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:

@@ -30,6 +30,7 @@ from twisted_p2p.core.actions import (
     ReplaceCore,
     WriteLines,
 )
+from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.core.peer import PeerCore
@@ -104,6 +105,7 @@ class PeerService(MultiService):
         """The application's metadata for this peer."""
         self._mapped: tuple[str, int] | None = None
         """The public address of the router's port mapping."""
+        self._validation = ValidationRule()
         self.tally = ShellCounters()
         self._turns = TurnRunner(
             self._make_core(),
@@ -231,6 +233,7 @@ class PeerService(MultiService):
             has_piece_links=True,
             shares_ports=can_share(self._reactor),
             screening=self._admission.screening,
+            validation=self._validation,
         )
 
     def _start_core(self, is_first: bool = False) -> None:

@@ -182,7 +182,7 @@ def no_honest_peer_penalised(world: World, members: Sequence[SimPeer]) -> list[s
     for peer in world.all_honest:
         conduct = peer.core.penalties
         blamed = {subject: conduct.points(subject) for subject in conduct.penalised() if subject in honest}
-        blamed.update((subject, 100.0) for subject in conduct.banned if subject in honest)
+        blamed.update((subject, 100.0) for subject in conduct.banned if subject in honest.keys() - peer.banned_origins)
         found += [
             f"blame: {peer} holds {points:.0f} points against {honest[subject]}, {subject[:15]}"
             for subject, points in blamed.items()

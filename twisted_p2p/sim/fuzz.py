@@ -18,6 +18,7 @@ from twisted_p2p.sim.checks import UNDER_FAULTS, settles
 from twisted_p2p.sim.faults import FAULTS, inject_fault
 from twisted_p2p.sim.plan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.validation import ValidationPhase, draw_validation_steps
 from twisted_p2p.sim.world import World
 
 PEERS = 8
@@ -57,6 +58,8 @@ OUTCOMES: dict[str, Callable[[World], int]] = {
     "requests answered": lambda world: sum(
         end.fault is None for peer in world.peers for ends in peer.request_results.values() for end in ends
     ),
+    "invalid bundles rejected": lambda world: sum(peer.validation.rejected for peer in world.peers),
+    "bundles skipped after a ban": _counted("bundles_skipped"),
     "peers named by receipts": lambda world: sum(
         len(receipt.has) for peer in world.peers for receipt in peer.seen.values() if receipt is not None
     ),
@@ -79,6 +82,10 @@ def _nat_plan(seed: int, peers: int) -> FaultPlan:
 
 def generate_plan(seed: int, peers: int = PEERS) -> FaultPlan:
     """Generate the plan for `seed`."""
+    return attrs.evolve(_fault_plan(seed, peers), validation_steps=draw_validation_steps(seed))
+
+
+def _fault_plan(seed: int, peers: int) -> FaultPlan:
     if seed % NAT_PLAN_INTERVAL == NAT_PLAN_INTERVAL - 1:
         return _nat_plan(seed, peers)
     rng = random.Random(f"plan {seed}")
@@ -166,6 +173,10 @@ def play(plan: FaultPlan) -> FuzzResult:
     # A request that was resent after its link closed is the last thing to complete.
     world.run_until(lambda: not requests_completed(world, world.honest), RESPONSE_TIMEOUT)
     found += requests_completed(world, world.honest) + playing.polls_ended()
+    if plan.validation_steps and not found:
+        phase = ValidationPhase(playing)
+        phase.run()
+        found = [f"with validators: {each}" for each in (*_wait_until_settled(world), *phase.violations())]
     for name, counted in OUTCOMES.items():
         playing.happened[name] += counted(world)
     return FuzzResult(plan, found, playing.happened, world.events)
@@ -187,11 +198,15 @@ def _wait_until_settled(world: World) -> list[str]:
 
 def shrink(plan: FaultPlan) -> FaultPlan:
     """Return the plan without the steps that are not needed to violate the contract."""
-    size = max(1, len(plan.steps) // 2)
+    return _shrink_steps(_shrink_steps(plan, "validation_steps"), "steps")
+
+
+def _shrink_steps(plan: FaultPlan, field: str) -> FaultPlan:
+    size = max(1, len(getattr(plan, field)) // 2)
     while size:
         first = 0
-        while first < len(plan.steps):
-            fewer = attrs.evolve(plan, steps=plan.steps[:first] + plan.steps[first + size :])
+        while first < len(steps := getattr(plan, field)):
+            fewer = attrs.evolve(plan, **{field: steps[:first] + steps[first + size :]})
             if play(fewer).violations:
                 plan = fewer
             else:

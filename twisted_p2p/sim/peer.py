@@ -40,6 +40,7 @@ from twisted_p2p.core.actions import (
     WriteLines,
     split_at_commit,
 )
+from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.interfaces import ISigner, LogEntry, Stream
@@ -117,6 +118,7 @@ class SimPeer:
         self._access = world.access
         self._about = ""
         self.verifier = CountingVerifier(world.verifier)
+        self.validation = ValidationRule()
         self.traffic = TrafficCounters()
         self.mask: TrafficFilter | None = None
         """The traffic filter of a hostile peer, or None for an honest peer."""
@@ -134,6 +136,8 @@ class SimPeer:
         self.gaps: list[Gap] = []
         self.forks: list[Fork] = []
         self.banned: list[Banned] = []
+        self.banned_origins: set[str] = set()
+        """The peers that a validator or the application has ever banned."""
         self.changes: list[Changed] = []
         self.refused: list[AdmissionRefused] = []
         self.asked: dict[int, str] = {}
@@ -207,6 +211,7 @@ class SimPeer:
             about=self._about,
             has_piece_links=True,
             shares_ports=True,
+            validation=self.validation,
         )
 
     @property
@@ -348,7 +353,7 @@ class SimPeer:
 
     def bans(self) -> list[Banned]:
         """Return the current bans of peers and addresses."""
-        return [ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)]
+        return [*{ban.subject: ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)}.values()]
 
     def lift(self, subject: str) -> bool:
         """Lift a ban, and return whether there was one."""
@@ -565,6 +570,8 @@ class SimPeer:
                 self.world.pause(self, action)
             elif isinstance(action, Banned):
                 self.banned.append(action)
+                if self.core.origin_bans.is_banned(action.subject):
+                    self.banned_origins.add(action.subject)
             elif isinstance(action, Finished):
                 self._finish()
             elif isinstance(action, ReplaceCore):

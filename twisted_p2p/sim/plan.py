@@ -46,6 +46,8 @@ class FaultPlan:
     pause: float = 0.0
     """Seconds from the last step until crashed peers restart with their logs, by when the network has forgotten them.
     """
+    validation_steps: tuple[FaultStep, ...] = ()
+    """The steps of a second phase with validators and bans, which starts once the network has settled."""
 
 
 def describe(plan: FaultPlan) -> str:
@@ -60,6 +62,7 @@ def describe(plan: FaultPlan) -> str:
         f"{plan.loss:.0%} packet loss, {plan.at_home:.0%} of the newcomers behind NAT",
         f"  {', '.join(unusual)}",
         *(f"  {step}" for step in plan.steps),
+        *(f"  with validators: {step}" for step in plan.validation_steps),
     ]
     return "\n".join(lines)
 

@@ -145,7 +145,26 @@ class GossipAntiEntropy:
         elif link.is_neighbour and not self.push.flows[link.id].live:
             self._sync_digest(link, theirs)
         elif self.baseline.is_ready:
-            self._send_positions(link, differing(self.positions.digest.hashes(), theirs))
+            buckets = differing(self.positions.digest.hashes(), theirs)
+            if link.is_neighbour or not self.push.refusals.bans.ends:
+                self._send_positions(link, buckets)
+            else:
+                self._send_unbanned_positions(link, buckets)
+
+    def _send_unbanned_positions(self, link: Link, buckets: list[int]) -> None:
+        """Reply to a non-neighbour without the streams of banned origins, whose stall would look like a partition.
+
+        Their buckets are not listed either, because a stream that is missing from a listed bucket is at position 1.
+        """
+        bans = self.push.refusals.bans
+        positions = [each for bucket in buckets for each in self.positions.in_bucket(bucket)]
+        unlisted = bans.buckets()
+        self._send_pages(
+            link,
+            [each for each in positions if not bans.is_banned(each[0])],
+            [bucket for bucket in buckets if bucket not in unlisted],
+            is_response=True,
+        )
 
     def _sync_digest(self, link: Link, theirs: Hashes) -> None:
         link.mark_baseline()

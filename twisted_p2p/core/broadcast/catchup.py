@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import attrs
 
@@ -180,6 +180,12 @@ class CatchUp:
         self._missing.pop(stream, None)
         if stream in self.wants:
             self._give_up(stream)
+
+    def on_banned(self, origins: Container[str]) -> None:
+        """Cancel the requests for the streams of banned origins. Neighbours owe us nothing more of them."""
+        for stream in [stream for stream in self.wants if stream[0] in origins]:
+            self.forget(stream)
+        self.promises.cancel_origins(origins)
 
     # --- requesting
 

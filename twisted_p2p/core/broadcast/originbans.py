@@ -68,6 +68,11 @@ class OriginBans:
         else:
             self._begin(origin, self.turn.now + self.turn.config.ban_time)
 
+    def take_recent(self) -> dict[str, None]:
+        """Return the origins that were banned since the last call."""
+        recent, self.recent = self.recent, {}
+        return recent
+
     def _begin(self, origin: str, end: float) -> None:
         if len(self.ends) >= self.turn.config.bans_max and origin not in self.ends:
             self._forget(min(self.ends, key=self.ends.__getitem__))

@@ -9,6 +9,8 @@ its promise.
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 import attrs
 
 from twisted_p2p.core.actions import Reason
@@ -64,6 +66,12 @@ class Promises:
         streams = self._expected.get(link_id)
         if streams is not None and streams.pop(stream, None) is not None and not streams:
             del self._expected[link_id]
+
+    def cancel_origins(self, origins: Container[str]) -> None:
+        """Cancel all promises for the streams of these origins."""
+        for link_id, streams in [*self._expected.items()]:
+            for stream in [stream for stream in streams if stream[0] in origins]:
+                self.cancel(link_id, stream)
 
     def mark_kept(self, link: Link, stream: Stream) -> None:
         """Record that a link delivered a bundle of a requested stream, or reported why it cannot."""

@@ -19,6 +19,7 @@ from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.refusals import RefusedBundles
 from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer
 from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
+from twisted_p2p.core.broadcast.validation import BundleFilter, FilterOutcome
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager
@@ -47,6 +48,8 @@ class EagerPush:
     sender: BundleSender
     new_streams: NewStreamLimit
     events: BundleEvents
+    bundle_filter: BundleFilter
+    refusals: RefusedBundles
     epoch: int = 0
     unproven: int = 0
     """The first seq of our own stream in this run, or 0 once a neighbour has confirmed the earlier part of the stream.
@@ -67,9 +70,6 @@ class EagerPush:
     """For each of our own streams, the first seq that no neighbour has received yet."""
     reorder_buffer: ReorderBuffer = attrs.field(
         default=attrs.Factory(lambda push: ReorderBuffer(push.turn), takes_self=True)
-    )
-    refusals: RefusedBundles = attrs.field(
-        default=attrs.Factory(lambda push: RefusedBundles(push.turn.config.max_wants), takes_self=True)
     )
 
     @property
@@ -340,6 +340,7 @@ class EagerPush:
             return True
         if membership.is_sample or self.turn.now < self._full_until:
             return False
+        self.bundle_filter.report_gaps()
         own = self.signer.peer
         gone = self.positions.evict(
             lambda stream: stream[0] != own and not membership.is_alive(stream[0]), max(1, limit // 100)
@@ -367,14 +368,24 @@ class EagerPush:
             source: The link on which it arrived, or None if it is our own or came from the reorder buffer.
             frame: The decoded bundle, or None if it is our own.
         """
+        is_own = frame is None or frame.origin == self.signer.peer
+        if self.bundle_filter.is_active and frame is not None and not is_own and self._is_filtered(source, frame):
+            return
         self.positions.move(stream, seq + 1)
         is_replayed = bool(self.replay) and self._is_replayed(stream, seq)
         number = self.log.append(stream, seq, line, self.turn.now, is_replayed)
-        is_own = frame is None or frame.origin == self.signer.peer
         self.sender.forward(source, stream, seq, line, is_own)
         if frame is not None and not is_own:
             self.turn.deliver(Bundle(frame.origin, frame.epoch, seq, frame.messages, number, is_replayed))
         self.events.on_accepted(source, stream, seq)
+
+    def _is_filtered(self, source: Link | None, frame: Broadcast) -> bool:
+        """Return whether to drop the next bundle of a stream. If it is skipped, advance the position."""
+        outcome = self.bundle_filter.decide(frame)
+        if outcome is FilterOutcome.SKIP:
+            self._pass_gap(frame.stream, frame.seq + 1)
+            self.events.on_skipped(source, frame.stream, frame.seq)
+        return outcome is not FilterOutcome.ACCEPT
 
     def _is_replayed(self, stream: Stream, seq: int) -> bool:
         """Return whether the next bundle of a stream was broadcast before our join."""
@@ -409,12 +420,17 @@ class EagerPush:
         """Report a gap and continue at `position`, because no peer holds the bundles before it."""
         if stream == self.own:
             self._start_new_stream()
+        self.bundle_filter.report_gaps()
         first, last = self.positions.of(stream), position - 1
         self.turn.notify(Gap(*stream, first, last, self.log.skip(stream, first, last, self.turn.now)))
+        self._pass_gap(stream, position)
+        self._release(stream)
+
+    def _pass_gap(self, stream: Stream, position: int) -> None:
         self.sender.on_skipped(stream, position)
         if position >= self.replay.get(stream, position + 1):
             self.end_replay(stream)
-        self.begin_at(stream, position)
+        self.positions.move(stream, position)
 
 
 def _replay_key(stream: Stream) -> str:

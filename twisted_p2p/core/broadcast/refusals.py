@@ -2,7 +2,7 @@
 
 We neither store nor forward such a bundle. All peers with the same rules do likewise, so their positions stay equal. A
 peer that holds the bundle can supply nothing more of that stream, until another peer delivers a valid bundle with that
-seq.
+seq. All bundles of a banned origin count as refused.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import attrs
 
+from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.wire import Broadcast
@@ -23,6 +24,7 @@ class RefusedBundles:
     """A bounded record of refused bundles. The oldest are forgotten, and are then requested and refused again."""
 
     _bound: int
+    bans: OriginBans
     _by_peer: dict[tuple[str, Stream], int] = attrs.field(factory=dict)
     """The seq of the refused bundle, by sending peer and stream."""
     _streams: dict[Stream, int] = attrs.field(factory=dict)
@@ -44,11 +46,13 @@ class RefusedBundles:
 
     def has(self, peer: str, stream: Stream, position: int) -> bool:
         """Return whether `peer` cannot supply a stream, because it sent a refused bundle at or after `position`."""
+        if self.bans.ends and self.bans.is_banned(stream[0]):
+            return True
         return bool(self._by_peer) and self._by_peer.get((peer, stream), 0) >= position
 
     def blocks(self, stream: Stream, position: int) -> bool:
         """Return whether refused bundles may be the only reason why we lack the rest of a stream."""
-        return self._streams.get(stream, 0) >= position
+        return self._streams.get(stream, 0) >= position or self.bans.is_banned(stream[0])
 
     def has_origin(self, origin: str) -> bool:
         """Return whether a bundle of `origin` has been refused before."""
