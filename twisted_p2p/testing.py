@@ -17,6 +17,7 @@ deterministic: the same seed and the same calls always give the same result.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Coroutine, Mapping, Sequence
 from typing import Any
 
@@ -27,10 +28,13 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import History
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
-from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.checks import AT_REST, is_at_rest, violations
+from twisted_p2p.sim.contract import validity
+from twisted_p2p.sim.cores import members_known
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.process import SimProcess
 from twisted_p2p.sim.world import World
+from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
 
 class MemoryNetwork:
@@ -40,10 +44,14 @@ class MemoryNetwork:
         seed: The seed of all random numbers.
         config: The settings of all nodes.
         latency: The minimum and maximum one-way delay between two nodes, in seconds.
+        real_keys: Whether the nodes have Ed25519 keys, which `Node.sign` needs. Simulated keys are faster.
     """
 
-    def __init__(self, seed: int = 0, config: Config = LAN, latency: tuple[float, float] = (0.0005, 0.005)) -> None:
-        self.world = World(seed, config, network="p2p", latency=latency)
+    def __init__(
+        self, seed: int = 0, config: Config = LAN, latency: tuple[float, float] = (0.0005, 0.005), real_keys: bool = False
+    ) -> None:
+        self.world = World(seed, config, network="p2p", latency=latency, verifier=Ed25519Verifier() if real_keys else None)
+        self._has_real_keys = real_keys
         self._peers: dict[Node, SimPeer] = {}
         self._processes: dict[Node, tuple[SimProcess, dict[str, Any]]] = {}
         """The process and settings of each node that has not been replaced by `restart`."""
@@ -68,7 +76,8 @@ class MemoryNetwork:
         """
         through = list(join) or list(self._peers)[:1]
         addresses = [] if genesis else [self._peers[other].address for other in through]
-        peer = self.world.add()
+        key_seed = hashlib.sha256(f"{self.world.seed} {len(self.world.peers)}".encode()).digest()
+        peer = self.world.add(signer=Ed25519Signer.from_seed(key_seed) if self._has_real_keys else None)
         if history is not None:
             peer.history = history
         return self._make(peer, start, genesis=genesis or not through, join=addresses, about=about)
@@ -117,13 +126,32 @@ class MemoryNetwork:
     def settle(self, limit: float = 60.0) -> None:
         """Advance the clock until every running node knows every other node and has received all messages.
 
+        A node that another node has banned is not waited for, and neither are its messages.
+
         Raises:
             AssertionError: The network did not converge within `limit` seconds. The message lists what is missing.
         """
         self.world.run(0.05)
-        left = settles(self.world, limit)
+        left = self._settle(limit)
         if left:
             raise AssertionError(f"not settled after {limit} s: " + "; ".join(left[:5]))
+
+    def _settle(self, limit: float) -> list[str]:
+        """Run until the network has converged or `limit` has passed, and return what is missing."""
+        world, end = self.world, self.world.now + limit
+        # An invalid message that is still in transit can cause a ban at any time.
+        while True:
+            banned = self._banned_origins()
+            members = [peer for peer in world.honest if peer.peer not in banned]
+            checks = (validity, members_known) if banned else AT_REST
+            if is_at_rest(world, members, checks) or world.now >= end:
+                return violations(world, members, checks)
+            world.run(0.25)
+
+    def _banned_origins(self) -> set[str]:
+        return {
+            origin for peer in self.world.running for origin in peer.banned_origins if peer.core.origin_bans.is_banned(origin)
+        }
 
     def result(self, deferred: Deferred[Any] | Coroutine[Any, Any, Any], limit: float = 60.0) -> Any:
         """Advance the clock until a Deferred or coroutine completes. Return its result, or raise its exception.

@@ -57,6 +57,9 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
         f"neighbours  {neighbours}",
         f"messages    {messages_text(status)}",
     ]
+    if status.get("rejected") or status.get("banned_senders"):
+        rejected, banned = count(status["rejected"], "invalid bundle"), count(status["banned_senders"], "sender")
+        lines.append(f"rejected    {rejected}; {banned} banned (see p2p bans)")
     if status["reachable"] and not is_local(address) and "relays" in status:
         lines.append(f"relay       {relay_text(status)}")
     if status["page"]:

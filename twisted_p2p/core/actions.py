@@ -51,7 +51,7 @@ class Reason(str, enum.Enum):
     ASKS_AGAIN = "asks-again"  # the peer kept requesting bundles that it had already been sent
     LOG_FAILED = "log-failed"  # the log cannot be written, so no more data is accepted
     FLOODING = "flooding"  # the peer exceeded the rate limit for request frames
-    BANNED = "banned"  # the peer is temporarily banned for repeated protocol violations
+    BANNED = "banned"  # the peer is temporarily banned
     FOREIGN_LAN = "foreign-lan"  # an unknown peer of an open network, on a LAN that one of the two does not trust
     NOT_INVITER = "not-inviter"  # an unknown peer answers at a private address from an open network's invitation
     UNVERIFIED_KEY = "unverified-key"  # an unknown peer uses a key that no known member has proven yet
@@ -214,7 +214,9 @@ class Deliver:
 
 @attrs.frozen
 class Gap:
-    """The bundles `first` to `last` of a stream cannot be delivered, because no peer retains them any longer.
+    """The bundles `first` to `last` of a stream cannot be delivered.
+
+    Either no peer retains them any longer, or they were invalid, or their origin sent them before its ban ended.
 
     If the stream is no longer known, `origin` is "", `epoch` is 0, and `first` and `last` are entry numbers in this
     peer's log. `number` is the entry number of the gap itself in this peer's log.
@@ -416,12 +418,12 @@ class PollUpdate:
 
 @attrs.frozen
 class Banned:
-    """A peer or an IP address that is temporarily banned for repeated protocol violations.
+    """A peer or an IP address that is temporarily banned: for protocol violations, by a validator, or by `ban`.
 
     Attributes:
         subject: A peer id or an IP address.
         until: When the ban ends, in seconds since 1970.
-        reason: Why the last link was closed.
+        reason: Why the last link was closed, or "invalid-message", or the reason that was passed to `ban`.
     """
 
     subject: str

@@ -55,6 +55,8 @@ class PeerSnapshot:
         lacks_key: Whether the network had a key in an earlier run, but this run has none.
         links_ended: The number of closed links, by `Reason` value.
         streams_refused: How often a new stream was rejected because too many are known.
+        rejected: The number of bundles that a validator has rejected.
+        banned_origins: The number of peers whose broadcasts are currently ignored.
     """
 
     network: str
@@ -70,6 +72,8 @@ class PeerSnapshot:
     lacks_key: bool
     links_ended: Mapping[str, int]
     streams_refused: int
+    rejected: int = 0
+    banned_origins: int = 0
 
 
 def state_of(core: PeerCore) -> PeerSnapshot:
@@ -94,6 +98,8 @@ def state_of(core: PeerCore) -> PeerSnapshot:
             if name.startswith(_LINK_END_PREFIX)
         },
         streams_refused=core.turn.counts["streams_full"],
+        rejected=core.validation.rejected,
+        banned_origins=sum(map(core.origin_bans.is_banned, core.origin_bans.ends)),
     )
 
 

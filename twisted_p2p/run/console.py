@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.hosts import address_text
-from twisted_p2p.errors import LogError, MessageTooBig, NotRunning
+from twisted_p2p.errors import InvalidMessage, LogError, MessageTooBig, NotRunning
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.nodes.backlog import EventBacklog
 from twisted_p2p.nodes.direct import Direct
@@ -224,7 +224,7 @@ class Console:
         for line in lines:
             try:
                 prepared.append(self._node.prepare(line))
-            except MessageTooBig as error:
+            except (MessageTooBig, InvalidMessage) as error:
                 self._notice(f"Not broadcast: {error}")
         return self._send(prepared) if prepared else defer.succeed(None)
 

@@ -57,12 +57,12 @@ def settles(
     The checks run every `step` virtual seconds, so a small step costs real time.
     """
     end = world.now + limit
-    while not _is_at_rest(world, members, checks) and world.now < end:
+    while not is_at_rest(world, members, checks) and world.now < end:
         world.run(step)
     return violations(world, members, checks)
 
 
-def _is_at_rest(world: World, members: Sequence[SimPeer] | None, checks: Sequence[Check]) -> bool:
+def is_at_rest(world: World, members: Sequence[SimPeer] | None, checks: Sequence[Check]) -> bool:
     """Return whether `checks` pass. The cheap checks at the end of the list run first.
 
     `ALWAYS` is skipped, because its violations are permanent.

@@ -119,6 +119,8 @@ def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     yield counter(
         "p2p_streams_refused_total", "Streams refused because the stream limit was reached.", state.streams_refused
     )
+    yield counter("p2p_rejected_total", "Message bundles that a validator has rejected.", state.rejected)
+    yield gauge("p2p_banned_senders", "Number of banned peers whose broadcasts are ignored.", state.banned_origins)
     messages = by_label("direction", {"in": vitals.figures.received_count, "out": node.said})
     yield counter("p2p_messages_total", "Messages received (in) and broadcast (out).", messages)
     sizes = by_label("direction", {"in": tally.bytes_in, "out": tally.bytes_out})

@@ -123,7 +123,8 @@ class ArchiveBackfill:
             is_there = not left
             while left:
                 found, left = await self._asker.part(source, left)
-                count += await self.call(partial(self.database.add, [_as_line(each) for each in found]))
+                valid = [_as_line(each) for each in found if self.node.shell.core.validation.accepts(each[1])]
+                count += await self.call(partial(self.database.add, valid))
                 source.progress(size_of(found))
                 is_there = is_there or bool(found)
             if not is_there:

@@ -91,6 +91,8 @@ class NodeOverview:
             "peers": len(node.nodes_in_network),
             "neighbours": len(state.neighbours),
             "behind": state.behind,
+            "rejected": state.rejected,
+            "banned_senders": state.banned_origins,
             **self.findings.vitals.to_json(),
             "kept": node.shell.core.log.size,
             "relays": node.shell.core.relay_server.circuit_count,
