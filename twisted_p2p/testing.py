@@ -48,9 +48,15 @@ class MemoryNetwork:
     """
 
     def __init__(
-        self, seed: int = 0, config: Config = LAN, latency: tuple[float, float] = (0.0005, 0.005), real_keys: bool = False
+        self,
+        seed: int = 0,
+        config: Config = LAN,
+        latency: tuple[float, float] = (0.0005, 0.005),
+        real_keys: bool = False,
     ) -> None:
-        self.world = World(seed, config, network="p2p", latency=latency, verifier=Ed25519Verifier() if real_keys else None)
+        self.world = World(
+            seed, config, network="p2p", latency=latency, verifier=Ed25519Verifier() if real_keys else None
+        )
         self._has_real_keys = real_keys
         self._peers: dict[Node, SimPeer] = {}
         self._processes: dict[Node, tuple[SimProcess, dict[str, Any]]] = {}
@@ -150,7 +156,10 @@ class MemoryNetwork:
 
     def _banned_origins(self) -> set[str]:
         return {
-            origin for peer in self.world.running for origin in peer.banned_origins if peer.core.origin_bans.is_banned(origin)
+            origin
+            for peer in self.world.running
+            for origin in peer.banned_origins
+            if peer.core.origin_bans.is_banned(origin)
         }
 
     def result(self, deferred: Deferred[Any] | Coroutine[Any, Any, Any], limit: float = 60.0) -> Any:

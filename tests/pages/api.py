@@ -40,6 +40,7 @@ GROUPS = {
         "Fork",
         "Banned",
     ],
+    "Signatures": ["verify"],
     "Settings": ["Config", "LAN", "WAN", "TEST", "History"],
     "Errors": [],
 }
@@ -59,6 +60,7 @@ LOW_LEVEL = {
         "reopen_dictionaries",
         "dictionaries",
         "offers",
+        "use_validators",
         "prepare",
         "broadcast_prepared",
         "lines",
@@ -107,9 +109,12 @@ def error_table(errors: list[type[Exception]]) -> Iterator[str]:
     yield ""
 
 
-def described(name: str, thing: type) -> Iterator[str]:
-    """Yield the documentation of a class and its public members."""
+def described(name: str, thing: Any) -> Iterator[str]:
+    """Yield the documentation of a function, or of a class and its public members."""
     yield f"### `{name}`\n"
+    if inspect.isfunction(thing):
+        yield f"    {name}{signature(thing)}\n\n{text(thing)}\n"
+        return
     if issubclass(thing, enum.Enum):
         yield f"{text(thing)}\n"
         yield ", ".join(f'`{member.name}` ("{member.value}")' for member in thing) + "\n"

@@ -168,6 +168,10 @@ class AsyncNetwork(NetworkBase):
         if self.__peer.node_thread is not None:
             await outcome(self.__node_thread().call_sync(lambda node: node.set_about(about)))
 
+    async def ban(self, peer_id: str, seconds: float | None = None, reason: str = "application") -> None:
+        """Disconnect a peer, and ignore its broadcasts for a time. See `Network.ban`."""
+        await outcome(self.__node_thread().call_sync(lambda node: node.ban(peer_id, seconds, reason)))
+
     async def lift(self, subject: str) -> bool:
         """Lift the ban on a peer or an IP address. See `Network.lift`."""
         return await outcome(self.__node_thread().call_sync(lambda node: node.lift(subject)))

@@ -7,8 +7,9 @@ from typing import Any
 
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
+from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.subscriptions import EventSubscriptions
-from twisted_p2p.nodes.topics import TopicFilter
+from twisted_p2p.nodes.topics import TopicFilter, Topics
 
 
 class NetworkBase(EventSubscriptions):
@@ -24,7 +25,10 @@ class NetworkBase(EventSubscriptions):
             peer.add_callback(kind, callback, topic)
             on_added()
 
-        EventSubscriptions.__init__(self, add, peer.callbacks.remove, may_wait)
+        def remove(callback: Callable[[Any], Any]) -> bool:
+            return peer.validators.remove(callback) | peer.callbacks.remove(callback)
+
+        EventSubscriptions.__init__(self, add, remove, may_wait)
         self.__peer = peer
 
     @property
@@ -49,8 +53,37 @@ class NetworkBase(EventSubscriptions):
 
     @property
     def bans(self) -> list[Banned]:
-        """The peers and IP addresses that are temporarily banned for repeated protocol violations."""
+        """The peers and IP addresses that are temporarily banned."""
         return self.__peer.current().node.bans
+
+    def validate(self, check: Callable[[Message], object], topic: Topics = None) -> None:
+        """Check each broadcast before it is delivered, stored or forwarded, and ban the sender of an invalid one.
+
+        Call this before `start`, so that no message arrives unchecked. Validators stay in place across restarts. A
+        message must pass all validators of its topic. This peer's own invalid broadcasts raise `InvalidMessage`.
+
+        Args:
+            check: returns True for a valid `Message`. An exception counts as a rejection, and is logged. It runs in the
+                network's thread, or in the thread that calls `broadcast`, so it must be quick and synchronous. It must
+                give the same result on every peer and at any time, or honest senders get banned: use only the message's
+                `value`, `topic`, `origin`, `time` and `id`.
+            topic: one topic, a list of topics, or None for all. Topics that begin with "p2p" are never validated.
+
+        Raises:
+            TypeError, ValueError: `check` is not a synchronous function, or a topic is invalid or reserved.
+        """
+        self.__peer.validators.add(check, topic)
+
+    def sign(self, data: bytes | str) -> str:
+        """Sign data with this peer's Ed25519 key, and return 128 hex digits, which `twisted_p2p.verify` checks.
+
+        The signature is never valid as a signature of the protocol. It does not cover the network name, so include your
+        application's name in the data. A string stands for its UTF-8 encoding.
+
+        Raises:
+            TypeError: `data` is neither bytes nor a string.
+        """
+        return self.__peer.current().node.sign(data)
 
     def about(self, peer: str) -> dict[str, str]:
         """Return the metadata that a peer has published about itself, or {} if it has none or is unknown.

@@ -271,6 +271,24 @@ class Network(NetworkBase):
 
     # --- membership
 
+    def ban(self, peer_id: str, seconds: float | None = None, reason: str = "application") -> None:
+        """Disconnect a peer, refuse its connections, and neither deliver nor forward its broadcasts for a time.
+
+        The ban applies only to this peer, and is stored in its data directory. When it ends, the broadcasts that were
+        missed are reported as a gap.
+
+        Args:
+            peer_id: the peer to ban, such as `message.origin`.
+            seconds: the duration, which replaces that of a current ban. The default is 10 minutes, and doubles with
+                each further ban, up to a day.
+            reason: a short text for `bans` and the log.
+
+        Raises:
+            TypeError, ValueError: an argument is invalid, or `peer_id` is this peer's own id.
+            LogError: the log cannot be written.
+        """
+        outcome(self.__peer.current().call_sync(lambda node: node.ban(peer_id, seconds, reason)))
+
     def lift(self, subject: str) -> bool:
         """Lift the ban on a peer or an IP address, and return whether it was banned.
 

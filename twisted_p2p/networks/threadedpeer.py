@@ -19,6 +19,7 @@ from twisted_p2p.networks.standardlog import use_standard_log
 from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.topics import TopicFilter
+from twisted_p2p.nodes.validators import Validators
 from twisted_p2p.settings import PeerSettings, Settings
 
 running: dict[ThreadedPeer, None] = {}
@@ -55,7 +56,7 @@ class ThreadedPeer:
         use_standard_log()  # reading the settings may log a warning
         interface = read_host(host)
         self.settings = Settings.read(settings, interface="127.0.0.1" if interface == "localhost" else interface)
-        self.callbacks = CallbackRegistry()
+        self.callbacks, self.validators = CallbackRegistry(), Validators()
         self.node_thread: NodeThread | None = None
         self.facade: object = None
         self._make_caller = make_caller
@@ -77,7 +78,7 @@ class ThreadedPeer:
             if self.node_thread is not None:
                 raise P2PError("This peer is already running. Call stop() first.")
             settings = attrs.asdict(attrs.evolve(self.settings, port=port), recurse=False)
-            make_node = functools.partial(self.make_node, **settings)
+            make_node = functools.partial(self._create_node, settings)
             data_dir = self.settings.data_dir
             joins_at_start = data_dir is not None or bool(self.settings.join)
             node_thread = NodeThread(make_node, self.callbacks, self._make_caller, data_dir, joins_at_start)
@@ -90,6 +91,11 @@ class ThreadedPeer:
             node_thread.open_control_socket(self._leave_soon)
             # Callbacks may use the peer as soon as they are called.
             node_thread.start_delivery()
+
+    def _create_node(self, settings: dict[str, Any], reactor: Any) -> Node:
+        node = self.make_node(reactor, **settings)
+        node.use_validators(self.validators)
+        return node
 
     def stop(self, is_interrupted: bool = False, why_not: str = "") -> LogError | None:
         """Stop the peer, or wait for another thread that is already stopping it.

@@ -15,6 +15,8 @@ from twisted_p2p.nodes.usertext import normalise_name
 
 DAYS_MAX = 3_650
 """The maximum validity of an invitation, in days."""
+BAN_REASON_MAX = 200
+"""The maximum length of the reason for a ban, in characters."""
 
 
 def read_seconds(name: str, value: object) -> float | None:
@@ -53,6 +55,23 @@ def read_days(value: object) -> int:
     """Validate the validity period of an invitation, in days; 0 means no expiry. Raises ValueError."""
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= DAYS_MAX:
         raise ValueError(f"days must be an integer from 0 to {DAYS_MAX}, not {value!r}.")
+    return value
+
+
+def read_ban_seconds(value: object) -> float | None:
+    """Parse the duration of a ban, where None means the default. Raises TypeError, ValueError."""
+    seconds = _read_number("seconds", value)
+    if seconds is not None and not 0 < seconds <= DAYS_MAX * 86_400:
+        raise ValueError(f"seconds must be above 0 and at most {DAYS_MAX} days, not {value!r}.")
+    return seconds
+
+
+def read_ban_reason(value: object) -> str:
+    """Validate the reason for a ban. Raises TypeError, ValueError."""
+    if not isinstance(value, str):
+        raise TypeError(f"reason must be a string, not {value!r}.")
+    if not (0 < len(value) <= BAN_REASON_MAX and value.isprintable()):
+        raise ValueError(f"reason must have 1 to {BAN_REASON_MAX} printable characters, on one line.")
     return value
 
 

@@ -54,7 +54,7 @@ class EventSubscriptions:
         self.__subscribe("on_change", Changed, callback)
 
     def on_gap(self, callback: Callable[[Gap], object]) -> None:
-        """Call `callback` with a `Gap` when messages are lost because no peer retains them.
+        """Call `callback` with a `Gap` when messages are lost because no peer retains them, or skipped after a ban.
 
         With a `Network` or `AsyncNetwork`, a gap also occurs if the callbacks are too slow. Once 100,000 messages or
         64 MiB are queued for them, further messages are dropped until the queue has drained, and the Gap follows.
@@ -71,7 +71,7 @@ class EventSubscriptions:
         self.__subscribe("on_fork", Fork, callback)
 
     def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
-        """Unregister `callback` from every `on_...` method, and return whether it was registered.
+        """Unregister `callback` from every `on_...` method and from `validate`, and return whether it was registered.
 
         A call that has already started, in another thread or as a coroutine, runs to completion.
         """

@@ -16,7 +16,7 @@ from twisted_p2p.errors import InvalidMessage
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.arguments import check_callback, read_topic_filter
 from twisted_p2p.nodes.messages import Message, Prepared, decode
-from twisted_p2p.nodes.usertext import is_same_name
+from twisted_p2p.nodes.topics import TopicFilter, Topics, matches_topic
 
 MessageCheck = Callable[[Message], object]
 """A validator. A true result accepts the message."""
@@ -28,7 +28,7 @@ class Validators:
     """The validators of one peer. All methods are thread-safe."""
 
     def __init__(self) -> None:
-        self._checks: tuple[tuple[MessageCheck, str | None], ...] = ()
+        self._checks: tuple[tuple[MessageCheck, TopicFilter], ...] = ()
         """Each validator with its topic. The tuple is replaced, so that readers need no lock."""
         self._rule = ValidationRule()
         self._lock = threading.RLock()
@@ -40,17 +40,18 @@ class Validators:
             self._rule = rule
             self._update_rule()
 
-    def add(self, check: MessageCheck, topic: str | None) -> None:
-        """Add a validator for a topic, or for all application topics. Raises TypeError, ValueError."""
+    def add(self, check: MessageCheck, topic: Topics) -> None:
+        """Add a validator for some topics, or for all application topics. Raises TypeError, ValueError."""
         check_callback("validate", check)
-        topic = read_topic_filter(topic)
-        if topic is not None and topic.startswith(RESERVED_PREFIX):
-            raise ValueError(
-                f"The topic {topic!r} is reserved for the protocol, and cannot be validated. Choose a topic that does "
-                f"not begin with {RESERVED_PREFIX!r}."
-            )
+        topics = read_topic_filter(topic)
+        for each in [topics] if isinstance(topics, str) else sorted(topics or ()):
+            if each.startswith(RESERVED_PREFIX):
+                raise ValueError(
+                    f"The topic {each!r} is reserved for the protocol, and cannot be validated. Choose a topic that "
+                    f"does not begin with {RESERVED_PREFIX!r}."
+                )
         with self._lock:
-            self._checks += ((check, topic),)
+            self._checks += ((check, topics),)
             self._update_rule()
 
     def remove(self, check: object) -> bool:
@@ -66,7 +67,7 @@ class Validators:
     def _checks_for(self, topic: str) -> list[MessageCheck]:
         if topic.startswith(RESERVED_PREFIX):
             return []
-        return [check for check, wanted in self._checks if wanted is None or is_same_name(wanted, topic)]
+        return [check for check, wanted in self._checks if wanted is None or matches_topic(wanted, topic)]
 
     def check_own(self, prepared: Prepared, origin: str, topic: str) -> Prepared:
         """Return a message that this peer is about to broadcast. Raises InvalidMessage."""
@@ -74,7 +75,9 @@ class Validators:
             return prepared
         for check in self._checks_for(topic):
             # Receivers see the decoded JSON, in which a tuple has become a list, for example.
-            message = Message(msgspec.json.decode(prepared.value), prepared.time, origin, 0, 0, prepared.id, topic=topic)
+            message = Message(
+                msgspec.json.decode(prepared.value), prepared.time, origin, 0, 0, prepared.id, topic=topic
+            )
             try:
                 is_valid = _passes(check, message)
             except Exception as error:

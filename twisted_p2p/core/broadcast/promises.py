@@ -69,7 +69,7 @@ class Promises:
 
     def cancel_origins(self, origins: Container[str]) -> None:
         """Cancel all promises for the streams of these origins."""
-        for link_id, streams in [*self._expected.items()]:
+        for link_id, streams in [*self.expected.items()]:
             for stream in [stream for stream in streams if stream[0] in origins]:
                 self.cancel(link_id, stream)
 

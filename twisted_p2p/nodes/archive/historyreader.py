@@ -359,6 +359,8 @@ class HistoryReader:
         self._gap_bundles += bundle.seq - last - 1
         if not self._is_wanted(bundle.origin):
             return []
+        if not self._node.shell.core.validation.accepts(bundle):
+            return [Gap(*stream, last + 1, bundle.seq)]
         items: list[Item] = [Gap(*stream, last + 1, bundle.seq - 1)] if bundle.seq > last + 1 else []
         if self._as_lines:
             return [*items, Message(line, 0.0, *stream, bundle.seq, "", replayed=True)]
