@@ -23,6 +23,7 @@ from typing import Any
 
 from twisted.internet.defer import Deferred
 
+from twisted_p2p.core import queries
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import History
@@ -147,20 +148,12 @@ class MemoryNetwork:
         world, end = self.world, self.world.now + limit
         # An invalid message that is still in transit can cause a ban at any time.
         while True:
-            banned = self._banned_origins()
+            banned = {origin for peer in world.running for origin in queries.banned_origins(peer.core)}
             members = [peer for peer in world.honest if peer.peer not in banned]
             checks = (validity, members_known) if banned else AT_REST
             if is_at_rest(world, members, checks) or world.now >= end:
                 return violations(world, members, checks)
             world.run(0.25)
-
-    def _banned_origins(self) -> set[str]:
-        return {
-            origin
-            for peer in self.world.running
-            for origin in peer.banned_origins
-            if peer.core.origin_bans.is_banned(origin)
-        }
 
     def result(self, deferred: Deferred[Any] | Coroutine[Any, Any, Any], limit: float = 60.0) -> Any:
         """Advance the clock until a Deferred or coroutine completes. Return its result, or raise its exception.

@@ -62,6 +62,12 @@ class BansFileTests(FileCase):
         self.file.path.write_bytes(text.encode("utf-16-le"))
         self.assertIn("UTF-16", str(self.assertRaises(DataDirError, self.file.read)))
 
+    def test_reason_with_spaces_and_accents_is_stored_as_one_word(self) -> None:
+        """Released versions refuse to start if a line has more than three words."""
+        ban = Banned(PEER, FAR, "dépense double + 100%")
+        self.file.add(ban, 0.0, 1000)
+        self.assertEqual((self.file.read(), len(self.file.path.read_text().splitlines()[1].split())), ([ban], 3))
+
     def test_lift_accepts_any_notation(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding"), Banned("2001:db8::1", FAR, "bad-frame")])
         self.assertTrue(self.file.lift(PEER.upper()))

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Protocol
 
+from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.directory.entry import FAILED, PeerEntry
-from twisted_p2p.core.interfaces import IVerifier, Stream
+from twisted_p2p.core.interfaces import ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link import Address
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Record
@@ -79,6 +80,21 @@ def neighbour_ids(core: PeerCore) -> list[str]:
 def ban_expiries(core: PeerCore) -> Mapping[str, float]:
     """Return the monotonic time at which each ban ends, by peer id or address."""
     return core.penalties.banned
+
+
+def banned_origins(core: PeerCore) -> list[str]:
+    """Return the peers whose broadcasts are currently ignored."""
+    return [*filter(core.origin_bans.is_banned, core.origin_bans.ends)]
+
+
+def validation_of(core: PeerCore) -> ValidationRule:
+    """Return the application's rule for valid bundles, which the shell keeps when it replaces the core."""
+    return core.validation
+
+
+def signer_of(core: PeerCore) -> ISigner:
+    """Return the local peer's key."""
+    return core.eager_push.signer
 
 
 def has_shared_baseline(core: PeerCore) -> bool:

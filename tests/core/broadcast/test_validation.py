@@ -77,6 +77,13 @@ class RejectionTests(ValidationCase):
         self.to_alice.send_lines(*(self.bundle(seq, INVALID_TEXT) for seq in range(1, 100)))
         self.assertEqual(self.checks, 1)
 
+    def test_banned_peer_cannot_become_a_neighbour_on_a_probe_link(self) -> None:
+        self.to_alice.send_lines(self.bundle(1, INVALID_TEXT))
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.carol.address]
+        probe = self.stage.connect(self.carol, dial)
+        probe.shake_hands()
+        self.assertFalse(probe.become_neighbour(urgent=True))
+
     def test_many_offenders_keep_memory_and_ban_list_writes_bounded(self) -> None:
         self.begin(attrs.evolve(LAN, bans_max=10))
         for number in range(0x40, 0xF0):

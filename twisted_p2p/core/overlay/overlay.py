@@ -279,13 +279,17 @@ class Overlay:
         Unlike in HyParView, so is the request of a peer with few neighbours once all known peers have refused. In a
         small network, the other peers could otherwise fill each other's views for ever.
         """
-        if link.peer in self.active or self.leaving:
+        if self._is_unwanted(link.peer):
             return
         wanted = self._requests.get(link.peer)
         urgent |= self._insisting or self._is_alone or (wanted is not None and wanted.urgent)
         self._requests[link.peer] = _NeighbourRequest(link, urgent, wanted is not None and wanted.drawn)
         link.is_asked = True
         self.links.send(link, NodeConnAddr(urgent))
+
+    def _is_unwanted(self, peer: str) -> bool:
+        """Return whether to send no request to `peer`. A banned peer can have an open link, because we probe it."""
+        return peer in self.active or self.leaving or self.links.penalties.is_banned(peer)
 
     def bridge(self, link: Link) -> None:
         """Heal a network partition by becoming a neighbour of the peer on an open link.
@@ -308,7 +312,7 @@ class Overlay:
         if link.peer != link.attempt.peer:
             self._give_up(link.attempt.peer)
         wanted = self._requests.get(link.peer)
-        if link.peer in self.active or self.leaving or (wanted is not None and wanted.link is not None):
+        if self._is_unwanted(link.peer) or (wanted is not None and wanted.link is not None):
             self.links.hang_up(link, Reason.DONE)
         else:
             self.request_neighbour(link)
@@ -378,7 +382,7 @@ class Overlay:
         If two peers send each other requests at the same time, both use the request of the lower id.
         """
         peer = link.peer
-        if self.leaving:
+        if self.leaving or self.links.penalties.is_banned(peer):
             return False
         mine = self._requests.get(peer)
         if mine is not None:

@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_p2p.core import queries
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
@@ -123,7 +124,9 @@ class ArchiveBackfill:
             is_there = not left
             while left:
                 found, left = await self._asker.part(source, left)
-                valid = [_as_line(each) for each in found if self.node.shell.core.validation.accepts(each[1])]
+                valid = [
+                    _as_line(each) for each in found if queries.validation_of(self.node.shell.core).accepts(each[1])
+                ]
                 count += await self.call(partial(self.database.add, valid))
                 source.progress(size_of(found))
                 is_there = is_there or bool(found)

@@ -12,6 +12,7 @@ import msgspec
 from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
+from twisted_p2p.core import queries
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.errors import NoAnswer, P2PError
@@ -359,7 +360,7 @@ class HistoryReader:
         self._gap_bundles += bundle.seq - last - 1
         if not self._is_wanted(bundle.origin):
             return []
-        if not self._node.shell.core.validation.accepts(bundle):
+        if not queries.validation_of(self._node.shell.core).accepts(bundle):
             return [Gap(*stream, last + 1, bundle.seq)]
         items: list[Item] = [Gap(*stream, last + 1, bundle.seq - 1)] if bundle.seq > last + 1 else []
         if self._as_lines:
