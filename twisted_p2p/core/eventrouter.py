@@ -185,6 +185,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_log_loaded(self, values: Mapping[str, int]) -> None:
         self._core.receipts.waves.delivered.load(values)
+        self._core.origin_bans.load(values)
 
     def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         self._core.receipts.on_published(stream, seq, groups)
@@ -198,6 +199,9 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             if core.catchup.sources.last_link.get(stream) != link.id:
                 core.catchup.sources.on_bundle(link.id, stream)
             core.turn.routine_bundles += stream[0] != core.peer
+
+    def on_skipped(self, link: Link | None, stream: Stream, seq: int) -> None:
+        self._core.catchup.on_progress(link, stream, seq + 1)
 
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
         self._core.catchup.on_out_of_order(link, stream, seq)
