@@ -183,7 +183,7 @@ async def test_peer_detects_its_own_address_with_one_dial_and_joins_through_anot
         assert peer.counts["link_end_own-address"] == 2 * len(addresses_of(own[0]))
         peer.node.join_network(*genesis.address)
     for peer, _ in found:
-        await until(lambda peer=peer: genesis.node.peer in peer.others, "joined through another address")
+        await until(lambda peer=peer: genesis.node.peer in peer.known_peers, "joined through another address")
 
 
 @pytest_twisted.ensureDeferred
@@ -459,11 +459,13 @@ async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: No
         await victim.node.broadcast(number)
         for peer in steady:
             await until(lambda peer=peer, number=number: number in peer.received, f"{number} is received")
-            await until(lambda peer=peer, victim=victim: victim.node.peer in peer.others, "it is listed")
+            await until(lambda peer=peer, victim=victim: victim.node.peer in peer.known_peers, "it is listed")
     assert [peer.received for peer in steady] == [list(range(50))] * 3
     last = {peer.node.peer for peer in (*steady, victim)}
     for peer in steady:
-        await until(lambda peer=peer: {peer.node.peer, *peer.others} == last, "the crashed nodes are declared failed")
+        await until(
+            lambda peer=peer: {peer.node.peer, *peer.known_peers} == last, "the crashed nodes are declared failed"
+        )
 
 
 def test_process_rejoins_and_broadcasts_after_each_of_five_kills(peers: Peers) -> None:
