@@ -4,18 +4,28 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import attrs
 
-if TYPE_CHECKING:
-    from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.virtualclock import VirtualClock
 
 CHUNK = 65_536
 """Bytes that a peer reads from one connection before it reads from the next connection."""
 
 _QueuedWrite = tuple[int, Callable[[], object]]
 """The size of a write in bytes, and the function that delivers it to the peer."""
+
+
+class _SlowReader(Protocol):
+    """The members of `SimPeer` that its backlog uses."""
+
+    read_rate: float
+
+    @property
+    def world(self) -> VirtualClock: ...
+
+    def do_due(self) -> None: ...
 
 
 @attrs.define(eq=False)
@@ -26,7 +36,7 @@ class ReadBacklog:
     connection therefore overtakes data queued on busy ones, and every timer fires late.
     """
 
-    peer: SimPeer
+    peer: _SlowReader
     is_busy: bool = False
     _waiting: dict[int, deque[_QueuedWrite]] = attrs.field(factory=dict)
     """The queued writes, by connection number."""

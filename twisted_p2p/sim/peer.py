@@ -9,7 +9,7 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -43,20 +43,19 @@ from twisted_p2p.core.actions import (
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
-from twisted_p2p.core.interfaces import ISigner, LogEntry, Stream
+from twisted_p2p.core.interfaces import ISigner, IVerifier, LogEntry, Stream
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.backlog import ReadBacklog
+from twisted_p2p.sim.connection import SimConnection
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
+from twisted_p2p.sim.virtualclock import SimDelayedCall, VirtualClock
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.log.memorylog import MemoryLog
-
-if TYPE_CHECKING:
-    from twisted_p2p.sim.world import SimConnection, SimDelayedCall, World
 
 Address = tuple[str, int]
 RESTART_DELAY = 1.0
@@ -103,11 +102,36 @@ class TrafficFilter(Protocol):
         """Return the lines to pass to the core instead of `lines`."""
 
 
+class SimNetwork(VirtualClock, Protocol):
+    """The members of `World` that a peer uses."""
+
+    seed: int
+    network: str
+    access: AccessRules
+    verifier: IVerifier
+    listening: dict[Address, SimPeer]
+
+    def dial(self, peer: SimPeer, action: Dial) -> None:
+        """Open a connection."""
+
+    def open_circuit(self, peer: SimPeer, action: OpenTunnel) -> None:
+        """Turn a connection to a relay into a relay circuit."""
+
+    def write(self, peer: SimPeer, action: WriteLines) -> None:
+        """Carry lines to the other end of a link."""
+
+    def pause(self, peer: SimPeer, action: PauseReading) -> None:
+        """Pause reading from a link."""
+
+    def close(self, connection: SimConnection[SimPeer], peer: SimPeer, link: int) -> None:
+        """Close a link."""
+
+
 @implementer(IPeerShell)
 class SimPeer:
     """The shell of a simulated peer. Records application events in `received`, `gaps` and `changes`."""
 
-    def __init__(self, world: World, name: str, address: Address, config: Config, signer: ISigner) -> None:
+    def __init__(self, world: SimNetwork, name: str, address: Address, config: Config, signer: ISigner) -> None:
         self.world, self.name, self.address = world, name, address
         self.clock, self.port, self.config, self.signer = world, address[1], config, signer
         self._rng = random.Random(f"{world.seed} {name}")
@@ -126,7 +150,7 @@ class SimPeer:
         self.peer = signer.peer
         self.near: list[Address] = []
         """The addresses on the peer's LAN at which `look_around` can discover peers."""
-        self.connections: dict[int, SimConnection] = {}
+        self.connections: dict[int, SimConnection[SimPeer]] = {}
         self.circuits: dict[int, int] = {}
         """The relay circuits: maps each relayed link to the link on which its data is forwarded."""
         self.handed: list[HandOver] = []

@@ -13,13 +13,13 @@ from twisted_p2p.core.shell import ApplicationEvent, IPeerShell
 from twisted_p2p.sim.peer import SimPeer
 
 if TYPE_CHECKING:
-    from twisted_p2p.sim.world import SimDelayedCall, World
+    from twisted_p2p.sim.virtualclock import SimDelayedCall, VirtualClock
 
 
 class ProcessClock:
     """The clock of one simulated process. Its timers stop when the process ends."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: VirtualClock) -> None:
         self._world = world
         self.is_over = self.is_killed = False
 

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from twisted_p2p.sim.world import World
+from twisted_p2p.sim.virtualclock import VirtualClock
 
 _ROUNDING = 1e-6
 """The maximum rounding error of a drifting clock, in seconds.
@@ -17,7 +14,7 @@ A float that holds a Unix timestamp is no more precise than this.
 class SteadyClock:
     """A monotonic clock that matches the world's time until it is made to drift."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: VirtualClock) -> None:
         self._world = world
         self._gained, self._drift, self._drifts_since = 0.0, 0.0, world.now
 

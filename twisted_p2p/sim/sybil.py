@@ -20,7 +20,8 @@ from twisted_p2p.sim.peer import Address, SimPeer, TrafficCounters
 from twisted_p2p.sim.signing import CheapSigner
 
 if TYPE_CHECKING:
-    from twisted_p2p.sim.world import SimConnection, World
+    from twisted_p2p.sim.connection import SimConnection
+    from twisted_p2p.sim.world import World
 
 _ADVERTISED_PEERS = 100
 """The number of other Sybil peers that one response advertises."""
@@ -48,7 +49,7 @@ class SybilPeer:
     lives: int = 1
     is_slow: bool = False
     mask: None = None
-    connections: dict[int, SimConnection] = attrs.field(factory=dict)
+    connections: dict[int, SimConnection[SimPeer]] = attrs.field(factory=dict)
     traffic: TrafficCounters = attrs.field(factory=TrafficCounters)
     neighbours: int = 0
     """How often another peer has accepted this one as a neighbour."""

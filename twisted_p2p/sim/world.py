@@ -15,16 +15,15 @@ from heapq import heappop, heappush
 from itertools import count
 from typing import Any
 
-import attrs
-from twisted.internet.error import AlreadyCalled, AlreadyCancelled
-
 from twisted_p2p.core.actions import Dial, OpenTunnel, PauseReading, Reason, WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules
+from twisted_p2p.sim.connection import SimConnection, SimPipe
 from twisted_p2p.sim.peer import Address, SimPeer
 from twisted_p2p.sim.routers import NatRouters
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
+from twisted_p2p.sim.virtualclock import SimDelayedCall, cancelled_marker
 
 START_TIME = 1_600_000_000.0
 """The Unix time at which every simulation starts."""
@@ -44,61 +43,6 @@ They follow RFC 6298, with Linux's minimum timeout. Fast retransmit is not model
 
 DirectedPath = tuple[SimPeer, SimPeer]
 """A directed path: the sender and the receiver."""
-
-
-@attrs.define(eq=False)
-class SimDelayedCall:
-    """A delayed call, like Twisted's `IDelayedCall`."""
-
-    when: float
-    function: Callable[[], object] | None
-
-    def cancel(self) -> None:
-        """Cancel the call."""
-        if self.function is None:
-            raise AlreadyCalled()
-        if self.function is _cancelled:
-            raise AlreadyCancelled()
-        self.function = _cancelled
-
-    def active(self) -> bool:
-        """Return whether the call is still pending."""
-        return self.function is not None and self.function is not _cancelled
-
-
-def _cancelled() -> None:
-    """Mark a cancelled call (a sentinel that is never called)."""
-
-
-@attrs.define(eq=False)
-class SimPipe:
-    """One direction of a connection. `due` is the arrival time of the last write."""
-
-    reader: SimPeer
-    number: int
-    due: float = 0.0
-    unread: int = 0
-    congested: bool = False
-    closed: bool = False
-    paused_until: float = 0.0
-    """The time until which the reader has paused reading."""
-    held: list[Callable[[], object]] = attrs.field(factory=list)
-    """The data that has arrived while reading is paused."""
-
-
-@attrs.define(eq=False)
-class SimConnection:
-    """A simulated TCP connection. `ends[0]` leads to the dialler, and `ends[1]` to the listener."""
-
-    ends: tuple[SimPipe, SimPipe]
-
-    def into(self, link: int) -> SimPipe:
-        """Return the inbound pipe of the peer whose number for this connection is `link`."""
-        return self.ends[0] if self.ends[0].number == link else self.ends[1]
-
-    def out_of(self, link: int) -> SimPipe:
-        """Return the outbound pipe of the peer whose number for this connection is `link`."""
-        return self.ends[1] if self.ends[0].number == link else self.ends[0]
 
 
 class World:
@@ -184,7 +128,7 @@ class World:
             self.now, _, call = heappop(heap)
             if isinstance(call, SimDelayedCall):
                 function, call.function = call.function, None
-                if function is None or function is _cancelled:
+                if function is None or function is cancelled_marker:
                     continue
                 call = function
             self.events += 1
@@ -445,17 +389,19 @@ class World:
             pipe.paused_until = self.now + action.seconds
             self._due(pipe.paused_until, partial(self._resume, pipe))
 
-    def _resume(self, pipe: SimPipe) -> None:
+    def _resume(self, pipe: SimPipe[SimPeer]) -> None:
         held, pipe.held = pipe.held, []
         for go in held:
             go()
 
-    def _carry(self, pipe: SimPipe, size: int, arrive: Callable[[], None]) -> None:
+    def _carry(self, pipe: SimPipe[SimPeer], size: int, arrive: Callable[[], None]) -> None:
         when = self.now + self._delay()
         pipe.due = max(when, pipe.due) + (size / self.bandwidth if self.bandwidth else 0.0)
         self._due(pipe.due, arrive)
 
-    def _arrive(self, connection: SimConnection, pipe: SimPipe, writer: SimPeer, lines: list[bytes], size: int) -> None:
+    def _arrive(
+        self, connection: SimConnection[SimPeer], pipe: SimPipe[SimPeer], writer: SimPeer, lines: list[bytes], size: int
+    ) -> None:
         there = partial(self._hand_over, connection, pipe, writer, lines, size)
         if pipe.reader.is_slow:
             pipe.reader.backlog.add(pipe.number, (size, there))
@@ -463,7 +409,7 @@ class World:
             there()
 
     def _hand_over(
-        self, connection: SimConnection, pipe: SimPipe, writer: SimPeer, lines: list[bytes], size: int
+        self, connection: SimConnection[SimPeer], pipe: SimPipe[SimPeer], writer: SimPeer, lines: list[bytes], size: int
     ) -> None:
         reader = pipe.reader
         if pipe.closed or not reader.running or pipe.number not in reader.connections:
@@ -483,7 +429,7 @@ class World:
             back = connection.out_of(pipe.number).number
             writer.do(lambda now: writer.core.drained(back, now))
 
-    def close(self, connection: SimConnection, peer: SimPeer, link: int) -> None:
+    def close(self, connection: SimConnection[SimPeer], peer: SimPeer, link: int) -> None:
         """Close a link. The other end receives the earlier writes and then EOF, and its own later writes are lost."""
         pipe = connection.out_of(link)
         connection.into(link).closed = True

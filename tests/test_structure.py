@@ -1,0 +1,84 @@
+"""Checks that the package has no import cycle, and that each class name has one meaning."""
+
+import ast
+from collections import defaultdict
+from collections.abc import Iterable
+from graphlib import CycleError, TopologicalSorter
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.test_layers import PACKAGE, ROOT, Module, imports_of, modules_below
+
+PLATFORM_MODULES = {f"{PACKAGE}.system.posix", f"{PACKAGE}.system.windows"}
+"""These modules implement one interface, and a process uses only one of them, so they may share class names."""
+
+
+def find_import_cycle(modules: Iterable[Module]) -> list[str]:
+    """Return the modules of one cycle, or [] if there is none. Imports in functions and for type checking count.
+
+    The imports of the package's `__init__` do not count, because it loads the public names lazily.
+    """
+    by_name = {module.name: module for module in modules}
+    graph: dict[str, list[str]] = {}
+    for module in by_name.values():
+        # An imported name is either a module or a member of one.
+        names = [found.name for found in imports_of(module) if module.name != PACKAGE]
+        imported = {name if name in by_name else name.rpartition(".")[0] for name in names}
+        graph[module.name] = sorted(imported & by_name.keys())
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return [*reversed(error.args[1])]
+    return []
+
+
+def find_class_name_clashes(modules: Iterable[Module]) -> dict[str, list[str]]:
+    """Return each class name that is defined more than once, ignoring leading underscores, with its modules."""
+    defined_in: dict[str, list[str]] = defaultdict(list)
+    for module in modules:
+        for node in ast.walk(module.tree):
+            if isinstance(node, ast.ClassDef):
+                defined_in[node.name.lstrip("_")].append(module.name)
+    return {name: found for name, found in defined_in.items() if len(found) > 1 and {*found} != PLATFORM_MODULES}
+
+
+def sample(sources: dict[str, str]) -> list[Module]:
+    """Return modules of the package with these names and sources."""
+    return [Module(f"{PACKAGE}.{name}", f"{name}.py", ast.parse(source)) for name, source in sources.items()]
+
+
+class PackageTests(SynchronousTestCase):
+    """Applies the checks to the real source."""
+
+    def test_package_has_no_import_cycle_and_no_class_name_twice(self) -> None:
+        modules = [*modules_below(ROOT)]
+        self.assertIn(PACKAGE, [module.name for module in modules])
+        self.assertEqual(find_import_cycle(modules), [], "Each of these modules imports the next one.")
+        self.assertEqual(find_class_name_clashes(modules), {})
+
+
+class CheckerTests(SynchronousTestCase):
+    """Tests the checks on small samples."""
+
+    def test_cycle_is_found_through_every_kind_of_import(self) -> None:
+        for source in (
+            "import twisted_p2p.a",
+            "from twisted_p2p import a",
+            "from .a import A",
+            "if TYPE_CHECKING:\n    from twisted_p2p.a import A",
+            "def load():\n    from twisted_p2p.a import A",
+        ):
+            cycle = find_import_cycle(sample({"a": "from twisted_p2p.b import B", "b": source}))
+            self.assertEqual({*cycle}, {"twisted_p2p.a", "twisted_p2p.b"}, source)
+
+    def test_shared_dependency_is_not_a_cycle(self) -> None:
+        self.assertEqual(find_import_cycle(sample({"a": "from . import b, c", "b": "from .c import C", "c": ""})), [])
+
+    def test_private_class_clashes_with_public_class_of_the_same_name(self) -> None:
+        clashes = find_class_name_clashes(sample({"a": "class Call: ...", "b": "class _Call: ..."}))
+        self.assertEqual(clashes, {"Call": ["twisted_p2p.a", "twisted_p2p.b"]})
+
+    def test_only_the_platform_modules_may_share_a_class_name(self) -> None:
+        sources = dict.fromkeys(("system.posix", "system.windows"), "class Lock: ...")
+        self.assertEqual(find_class_name_clashes(sample(sources)), {})
+        self.assertIn("Lock", find_class_name_clashes(sample(sources | {"a": "class Lock: ..."})))

@@ -1,0 +1,41 @@
+"""The state of a simulated TCP connection."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, TypeVar
+
+import attrs
+
+PeerT = TypeVar("PeerT")
+
+
+@attrs.define(eq=False)
+class SimPipe(Generic[PeerT]):
+    """One direction of a connection. `due` is the arrival time of the last write."""
+
+    reader: PeerT
+    number: int
+    due: float = 0.0
+    unread: int = 0
+    congested: bool = False
+    closed: bool = False
+    paused_until: float = 0.0
+    """The time until which the reader has paused reading."""
+    held: list[Callable[[], object]] = attrs.field(factory=list)
+    """The data that has arrived while reading is paused."""
+
+
+@attrs.define(eq=False)
+class SimConnection(Generic[PeerT]):
+    """A simulated TCP connection. `ends[0]` leads to the dialler, and `ends[1]` to the listener."""
+
+    ends: tuple[SimPipe[PeerT], SimPipe[PeerT]]
+
+    def into(self, link: int) -> SimPipe[PeerT]:
+        """Return the inbound pipe of the peer whose number for this connection is `link`."""
+        return self.ends[0] if self.ends[0].number == link else self.ends[1]
+
+    def out_of(self, link: int) -> SimPipe[PeerT]:
+        """Return the outbound pipe of the peer whose number for this connection is `link`."""
+        return self.ends[1] if self.ends[0].number == link else self.ends[0]
