@@ -281,5 +281,8 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
     def relayed_link_to(self, peer: str, exclude: Container[str]) -> Link | None:
         return self._core.relayed_messages.relayed_link_to(peer, exclude)
 
-    def seal(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
-        return self._core.relayed_messages.seal(link, line)
+    def relayed_incarnation(self, link: Link) -> int:
+        return self._core.relayed_messages.incarnation_of(link)
+
+    def seal(self, link: Link, line: bytes, incarnation: int) -> tuple[Link, bytes] | None:
+        return self._core.relayed_messages.seal(link, line, incarnation)

@@ -28,5 +28,8 @@ class MessagingEvents(Protocol):
     def relayed_link_to(self, peer: str, exclude: Container[str]) -> Link | None:
         """Return a relayed link to a NATed peer through a connected relay that is not in `exclude`, or None."""
 
-    def seal(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
+    def relayed_incarnation(self, link: Link) -> int:
+        """Return the remote incarnation to which new messages on a relayed link are addressed."""
+
+    def seal(self, link: Link, line: bytes, incarnation: int) -> tuple[Link, bytes] | None:
         """Encrypt a line for a relayed link. Return the link to the relay and the frame to send on it, or None."""

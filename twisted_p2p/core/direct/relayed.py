@@ -16,7 +16,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
-from twisted_p2p.core.direct.requestclient import RequestClient
+from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
@@ -35,8 +35,7 @@ _MAX_CORRESPONDENTS = 100
 """The number of correspondent links that a relay remembers for each link, in order to notify them when it closes."""
 
 _NOT_ADMITTED = "It does not admit this peer."
-_RESTARTED = "It was restarted before this arrived. Try again in a moment."
-"""Wire format: peers compare these two error texts (see `nodes.summaries`), so they must never be reworded."""
+"""Wire format: peers compare this error text (see `nodes.wireerrors`), so it must never be reworded."""
 
 
 @attrs.define(eq=False)
@@ -137,12 +136,17 @@ class RelayedMessaging:
 
     # --- our own messages
 
-    def seal(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
+    def incarnation_of(self, link: Link) -> int:
+        """Return the remote incarnation to which new messages on a relayed link are addressed; 0 if it has ended."""
+        route = self._routes.get(link.id)
+        return 0 if route is None else route.incarnation
+
+    def seal(self, link: Link, line: bytes, incarnation: int) -> tuple[Link, bytes] | None:
         """Encrypt a line for a relayed link. Return the link to the relay and the frame to send on it, or None."""
         route = self._routes.get(link.id)
         if route is None:
             return None
-        head = wire.relayed_header(self.network, route.incarnation, self.membership.own.incarnation)
+        head = wire.relayed_header(self.network, incarnation or route.incarnation, self.membership.own.incarnation)
         box = self.signer.seal(link.peer, head + line)
         if box is None:
             return None
@@ -171,7 +175,7 @@ class RelayedMessaging:
             self.send_queues.send(route, Answer(frame.n, error=_NOT_ADMITTED))
         elif isinstance(frame, Ask) and is_late:
             # The request predates our restart. Reply with an error, because the sender may have no timeout.
-            self.send_queues.send(route, Answer(frame.n, error=_RESTARTED))
+            self.send_queues.send(route, Answer(frame.n, error=RESTARTED_ERROR))
         else:
             self.events.on_relayed_frame(route, frame)
 

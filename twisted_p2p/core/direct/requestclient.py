@@ -43,6 +43,8 @@ _EXCLUDED = "The local allow or deny list excludes the peer."
 _DIAL_FAILED_RECENTLY = "A recent attempt to connect to the peer failed."
 _WRONG_PEER = "A different peer responded at the peer's address."
 _MAY_HAVE_RESTARTED = "The peer may have restarted before it responded."
+RESTARTED_ERROR = "It was restarted before this arrived. Try again in a moment."
+"""Wire format: the response to a relayed request that is addressed to an earlier run. It must never be reworded."""
 
 
 @attrs.define(eq=False)
@@ -54,7 +56,8 @@ class OutgoingRequest:
         answer: Whether the application expects a response rather than an acknowledgement.
         number: The request number on the wire, once it has been sent.
         tries: The number of links on which it has been sent.
-        incarnation: The peer's newest known incarnation when the request was last sent.
+        writes: The number of times that it has been sent, including periodic resends.
+        incarnation: An incarnation of the peer's run that may have received the request.
         resend_at: When to resend the request, if it is relayed.
         pause: The current seconds between resends. The delay doubles each time.
     """
@@ -65,6 +68,7 @@ class OutgoingRequest:
     answer: bool = True
     number: int = 0
     tries: int = 0
+    writes: int = 0
     incarnation: int = 0
     pause: float = 0.0
     resend_at: float = 0.0
@@ -164,14 +168,19 @@ class RequestClient:
 
     def _send(self, link: Link, request: OutgoingRequest) -> None:
         request.tries += 1
-        entry = self.membership.entries.get(link.peer)
-        request.incarnation = max(_incarnation_on(link), 0 if entry is None else entry.record.incarnation)
+        if link.id >= 0:
+            entry = self.membership.entries.get(link.peer)
+            request.incarnation = max(_incarnation_on(link), 0 if entry is None else entry.record.incarnation)
+        elif not request.incarnation:
+            # Relayed resends keep this incarnation, so that a restarted peer refuses them.
+            request.incarnation = self.events.relayed_incarnation(link)
         request.pause, request.resend_at = _RESEND_DELAY, self.turn.now + _RESEND_DELAY
         self._write(link, request, again=request.tries > 1)
 
     def _write(self, link: Link, request: OutgoingRequest, again: bool) -> None:
-        value = msgspec.Raw(request.value)
-        self.send_queues.send(link, Ask(request.number, value, request.topic, request.answer, again))
+        request.writes += 1
+        frame = Ask(request.number, msgspec.Raw(request.value), request.topic, request.answer, again)
+        self.send_queues.send(link, frame, incarnation=request.incarnation)
 
     def _find_link(self, channel: RequestChannel) -> bool:
         """Return whether a link to the peer is available. If not, dial one or fail all its requests."""
@@ -188,8 +197,8 @@ class RequestClient:
         link.begin_request()
         self._idle.pop(link.id, None)
         for request in [*channel.open.values()]:
-            # A restarted peer would pass the request to its application again. Relayed links are exempt, because a peer
-            # behind NAT also raises its incarnation whenever it changes a relay.
+            # A restarted peer would pass the request to its application again. On a relayed link the peer decides,
+            # because a peer behind NAT also raises its incarnation whenever it changes a relay.
             if link.id >= 0 and request.tries and _incarnation_on(link) > request.incarnation:
                 self._close(request)
                 self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST, why=_MAY_HAVE_RESTARTED))
@@ -291,8 +300,12 @@ class RequestClient:
             self.turn.counts["answer_unasked"] += 1
             return
         self._close(request)
-        fault = RequestFault.REFUSED if frame.error else None
-        self.turn.notify(RequestOutcome(request.key, bytes(frame.value), fault, frame.error))
+        if frame.error == RESTARTED_ERROR and request.writes > 1:
+            # The earlier run may have handled an earlier copy.
+            self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST, why=_MAY_HAVE_RESTARTED))
+        else:
+            fault = RequestFault.REFUSED if frame.error else None
+            self.turn.notify(RequestOutcome(request.key, bytes(frame.value), fault, frame.error))
         self._send_queued(channel)
 
     def on_link_opened(self, link: Link) -> None:

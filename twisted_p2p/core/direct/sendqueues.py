@@ -67,11 +67,19 @@ class SendQueues:
     _next: Timer | None = None
 
     def send(
-        self, link: Link, frame: Ask | Answer | Cancel, on_written: Callable[[], object] = lambda: None
+        self,
+        link: Link,
+        frame: Ask | Answer | Cancel,
+        on_written: Callable[[], object] = lambda: None,
+        incarnation: int = 0,
     ) -> QueuedFrame:
-        """Queue a frame. `on_written` is called when it has been written, or never will be."""
+        """Queue a frame. `on_written` is called when it has been written, or never will be.
+
+        Args:
+            incarnation: On a relayed link, the remote incarnation to address; 0 for the current one.
+        """
         written = link, wire.encode(frame)
-        sealed = written if link.id >= 0 else self.events.seal(*written)
+        sealed = written if link.id >= 0 else self.events.seal(*written, incarnation)
         if sealed is not None and sealed[0].end is None:
             return self._write(*sealed, on_written, is_remote_triggered=isinstance(frame, Answer))
         on_written()

@@ -1,0 +1,75 @@
+"""Tests for requests that are resent through a relay while the recipient's incarnation changes."""
+
+from __future__ import annotations
+
+import base64
+
+from tests.core.direct.test_relayed import sealed
+from tests.core.direct.test_requestclient import RequestClientCase, rpc_puppet
+from tests.core.homes import NATPuppet
+from tests.core.puppet import NETWORK, OWN
+from twisted_p2p.core import wire
+from twisted_p2p.core.actions import Reason, RequestFault
+from twisted_p2p.core.wire import Answer, Ask, Letter, Returned
+from twisted_p2p.nodes.wireerrors import RESTARTED, to_wire
+
+
+class RelayedResendTests(RequestClientCase):
+    """A request to Carol, behind NAT, is open when she restarts. She refuses messages addressed to an earlier run."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        relay = rpc_puppet(0x20)
+        self.carol = NATPuppet(0x30, relay.peer)
+        self.line = self.stage.befriend(relay)
+        self.line.send(wire.JoinedInNetwork(relay.record()), wire.JoinedInNetwork(self.carol.record()))
+        self.first_run, self.second_run = (self.carol.record(life).incarnation for life in (1, 2))
+        self.ask(timeout=None, peer=self.carol.peer)
+        [(self.number, incarnation)] = self.relayed_requests()
+        self.assertEqual(incarnation, self.first_run)
+
+    def relayed_requests(self) -> list[tuple[int, int]]:
+        """Return the number of each request sent through the relay, and the incarnation to which it is addressed."""
+        found = []
+        for message in self.line.take_kind(Letter):
+            assert isinstance(message, Letter)
+            text = self.carol.signer.unseal(OWN, base64.b64decode(message.box))
+            incarnation, _, line = wire.parse_relayed(NETWORK, text or b"")
+            if isinstance(frame := wire.decode(line), Ask):
+                found.append((frame.n, incarnation))
+        return found
+
+    def restart(self) -> None:
+        """Announce Carol's new run, whose link replaces the old one at the relay."""
+        self.line.send(wire.JoinedInNetwork(self.carol.record(2)), Returned(self.carol.peer, Reason.REPLACED.value))
+        self.stage.pass_time(0.1)
+
+    def refuse_as_restarted(self) -> None:
+        own = self.stage.core.membership.own.incarnation
+        self.line.send(sealed(self.carol, OWN, Answer(self.number, error=to_wire(RESTARTED)), own))
+
+    def test_request_resent_after_a_restart_is_addressed_to_the_original_run(self) -> None:
+        self.restart()
+        self.assertEqual(self.relayed_requests(), [(self.number, self.first_run)])
+
+    def test_periodic_resend_keeps_the_original_run_after_a_message_from_the_new_run(self) -> None:
+        text = wire.relayed_header(NETWORK, self.stage.core.membership.own.incarnation, self.second_run)
+        box = self.carol.signer.seal(OWN, text + wire.encode(wire.Cancel(1)))
+        self.line.send(Letter(OWN, self.carol.peer, base64.b64encode(box or b"").decode()))
+        self.stage.pass_time(16)
+        self.assertEqual(self.relayed_requests(), [(self.number, self.first_run)])
+
+    def test_new_request_after_a_restart_is_addressed_to_the_new_run(self) -> None:
+        self.restart()
+        self.ask(peer=self.carol.peer)
+        self.assertEqual(self.relayed_requests()[-1], (self.number + 1, self.second_run))
+
+    def test_resent_request_that_the_new_run_refuses_is_lost(self) -> None:
+        """The earlier run may have handled it, so the caller must not be told that it never arrived."""
+        self.restart()
+        self.refuse_as_restarted()
+        self.assertEqual(self.faults(), [RequestFault.LOST])
+
+    def test_request_sent_once_that_the_new_run_refuses_is_refused(self) -> None:
+        self.refuse_as_restarted()
+        self.assertEqual(self.faults(), [RequestFault.REFUSED])
