@@ -33,6 +33,7 @@ from twisted_p2p.core.direct.relayed import RelayedMessaging
 from twisted_p2p.core.direct.requestclient import RequestClient
 from twisted_p2p.core.direct.requestserver import RequestServer
 from twisted_p2p.core.direct.sendqueues import SendQueues
+from twisted_p2p.core.direct.throttle import RelayedMessageThrottle, RelayRateLimit
 from twisted_p2p.core.direct.transfers import TransferLinks
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.directory.membership import Membership
@@ -83,6 +84,7 @@ class CoreComponents:
         has_piece_links: bool,
         shares_ports: bool,
         screening: Screening,
+        relay_limit: RelayRateLimit | None,
         validation: ValidationRule,
     ) -> None:
         self.config, self.network, self.peer, self.log = config, network, signer.peer, log
@@ -145,8 +147,9 @@ class CoreComponents:
         self.send_queues = SendQueues(turn, links, events)
         self.requester = RequestClient(turn, membership, links, overlay, self.send_queues, events)
         self.responder = RequestServer(turn, links, self.send_queues, events)
+        throttle = RelayedMessageThrottle(turn, self.send_queues, relay_limit)
         self.relayed_messages = RelayedMessaging(
-            turn, network, membership, links, self.send_queues, signer, self.requester, events
+            turn, network, membership, links, self.send_queues, signer, self.requester, events, throttle
         )
         self.transfers = TransferLinks(turn, membership, links, events, self.punching, has_piece_links)
 

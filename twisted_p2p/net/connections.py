@@ -58,6 +58,7 @@ class ConnectionManager:
         turns: TurnRunner,
         tally: ShellCounters,
         pieces: PieceLinks,
+        relay_limiter: CircuitRateLimiter,
         *,
         may_connect: Callable[[str], bool],
         on_connection: Callable[[], object],
@@ -68,7 +69,7 @@ class ConnectionManager:
         self.links: dict[int, LinkProtocol] = {}
         self._last_link_id = 0
         self._wrong_protocol_log, self._dial_errors = WrongProtocolLog(), DialErrorHistory()
-        self._relay_limiter = CircuitRateLimiter(clock, config.relay_rate, tally)
+        self._relay_limiter = relay_limiter
         self._resolver = Resolver(clock)
         self._dialer = self._make_dialer()
         self.listener = self._make_factory(None)
@@ -161,8 +162,6 @@ class ConnectionManager:
         link.assign_id(self._last_link_id)
         self.links[self._last_link_id] = link
         self._on_connection()
-        # Relayed messages and relay circuits share one rate limit. Recovery may have replaced the core.
-        self._turns.core.relayed_messages.throttle.charge = self._relay_limiter.charge
         local, remote = link.transport.getHost(), link.transport.getPeer()
         host, ports = getattr(remote, "host", ""), (getattr(local, "port", 0), getattr(remote, "port", 0))
         uses_tls = self._credentials is not None

@@ -34,6 +34,7 @@ from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import ban_expiries, neighbour_ids
 from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
 from twisted_p2p.net.admission import NetworkAdmission
@@ -46,6 +47,7 @@ from twisted_p2p.net.listenaddress import ListenAddress
 from twisted_p2p.net.logrecovery import LogRecovery
 from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.refusallog import RefusalLog
+from twisted_p2p.net.relay import CircuitRateLimiter
 from twisted_p2p.net.sharedports import can_share
 from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.net.tls import TLSCredentials
@@ -107,6 +109,7 @@ class PeerService(MultiService):
         """The public address of the router's port mapping."""
         self._validation = ValidationRule()
         self.tally = ShellCounters()
+        self._relay_limiter = CircuitRateLimiter(self.clock, self.config.relay_rate, self.tally)
         self._turns = TurnRunner(
             self._make_core(),
             self.message_log,
@@ -132,6 +135,7 @@ class PeerService(MultiService):
             self._turns,
             self.tally,
             self.pieces,
+            self._relay_limiter,
             may_connect=self._may_connect,
             on_connection=lambda: self._listen_address.refresh_if_offline(),
         )
@@ -233,6 +237,7 @@ class PeerService(MultiService):
             has_piece_links=True,
             shares_ports=can_share(self._reactor),
             screening=self._admission.screening,
+            relay_limit=self._relay_limiter,
             validation=self._validation,
         )
 
@@ -243,7 +248,7 @@ class PeerService(MultiService):
         self.message_log.commit()
         if is_first:
             self._admission.check_start(self.core)
-            self.core.links.access = self._admission.access
+            self.core.set_initial_access(self._admission.access)
         self._turns.run(lambda core, now: actions)
         self._update_core_bans()
 
@@ -349,7 +354,7 @@ class PeerService(MultiService):
         """Publish the application's metadata for this peer."""
         self._about = about
         if not self._listen_address.is_open:
-            self.core.membership.describe(about)
+            self.core.set_initial_metadata(about)
         else:
             self._turns.run(lambda core, now: core.describe(about, now))
 
@@ -418,7 +423,7 @@ class PeerService(MultiService):
             listener(event)
 
     def _ban(self, ban: Banned) -> None:
-        self._bans.add(ban, self.core.penalties.banned, self._time.seconds(), self._time.date())
+        self._bans.add(ban, ban_expiries(self.core), self._time.seconds(), self._time.date())
 
     def _refuse(self, refused: AdmissionRefused) -> None:
         self.tally.refused[refused.why] += 1
@@ -461,7 +466,7 @@ class PeerService(MultiService):
 
     def _drop_core(self, reason: Reason, undone: Actions = ()) -> None:
         """Abort all connections and abandon the core, but notify the application of the outcome of its requests."""
-        neighbours = [*self.core.overlay.active]
+        neighbours = neighbour_ids(self.core)
         self._recovery.stop()
         self._turns.stop_timer()
         self.connections.abort_all()

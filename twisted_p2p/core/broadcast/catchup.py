@@ -6,6 +6,7 @@ from collections.abc import Container, Iterable
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.grafts import GraftBatcher
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
@@ -288,9 +289,7 @@ class CatchUp:
         since, last = self._missing.get(stream, (now, now))
         if now - last > gap_timeout and not is_continuous:
             since = now
-        if len(self._missing) >= self.turn.config.max_wants and stream not in self._missing:
-            del self._missing[next(iter(self._missing))]
-        self._missing[stream] = (since, now)
+        put_bounded(self._missing, stream, (since, now), self.turn.config.max_wants, refresh=False)
         return since
 
     def _resume_after_gap(self, stream: Stream, want: WantedStream, floors: list[tuple[int, int]]) -> None:
@@ -394,10 +393,7 @@ class CatchUp:
             want.asked[link.id] = frame.first
             want.ahead[link.id] = frame.next
             if link.peer == frame.origin:
-                self._origin_floors.pop(stream, None)
-                self._origin_floors[stream] = frame.first
-                if len(self._origin_floors) > self.turn.config.max_wants:
-                    del self._origin_floors[next(iter(self._origin_floors))]
+                put_bounded(self._origin_floors, stream, frame.first, self.turn.config.max_wants)
         self._ask_instead(link, stream, want)
 
     def _on_refused(self, link: Link, stream: Stream) -> None:

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import attrs
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
@@ -39,10 +40,7 @@ class RefusedBundles:
         self._recent.append((link, frame.stream))
 
     def _note(self, known: dict[Key, int], key: Key, seq: int) -> None:
-        known.pop(key, None)
-        if len(known) >= self._bound:
-            del known[next(iter(known))]
-        known[key] = seq
+        put_bounded(known, key, seq, self._bound)
 
     def has(self, peer: str, stream: Stream, position: int) -> bool:
         """Return whether `peer` cannot supply a stream, because it sent a refused bundle at or after `position`."""

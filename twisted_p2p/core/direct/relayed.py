@@ -59,7 +59,7 @@ class RelayedMessaging:
     signer: ISigner
     requester: RequestClient
     events: MessagingEvents
-    throttle: RelayedMessageThrottle = attrs.field(init=False)
+    throttle: RelayedMessageThrottle
     _routes: dict[int, _RelayRoute] = attrs.field(factory=dict)
     _route_ids: dict[tuple[str, int], int] = attrs.field(factory=dict)
     """The id of each route, by remote peer and the id of the link to the relay."""
@@ -70,9 +70,6 @@ class RelayedMessaging:
     """The lowest incarnation of ours that a relayed request may name."""
     _correspondents: dict[int, dict[int, Link]] = attrs.field(factory=dict)
     """For each link id, the links with which it has exchanged forwarded messages, most recently used last."""
-
-    def __attrs_post_init__(self) -> None:
-        self.throttle = RelayedMessageThrottle(self.turn, self.send_queues)
 
     def start(self) -> None:
         """Start accepting messages, but only those addressed to this run."""

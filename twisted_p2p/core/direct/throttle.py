@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from typing import Protocol
 
 import attrs
 
@@ -23,6 +23,13 @@ HIGH_WATER = MAX_QUEUED_BYTES // 2
 _BURST_SECONDS = 0.25
 
 
+class RelayRateLimit(Protocol):
+    """A limit on the bytes that a peer relays for other peers."""
+
+    def charge(self, size: int) -> float:
+        """Account for `size` forwarded bytes, and return the seconds to wait before forwarding more."""
+
+
 @attrs.define(eq=False, repr=False)
 class _ThrottledQueue:
     """The messages queued for one link, each with its sender, and the timer that ends the wait."""
@@ -40,19 +47,23 @@ class RelayedMessageThrottle:
     Pausing a sender's link also delays its pings and broadcasts, so that is done only when the queue fills up.
 
     Attributes:
-        charge: Counts forwarded bytes, and returns the seconds to wait. A shell that also runs relay circuits replaces
-            it, so that both share one rate limit.
+        shared_limit: The rate limit of a shell that also runs relay circuits. Without it, the throttle has its own.
     """
 
     turn: TurnContext
     send_queues: SendQueues
-    charge: Callable[[int], float] = attrs.field(init=False)
+    shared_limit: RelayRateLimit | None
+    _bucket: OverdraftBucket = attrs.field(init=False)
     _queues: dict[int, _ThrottledQueue] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
         rate = self.turn.config.relay_rate
-        bucket = OverdraftBucket(_BURST_SECONDS * rate, rate)
-        self.charge = lambda size: bucket.spend(size, self.turn.now) if rate else 0.0
+        self._bucket = OverdraftBucket(_BURST_SECONDS * rate, rate)
+
+    def _charge(self, size: int) -> float:
+        if self.shared_limit is not None:
+            return self.shared_limit.charge(size)
+        return self._bucket.spend(size, self.turn.now) if self.turn.config.relay_rate else 0.0
 
     def forward(self, link: Link, source: Link, line: bytes) -> bool:
         """Write a message now or later, after the sender's earlier ones. Return False if the link's queue is full."""
@@ -90,7 +101,7 @@ class RelayedMessageThrottle:
             if not queue.senders[sender]:
                 del queue.senders[sender]
             if len(line) > SHORT_MESSAGE_BYTES:
-                wait = self.charge(len(line))
+                wait = self._charge(len(line))
             self.send_queues.forward(link, line)
         if wait and link.end is None:
             queue.timer = self.turn.timers.after(wait, lambda: self._release(link, queue))

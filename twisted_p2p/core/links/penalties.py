@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 import attrs
 
 from twisted_p2p.core.actions import Banned, Reason
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.links.link import Link, LinkPurpose
@@ -82,9 +83,8 @@ class PenaltyTracker:
         total = self.points(subject) + points
         self._points.pop(subject, None)
         if total < _BAN_THRESHOLD or self._has_innocent_member(subject):
-            if len(self._points) >= self.turn.config.penalties_max:
-                del self._points[next(iter(self._points))]
-            self._points[subject] = min(total, _BAN_THRESHOLD), self.turn.now
+            score = min(total, _BAN_THRESHOLD), self.turn.now
+            put_bounded(self._points, subject, score, self.turn.config.penalties_max)
         else:
             self.ban(subject, reason.value)
 

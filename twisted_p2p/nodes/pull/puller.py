@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
@@ -12,7 +13,6 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
@@ -38,10 +38,8 @@ T = TypeVar("T")
 
 def redial_soon(shell: IPeerShell, peer: str) -> None:
     """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
-    entry = directory_of(shell.core).entries.get(peer)
-    # A peer that is not publicly reachable is contacted through a relay for as long as the backoff lasts.
-    if entry is not None and not parse_reachability(entry.record.more).is_hidden:
-        shell.core.links.dials.shorten_backoff(entry.record)
+    with contextlib.suppress(LogError):  # reported by the shell
+        shell.run(lambda core, now: core.redial_soon(peer, now))
 
 
 class Puller:

@@ -13,6 +13,7 @@ from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.queries import directory_of, relay_circuit_count
 from twisted_p2p.core.snapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import find_peer
@@ -95,7 +96,7 @@ class NodeOverview:
             "banned_senders": state.banned_origins,
             **self.findings.vitals.to_json(),
             "kept": node.shell.core.log.size,
-            "relays": node.shell.core.relay_server.circuit_count,
+            "relays": relay_circuit_count(node.shell.core),
             "relayed": node.shell.tally.relayed,
             "relay_rate": node.shell.core.config.relay_rate,
             "since": self._since,
@@ -112,7 +113,7 @@ class NodeOverview:
 
     def peers(self) -> list[JsonObject]:
         """Return the response to `GET /api/peers`: this peer, its neighbours, other peers, then recent departures."""
-        entries, state = dict(self.node.shell.core.membership.entries), self.findings.vitals.state
+        entries, state = dict(directory_of(self.node.shell.core).entries), self.findings.vitals.state
         own = entries.pop(self.node.peer, None)
         shown = [self._describe_peer(state, self.node.peer, own)]
         shown += [self._describe_peer(state, *item) for item in self._listed_entries(entries)]
@@ -153,7 +154,7 @@ class NodeOverview:
         return facts
 
     def _about(self, peer: str) -> dict[str, str]:
-        membership = self.node.shell.core.membership
+        membership = directory_of(self.node.shell.core)
         if peer == self.node.peer:
             return read_about(membership.about)
         entry = membership.entries.get(peer)
