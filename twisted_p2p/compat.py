@@ -608,9 +608,7 @@ RENAMED: dict[str, str] = {
         "Conduct=PenaltyTracker OFFENCES=PENALTY_POINTS PenaltyTracker.held=penalised "
         "PenaltyTracker.ended=on_link_closed"
     ),
-    "core.links.pings": (
-        "Pings=PingMonitor PingMonitor.heard=on_data PingMonitor.congested=on_congested PingMonitor.ask=ping"
-    ),
+    "core.links.pings": ("Pings=PingMonitor PingMonitor.congested=on_congested PingMonitor.ask=ping"),
     "core.links.seeds": (
         "Hints=SeedTracker SeedTracker.besides=excluded_hosts SeedTracker.ended=on_link_closed "
         "SeedTracker.why=failure_reason"

@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from twisted_p2p.core import queries
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.queries import positions_of
 from twisted_p2p.errors import NoAnswer, P2PError
 from twisted_p2p.nodes.archive.client import RANGE_BYTES, ArchiveClient, SignedBundle, size_of
 from twisted_p2p.nodes.archive.merging import ArchiveMerger
@@ -63,8 +64,8 @@ def before_log(node: LocalNode) -> list[BundleRange]:
     core = node.shell.core
     begins = core.log.history(0.0, _UNLIMITED_AGE, None)
     return [
-        BundleRange(stream[0], stream[1], 1, begins.get(stream, core.positions.of(stream)) - 1)
-        for stream in sorted(core.positions.streams())
+        BundleRange(stream[0], stream[1], 1, begins.get(stream, positions_of(core).of(stream)) - 1)
+        for stream in sorted(positions_of(core).streams())
     ]
 
 
