@@ -76,7 +76,7 @@ def remove(path: Path) -> None:
 
 def cost(log: Any, source: Source, bundles: int, per_turn: int) -> tuple[float, float]:
     """Return the CPU and wall-clock microseconds per bundle."""
-    turns = [source.next(per_turn) for _ in range(bundles // per_turn)]
+    turns = [source.next(per_turn) for _ in range(max(1, bundles // per_turn))]
     cpu, wall = time.process_time(), time.perf_counter()
     for turn in turns:
         source.turn(log, turn)

@@ -20,6 +20,7 @@ from __future__ import annotations
 import argparse
 import functools
 import json
+import os
 import statistics
 import sys
 import tempfile
@@ -44,7 +45,8 @@ from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 ORIGINS = 4
-EPOCH = int(time.time() * 1000)
+EPOCH = int(os.environ.setdefault("BENCH_EPOCH", str(int(time.time() * 1000))))
+"""The epoch of the prefilled messages. Workers inherit it, to distinguish those from live messages."""
 ENDLESS = attrs.evolve(LAN, retention_age=1e12, retention_count=1 << 50, retention_bytes=1 << 60)
 RATE = 20.0
 
@@ -122,8 +124,8 @@ def work(options: argparse.Namespace) -> None:
 
     def expect(command: dict[str, Any]) -> None:
         ledger.wanted = command["count"]
+        respond(expect=True)  # first, because the controller skips all output that precedes this response
         ledger.on_messages([])
-        respond(expect=True)
 
     def begin(command: dict[str, Any]) -> None:
         probe.reset()
