@@ -16,7 +16,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
-from twisted_p2p.core.direct.requestclient import RequestClient
+from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
@@ -35,8 +35,7 @@ _MAX_CORRESPONDENTS = 100
 """The number of correspondent links that a relay remembers for each link, in order to notify them when it closes."""
 
 _NOT_ADMITTED = "It does not admit this peer."
-_RESTARTED = "It was restarted before this arrived. Try again in a moment."
-"""Wire format: peers compare these two error texts (see `nodes.summaries`), so they must never be reworded."""
+"""Wire format: peers compare this error text (see `nodes.wireerrors`), so it must never be reworded."""
 
 
 @attrs.define(eq=False)
@@ -60,7 +59,7 @@ class RelayedMessaging:
     signer: ISigner
     requester: RequestClient
     events: MessagingEvents
-    throttle: RelayedMessageThrottle = attrs.field(init=False)
+    throttle: RelayedMessageThrottle
     _routes: dict[int, _RelayRoute] = attrs.field(factory=dict)
     _route_ids: dict[tuple[str, int], int] = attrs.field(factory=dict)
     """The id of each route, by remote peer and the id of the link to the relay."""
@@ -71,9 +70,6 @@ class RelayedMessaging:
     """The lowest incarnation of ours that a relayed request may name."""
     _correspondents: dict[int, dict[int, Link]] = attrs.field(factory=dict)
     """For each link id, the links with which it has exchanged forwarded messages, most recently used last."""
-
-    def __attrs_post_init__(self) -> None:
-        self.throttle = RelayedMessageThrottle(self.turn, self.send_queues)
 
     def start(self) -> None:
         """Start accepting messages, but only those addressed to this run."""
@@ -137,12 +133,17 @@ class RelayedMessaging:
 
     # --- our own messages
 
-    def seal(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
+    def incarnation_of(self, link: Link) -> int:
+        """Return the remote incarnation to which new messages on a relayed link are addressed; 0 if it has ended."""
+        route = self._routes.get(link.id)
+        return 0 if route is None else route.incarnation
+
+    def seal(self, link: Link, line: bytes, incarnation: int) -> tuple[Link, bytes] | None:
         """Encrypt a line for a relayed link. Return the link to the relay and the frame to send on it, or None."""
         route = self._routes.get(link.id)
         if route is None:
             return None
-        head = wire.relayed_header(self.network, route.incarnation, self.membership.own.incarnation)
+        head = wire.relayed_header(self.network, incarnation or route.incarnation, self.membership.own.incarnation)
         box = self.signer.seal(link.peer, head + line)
         if box is None:
             return None
@@ -171,7 +172,7 @@ class RelayedMessaging:
             self.send_queues.send(route, Answer(frame.n, error=_NOT_ADMITTED))
         elif isinstance(frame, Ask) and is_late:
             # The request predates our restart. Reply with an error, because the sender may have no timeout.
-            self.send_queues.send(route, Answer(frame.n, error=_RESTARTED))
+            self.send_queues.send(route, Answer(frame.n, error=RESTARTED_ERROR))
         else:
             self.events.on_relayed_frame(route, frame)
 
