@@ -150,7 +150,7 @@ class RoundTests(SynchronousTestCase):
             requestserver.BUSY,
             requestserver._RESPONSE_LOST,
             relayed._NOT_ADMITTED,
-            relayed._RESTARTED,
+            relayed.RESTARTED_ERROR,
             HANDLER_FAILED,
         ):
             self.other.directs.set_internal_handler("p2p.dictionary.unknown", failing(AskError(text)))
