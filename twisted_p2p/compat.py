@@ -141,9 +141,8 @@ MOVED_MODULES: dict[str, str] = {
     "core.antientropy": "core.broadcast.antientropy",
     "core.arrivals": "core.links.inboundlimits",
     "core.belonging": "core.joinstate",
-    "core.broadcast.bundleevents": "core.broadcast.events",
-    "core.linkevents": "core.eventrouter",
     "core.broadcast.bringers": "core.broadcast.sources",
+    "core.broadcast.bundleevents": "core.broadcast.events",
     "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
     "core.broadcast.early": "core.broadcast.reorderbuffer",
     "core.broadcast.lateness": "core.broadcast.grafttimeout",
@@ -172,6 +171,7 @@ MOVED_MODULES: dict[str, str] = {
     "core.groups": "core.addressgroups",
     "core.join": "core.overlay.join",
     "core.link": "core.links.link",
+    "core.linkevents": "core.eventrouter",
     "core.links.arrivals": "core.links.inboundlimits",
     "core.links.conduct": "core.links.penalties",
     "core.links.hints": "core.links.seeds",
@@ -387,20 +387,13 @@ RENAMED: dict[str, str] = {
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
         "Comparison.looks=rounds Comparison.told=received GossipAntiEntropy.spread=push "
-        "GossipAntiEntropy.lost=on_link_lost "
-        "GossipAntiEntropy.neighbour_up=on_neighbour_up"
+        "GossipAntiEntropy.lost=on_link_lost GossipAntiEntropy.neighbour_up=on_neighbour_up"
     ),
     "core.broadcast.baseline": (
         "TOGETHER=SIMULTANEOUS_START_WINDOW facts=membership_frame Phase=BaselinePhase Baseline.spread=push "
-        "Baseline.is_there=is_ready Baseline.be_alone=start_alone "
-        "Baseline.be_equal=start_as_founder Baseline.met=mark_shared Baseline.give_up=discard "
-        "Baseline.lost=on_link_lost Baseline.ask=request_from Baseline.take_page=apply_page"
-    ),
-    "core.broadcast.events": (
-        "BundleEvents.log_loaded=on_log_loaded BundleEvents.published=on_published BundleEvents.accepted=on_accepted "
-        "BundleEvents.arrived_early=on_out_of_order BundleEvents.came_again=on_duplicate "
-        "BundleEvents.not_pushed=on_not_pushed BundleEvents.forgotten=on_stream_forgotten "
-        "BundleEvents.nobody_has=on_unavailable"
+        "Baseline.is_there=is_ready Baseline.be_alone=start_alone Baseline.be_equal=start_as_founder "
+        "Baseline.met=mark_shared Baseline.give_up=discard Baseline.lost=on_link_lost Baseline.ask=request_from "
+        "Baseline.take_page=apply_page"
     ),
     "core.broadcast.catchup": (
         "Want=WantedStream CatchUp.spread=push CatchUp.lateness=graft_timeout CatchUp.bringers=sources "
@@ -408,6 +401,12 @@ RENAMED: dict[str, str] = {
         "CatchUp.arrived_early=on_out_of_order Lateness=GraftTimeout"
     ),
     "core.broadcast.deliveredpolls": "DeliveredQuestions=DeliveredPolls",
+    "core.broadcast.events": (
+        "BundleEvents.log_loaded=on_log_loaded BundleEvents.published=on_published BundleEvents.accepted=on_accepted "
+        "BundleEvents.arrived_early=on_out_of_order BundleEvents.came_again=on_duplicate "
+        "BundleEvents.not_pushed=on_not_pushed BundleEvents.forgotten=on_stream_forgotten "
+        "BundleEvents.nobody_has=on_unavailable"
+    ),
     "core.broadcast.flow": (
         "Flow=LinkFlow Sender=BundleSender LinkFlow.moved=unannounced LinkFlow.grafts_heard=grafts_received "
         "LinkFlow.level=mark_level LinkFlow.level_on_all=mark_all_level LinkFlow.brought=on_bundle_received "
@@ -476,9 +475,8 @@ RENAMED: dict[str, str] = {
     "core.direct.requestclient": (
         "UNDER_WAY=MAX_IN_FLIGHT Question=OutgoingRequest Talk=RequestChannel Asking=RequestClient "
         "OutgoingRequest.again_at=resend_at RequestChannel.door=relay RequestChannel.vain=failed_relays "
-        "RequestClient.outlets=send_queues RequestClient.talks=channels "
-        "RequestClient.opened=on_link_opened RequestClient.failed=on_dial_failed "
-        "RequestClient.returned=on_relay_failed RequestClient.lost=on_link_lost"
+        "RequestClient.outlets=send_queues RequestClient.talks=channels RequestClient.opened=on_link_opened "
+        "RequestClient.failed=on_dial_failed RequestClient.returned=on_relay_failed RequestClient.lost=on_link_lost"
     ),
     "core.direct.requestserver": (
         "OPEN=MAX_OPEN_PER_PEER OPEN_ALL=MAX_OPEN_REQUESTS BYTES_ALL=MAX_OPEN_BYTES Held=IncomingRequest "
@@ -487,14 +485,14 @@ RENAMED: dict[str, str] = {
     ),
     "core.direct.sendqueues": (
         "KEPT=LINK_LINGER KINDLY=GRACEFUL_REASONS Outgoing=QueuedFrame Outlets=SendQueues "
-        "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel "
-        "SendQueues.say=send SendQueues.pass_on=forward SendQueues.drained=flush SendQueues.lost=on_link_lost"
+        "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel SendQueues.say=send "
+        "SendQueues.pass_on=forward SendQueues.drained=flush SendQueues.lost=on_link_lost"
     ),
     "core.direct.throttle": "SHORT_LETTER=SHORT_MESSAGE_BYTES LetterThrottle=RelayedMessageThrottle",
     "core.direct.transfers": (
         "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
-        "TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened "
-        "TransferLinks.lost=on_link_lost TransferLinks.failed=on_dial_failed"
+        "TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened TransferLinks.lost=on_link_lost "
+        "TransferLinks.failed=on_dial_failed"
     ),
     "core.directory.entry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
     "core.directory.livepeers": (
@@ -506,9 +504,8 @@ RENAMED: dict[str, str] = {
         "LivePeerIndex.mixed=draw_mixed LivePeerIndex.last=choose_eviction"
     ),
     "core.directory.membership": (
-        "Membership.standing=reachability "
-        "Membership.where=live_peers Membership.is_ahead=is_far_future Membership.kept=stored_entry "
-        "Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
+        "Membership.standing=reachability Membership.where=live_peers Membership.is_ahead=is_far_future "
+        "Membership.kept=stored_entry Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
         "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates "
         "Fact=MembershipUpdate"
     ),
@@ -539,13 +536,12 @@ RENAMED: dict[str, str] = {
         "DowntimeEstimator.note_up=write_heartbeat"
     ),
     "core.eventrouter": (
-        "LinkEvents=EventRouter "
-        "EventRouter.opened=on_opened EventRouter.lost=on_lost EventRouter.hushed=on_messaging_ended "
-        "EventRouter.handed_over=on_handed_over EventRouter.way_lost=on_path_lost "
-        "EventRouter.letter_read=on_relayed_frame EventRouter.dial_failed=on_dial_failed "
-        "EventRouter.late=on_pong_overdue EventRouter.split=on_partition EventRouter.not_met=on_traversal_failed "
-        "EventRouter.at_home=on_direct_links_needed EventRouter.neighbour_up=on_neighbour_up "
-        "EventRouter.neighbour_down=on_neighbour_down"
+        "LinkEvents=EventRouter EventRouter.opened=on_opened EventRouter.lost=on_lost "
+        "EventRouter.hushed=on_messaging_ended EventRouter.handed_over=on_handed_over "
+        "EventRouter.way_lost=on_path_lost EventRouter.letter_read=on_relayed_frame "
+        "EventRouter.dial_failed=on_dial_failed EventRouter.late=on_pong_overdue EventRouter.split=on_partition "
+        "EventRouter.not_met=on_traversal_failed EventRouter.at_home=on_direct_links_needed "
+        "EventRouter.neighbour_up=on_neighbour_up EventRouter.neighbour_down=on_neighbour_down"
     ),
     "core.files.manifest": (
         "PIECE=MIN_PIECE_SIZE PIECES=TARGET_PIECE_COUNT PIECE_MAX=MAX_PIECE_SIZE PIECES_MAX=MAX_PIECE_COUNT "
@@ -565,8 +561,8 @@ RENAMED: dict[str, str] = {
     "core.interfaces": "Saved=SavedState",
     "core.invitation": "Invitation.check_day=check_expiry",
     "core.joinstate": (
-        "Belonging=JoinState JoinState.be_alone=create_network "
-        "JoinState.met=on_merged JoinState.baseline_adopted=on_baseline_adopted JoinState.live=on_synchronised"
+        "Belonging=JoinState JoinState.be_alone=create_network JoinState.met=on_merged "
+        "JoinState.baseline_adopted=on_baseline_adopted JoinState.live=on_synchronised"
     ),
     "core.leaving": (
         "Leaving=GracefulLeave GracefulLeave.has_begun=has_started GracefulLeave.is_over=is_finished "
@@ -608,7 +604,7 @@ RENAMED: dict[str, str] = {
         "Conduct=PenaltyTracker OFFENCES=PENALTY_POINTS PenaltyTracker.held=penalised "
         "PenaltyTracker.ended=on_link_closed"
     ),
-    "core.links.pings": ("Pings=PingMonitor PingMonitor.congested=on_congested PingMonitor.ask=ping"),
+    "core.links.pings": "Pings=PingMonitor PingMonitor.congested=on_congested PingMonitor.ask=ping",
     "core.links.seeds": (
         "Hints=SeedTracker SeedTracker.besides=excluded_hosts SeedTracker.ended=on_link_closed "
         "SeedTracker.why=failure_reason"
@@ -637,11 +633,10 @@ RENAMED: dict[str, str] = {
     ),
     "core.overlay.flood": "Flood=MembershipFlood MembershipFlood.pass_on=forward",
     "core.overlay.holepunch": (
-        "Punching=HolePuncher HolePuncher.is_able=is_supported "
-        "HolePuncher.may_meet=can_reach HolePuncher.may_dial=may_punch HolePuncher.meet=connect "
-        "HolePuncher.opened=on_relay_link_opened HolePuncher.lost=on_relay_link_lost "
-        "HolePuncher.answered=on_relay_response HolePuncher.met=on_connected HolePuncher.not_met=on_connect_failed "
-        "HolePuncher.called=on_punch_request"
+        "Punching=HolePuncher HolePuncher.is_able=is_supported HolePuncher.may_meet=can_reach "
+        "HolePuncher.may_dial=may_punch HolePuncher.meet=connect HolePuncher.opened=on_relay_link_opened "
+        "HolePuncher.lost=on_relay_link_lost HolePuncher.answered=on_relay_response HolePuncher.met=on_connected "
+        "HolePuncher.not_met=on_connect_failed HolePuncher.called=on_punch_request"
     ),
     "core.overlay.join": (
         "Join=JoinProcedure JoinProcedure.done=finish JoinProcedure.is_let_in=is_being_admitted "
@@ -659,9 +654,8 @@ RENAMED: dict[str, str] = {
     "core.overlay.relayserver": (
         "PATIENCE=PUNCH_TIMEOUT CALLS=MAX_RENDEZVOUS ASKED_BURST=PUNCH_REQUEST_BURST "
         "ASKED_INTERVAL=PUNCH_REQUEST_INTERVAL RELAYS=MAX_CIRCUITS RELAYS_OF=MAX_CIRCUITS_PER_PEER "
-        "Doorkeeper=RelayServer RelayServer.is_able=is_supported "
-        "RelayServer.relays=circuit_count RelayServer.asked=on_punch_request RelayServer.declined=on_declined "
-        "RelayServer.lost=on_link_lost"
+        "Doorkeeper=RelayServer RelayServer.is_able=is_supported RelayServer.relays=circuit_count "
+        "RelayServer.asked=on_punch_request RelayServer.declined=on_declined RelayServer.lost=on_link_lost"
     ),
     "core.overlay.relayslots": "Guests=RelaySlots RelaySlots.takes=accepts RelaySlots.gives_way=choose_eviction",
     "core.overlay.scheduledpunch": (
@@ -681,7 +675,7 @@ RENAMED: dict[str, str] = {
         "RestartState.absence=downtime RestartState.meet=confirm_clock RestartState.keep=persist "
         "RestartState.keep_anchors=persist_anchors"
     ),
-    "core.shell": "Told=ApplicationEvent Tally=ShellCounters ShellCounters.committed=count_commit",
+    "core.shell": "Told=ApplicationEvent Tally=ShellCounters",
     "core.snapshot": (
         "State=PeerSnapshot is_told=is_synchronised PeerSnapshot.is_told=is_synchronised "
         "PeerSnapshot.in_vain=failed_dial_backs"

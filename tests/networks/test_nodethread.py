@@ -75,7 +75,7 @@ class NodeThreadTests(NetworkCase):
         self.in_reactor(lambda: self.node.append_bundle("a"))
         items = [*self.peer.messages(0, timeout=0.05)]
         self.assertEqual([self.value_of(item) for item in items], ["a"])
-        self.assertEqual(self.in_reactor(lambda: len(self.node.waiters._waiting)), 0)
+        self.assertEqual(self.in_reactor(lambda: len(self.node.waiters.waiting)), 0)
         self.in_reactor(lambda: self.node.append_bundle("b"))
         self.assertEqual(self.value_of(next(self.peer.messages(items[-1].cursor, timeout=THREAD_TIMEOUT))), "b")
 
@@ -126,4 +126,4 @@ class NodeThreadTests(NetworkCase):
         gc.collect()
         self.in_reactor(lambda: None)
         node_thread = self.node_thread
-        self.assertEqual((len(node_thread.thread._pending), self.node.waiters._waiting), (0, []))
+        self.assertEqual((len(node_thread.thread._pending), self.node.waiters.waiting), (0, []))

@@ -100,7 +100,7 @@ class FrameDispatcher:
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:
         """Dispatch a #PUNCH. A relay is asked on a dedicated link, and signals on that link or a neighbour link."""
-        if link.purpose is LinkPurpose.DOOR:
+        if link.purpose is LinkPurpose.PUNCH:
             self._core.punching.on_relay_response(link, frame)
         elif link.is_neighbour:
             if self._core.overlay.is_nat_neighbour(link):

@@ -72,7 +72,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.join_steps.on_link_opened(link)
         if link.purpose in PIECE_PURPOSES:
             core.transfers.on_link_opened(link)
-        if link.purpose is LinkPurpose.DOOR:
+        if link.purpose is LinkPurpose.PUNCH:
             core.punching.on_relay_link_opened(link)
         core.requester.on_link_opened(link)
 
@@ -85,7 +85,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             return
         core.transfers.on_link_lost(link)
         core.relay_server.on_link_lost(link)
-        if link.purpose is LinkPurpose.DOOR:
+        if link.purpose is LinkPurpose.PUNCH:
             core.punching.on_relay_link_lost(link.attempt.call)
         if link.purpose is LinkPurpose.BACK:
             if not (link.is_open or reason in PEER_ALIVE_REASONS or link.has_answered(reason)):
@@ -198,7 +198,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         elif link is not None:
             if core.catchup.sources.last_link.get(stream) != link.id:
                 core.catchup.sources.on_bundle(link.id, stream)
-            core.turn.routine_bundles += stream[0] != core.peer
+            core.turn.routine_bundles += stream[0] != core.peer and not core.eager_push.reorder_buffer.count
 
     def on_skipped(self, link: Link | None, stream: Stream, seq: int) -> None:
         self._core.catchup.on_progress(link, stream, seq + 1)

@@ -49,11 +49,6 @@ class ShellCounters:
     commits: int = 0
     commit_time: float = 0.0
 
-    def count_commit(self, seconds: float) -> None:
-        """Count a log commit that took `seconds`."""
-        self.commits += 1
-        self.commit_time += seconds
-
 
 class IPeerShell(Interface):
     """Drives a PeerCore: supplies the time, performs its actions and maintains its single timer.

@@ -60,7 +60,7 @@ class NodeComponents:
         self._listeners = MessageDelivery(shell.peer, self.callbacks)
         self.encoder = MessageEncoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
         self.readers = LogWaiters(shell)
-        self.outbox = Outbox(shell, self.encoder, self.readers.wake)
+        self.outbox = Outbox(shell, self.encoder, self._wake_readers)
         self.topology = TopologyReporter(shell)
         self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
@@ -183,7 +183,11 @@ class NodeComponents:
             self.inquiries.on_poll_update(event)
         else:
             self._listeners.on_fork(event)
-        self.readers.wake()
+        self._wake_readers()
+
+    def _wake_readers(self) -> None:
+        if self.readers.waiting:
+            self.readers.wake()
 
     def _on_change(self, changed: Changed) -> None:
         self.contacts.on_change(changed)

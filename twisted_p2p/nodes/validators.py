@@ -28,7 +28,7 @@ class Validators:
     """The validators of one peer. All methods are thread-safe."""
 
     def __init__(self) -> None:
-        self._checks: tuple[tuple[MessageCheck, TopicFilter], ...] = ()
+        self.checks: tuple[tuple[MessageCheck, TopicFilter], ...] = ()
         """Each validator with its topic. The tuple is replaced, so that readers need no lock."""
         self._rule = ValidationRule()
         self._lock = threading.RLock()
@@ -51,28 +51,26 @@ class Validators:
                     f"does not begin with {RESERVED_PREFIX!r}."
                 )
         with self._lock:
-            self._checks += ((check, topics),)
+            self.checks += ((check, topics),)
             self._update_rule()
 
     def remove(self, check: object) -> bool:
         """Remove a validator from all topics, and return whether it was registered."""
         with self._lock:
-            before, self._checks = self._checks, tuple(each for each in self._checks if each[0] != check)
+            before, self.checks = self.checks, tuple(each for each in self.checks if each[0] != check)
             self._update_rule()
-            return len(self._checks) < len(before)
+            return len(self.checks) < len(before)
 
     def _update_rule(self) -> None:
-        self._rule.check = self._accepts_bundle if self._checks else None
+        self._rule.check = self._accepts_bundle if self.checks else None
 
     def _checks_for(self, topic: str) -> list[MessageCheck]:
         if topic.startswith(RESERVED_PREFIX):
             return []
-        return [check for check, wanted in self._checks if wanted is None or matches_topic(wanted, topic)]
+        return [check for check, wanted in self.checks if wanted is None or matches_topic(wanted, topic)]
 
     def check_own(self, prepared: Prepared, origin: str, topic: str) -> Prepared:
         """Return a message that this peer is about to broadcast. Raises InvalidMessage."""
-        if not self._checks:
-            return prepared
         for check in self._checks_for(topic):
             # Receivers see the decoded JSON, in which a tuple has become a list, for example.
             message = Message(

@@ -228,10 +228,10 @@ class EventStream:
     # --- changes
 
     def _on_change(self, changed: Changed) -> None:
-        is_told = changed.kind in OWN_CHANGE_KINDS or (
+        is_wanted = changed.kind in OWN_CHANGE_KINDS or (
             changed.kind in PEER_CHANGE_KINDS and changed.peer != self._node.peer
         )
-        if is_told and not self._writer.is_closed:
+        if is_wanted and not self._writer.is_closed:
             if len(self._changes) < MAX_QUEUED_CHANGES:
                 self._changes.append(changed)
             else:

@@ -93,7 +93,7 @@ class ForwardedRefusalTests(PushCase):
         self.to_alice.send_lines(*(disputed(self.carol, seq, epoch) for epoch in epochs for seq in (1, 2)))
         self.assertEqual((self.checks, self.stage.verifier.calls["disputed"]), (500, 1))
         refusals = self.stage.core.eager_push.refusals
-        self.assertLessEqual(max(map(len, (refusals._by_peer, refusals._streams, refusals._origins))), 50)
+        self.assertLessEqual(max(map(len, (refusals.by_peer, refusals._streams, refusals._origins))), 50)
         self.assertEqual(len(self.stage.core.positions), 0)
 
     def test_refused_streams_of_unknown_origins_count_against_rate_limit(self) -> None:

@@ -228,7 +228,9 @@ class EagerPush:
             elif seq < position:
                 self.events.on_duplicate(flow, stream, seq)
             return
-        if self.refusals.has(link.peer, stream, position) or (position == 1 and not self.may_begin(stream, link)):
+        if (self.refusals.by_peer or self.refusals.bans.ends) and self.refusals.has(link.peer, stream, position):
+            return
+        if position == 1 and not self.may_begin(stream, link):
             return
         if not self._verify(link, frame):
             return
@@ -369,7 +371,9 @@ class EagerPush:
             frame: The decoded bundle, or None if it is our own.
         """
         is_own = frame is None or frame.origin == self.signer.peer
-        if self.bundle_filter.is_active and frame is not None and not is_own and self._is_filtered(source, frame):
+        filter_ = self.bundle_filter
+        may_drop = filter_.rule.check is not None or filter_.bans.ends or filter_.skipped
+        if may_drop and frame is not None and not is_own and self._is_filtered(source, frame):
             return
         self.positions.move(stream, seq + 1)
         is_replayed = bool(self.replay) and self._is_replayed(stream, seq)

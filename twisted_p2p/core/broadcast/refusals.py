@@ -26,7 +26,7 @@ class RefusedBundles:
 
     _bound: int
     bans: OriginBans
-    _by_peer: dict[tuple[str, Stream], int] = attrs.field(factory=dict)
+    by_peer: dict[tuple[str, Stream], int] = attrs.field(factory=dict)
     """The seq of the refused bundle, by sending peer and stream."""
     _streams: dict[Stream, int] = attrs.field(factory=dict)
     _origins: dict[str, int] = attrs.field(factory=dict)
@@ -36,7 +36,7 @@ class RefusedBundles:
         """Record a refused bundle that arrived on `link`."""
         self._note(self._streams, frame.stream, frame.seq)
         self._note(self._origins, frame.origin, frame.seq)
-        self._note(self._by_peer, (link.peer, frame.stream), frame.seq)
+        self._note(self.by_peer, (link.peer, frame.stream), frame.seq)
         self._recent.append((link, frame.stream))
 
     def _note(self, known: dict[Key, int], key: Key, seq: int) -> None:
@@ -46,7 +46,7 @@ class RefusedBundles:
         """Return whether `peer` cannot supply a stream, because it sent a refused bundle at or after `position`."""
         if self.bans.ends and self.bans.is_banned(stream[0]):
             return True
-        return bool(self._by_peer) and self._by_peer.get((peer, stream), 0) >= position
+        return bool(self.by_peer) and self.by_peer.get((peer, stream), 0) >= position
 
     def blocks(self, stream: Stream, position: int) -> bool:
         """Return whether refused bundles may be the only reason why we lack the rest of a stream."""

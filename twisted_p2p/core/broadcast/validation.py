@@ -51,13 +51,8 @@ class BundleFilter:
     log: IMessageLog
     rule: ValidationRule
     bans: OriginBans
-    _skipped: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
+    skipped: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
     """The first and last seq of each gap that has yet to be reported. The bundles of one turn share a gap."""
-
-    @property
-    def is_active(self) -> bool:
-        """Whether any bundle can be dropped."""
-        return self.rule.check is not None or bool(self.bans.ends or self._skipped)
 
     def decide(self, frame: Broadcast) -> FilterOutcome:
         """Decide about another peer's bundle, whose signature has been verified. An invalid one bans its origin."""
@@ -65,9 +60,9 @@ class BundleFilter:
             return FilterOutcome.STALL
         if self.bans.predates_end(frame):
             self.turn.counts["bundles_skipped"] += 1
-            self._skipped[frame.stream] = self._skipped.get(frame.stream, (frame.seq,))[0], frame.seq
+            self.skipped[frame.stream] = self.skipped.get(frame.stream, (frame.seq,))[0], frame.seq
             return FilterOutcome.SKIP
-        if frame.stream in self._skipped:
+        if frame.stream in self.skipped:
             self.report_gaps()
         if self.rule.accepts(Bundle(frame.origin, frame.epoch, frame.seq, frame.messages)):
             return FilterOutcome.ACCEPT
@@ -76,7 +71,7 @@ class BundleFilter:
 
     def report_gaps(self) -> None:
         """Report the skipped bundles. Call this before the log gets a later entry of their streams."""
-        if self._skipped:
-            skipped, self._skipped = self._skipped, {}
+        if self.skipped:
+            skipped, self.skipped = self.skipped, {}
             for stream, (first, last) in skipped.items():
                 self.turn.notify(Gap(*stream, first, last, self.log.skip(stream, first, last, self.turn.now)))

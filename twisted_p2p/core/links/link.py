@@ -26,12 +26,13 @@ class LinkPurpose(enum.Enum):
     TALK = enum.auto()  # direct messages and requests to a specific peer
     PIECES = enum.auto()  # only for requesting file pieces
     GIVE = enum.auto()  # for serving file pieces to a peer that cannot dial us
-    DOOR = enum.auto()  # for asking a relay to connect us to a peer behind NAT
+    PUNCH = enum.auto()  # for asking a relay to connect us to a peer behind NAT
+    DOOR = PUNCH  # the released name
 
 
 _REFUSALS = (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)
 PIECE_PURPOSES = (LinkPurpose.PIECES, LinkPurpose.GIVE)
-DEDICATED_PURPOSES = (*PIECE_PURPOSES, LinkPurpose.DOOR)
+DEDICATED_PURPOSES = (*PIECE_PURPOSES, LinkPurpose.PUNCH)
 """Outbound links with these purposes carry no other traffic."""
 
 

@@ -373,8 +373,8 @@ class FailureDetector:
         links = [link for other, link in self.overlay.active.items() if other != peer and other not in self.suspicions]
         record = self.membership.entries[peer].record
         if not self.membership.live_peers.can_dial(record):
-            standing = parse_reachability(record.more)
-            links = [link for link in links if standing.has_relay(link.peer)]
+            reachability = parse_reachability(record.more)
+            links = [link for link in links if reachability.has_relay(link.peer)]
         return self.turn.rng.sample(links, min(self.turn.config.witnesses, len(links)))
 
     def _decide(self, peer: str, suspicion: Suspicion, waited: int) -> None:

@@ -141,7 +141,7 @@ class HolePuncher:
             self.turn.timers.after(_REDIAL_DELAY, lambda: self._dial_relay(punch))
         elif self.links.dials.allows(address):
             source = None if punch.relay else 0
-            self.links.dial(LinkPurpose.DOOR, address, punch.relay_record.peer, call=punch.n, source=source)
+            self.links.dial(LinkPurpose.PUNCH, address, punch.relay_record.peer, call=punch.n, source=source)
         else:
             self._fail(punch.n)
 

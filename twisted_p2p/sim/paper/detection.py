@@ -412,7 +412,7 @@ def losses(seed: int, quick: bool, progress: Progress) -> ResultTable:
             "smallest directory at the end",
             "paper",
             "live peers declared failed",
-            "times somebody was told so",
+            "false notifications",
             "suspicions",
             "links given up for silence",
         ),
