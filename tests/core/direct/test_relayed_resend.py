@@ -6,7 +6,7 @@ import base64
 
 from tests.core.direct.test_relayed import sealed
 from tests.core.direct.test_requestclient import RequestClientCase, rpc_puppet
-from tests.core.homes import NATPuppet
+from tests.core.natpuppet import NATPuppet
 from tests.core.puppet import NETWORK, OWN
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason, RequestFault
