@@ -17,19 +17,23 @@ from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.flow import BundleSender
 from twisted_p2p.core.broadcast.graftserver import GraftServer
+from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.broadcast.polls import Polls
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.broadcast.receipts import Receipts
+from twisted_p2p.core.broadcast.refusals import RefusedBundles
 from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
 from twisted_p2p.core.broadcast.tree import BroadcastTree
+from twisted_p2p.core.broadcast.validation import BundleFilter, ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.relayed import RelayedMessaging
 from twisted_p2p.core.direct.requestclient import RequestClient
 from twisted_p2p.core.direct.requestserver import RequestServer
 from twisted_p2p.core.direct.sendqueues import SendQueues
+from twisted_p2p.core.direct.throttle import RelayedMessageThrottle, RelayRateLimit
 from twisted_p2p.core.direct.transfers import TransferLinks
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.directory.membership import Membership
@@ -80,9 +84,11 @@ class CoreComponents:
         has_piece_links: bool,
         shares_ports: bool,
         screening: Screening,
+        relay_limit: RelayRateLimit | None,
+        validation: ValidationRule,
     ) -> None:
         self.config, self.network, self.peer, self.log = config, network, signer.peer, log
-        self.screening = screening
+        self.screening, self.validation = screening, validation
         turn = self.turn = TurnContext(config, rng)
 
         # --- directory and links
@@ -109,6 +115,8 @@ class CoreComponents:
 
         # --- broadcast
         positions = self.positions = StreamPositions()
+        self.origin_bans = OriginBans(turn, self.penalties, log)
+        self.bundle_filter = BundleFilter(turn, log, validation, self.origin_bans)
         self.sender = BundleSender(turn, links, positions, log, events)
         push = self.eager_push = EagerPush(
             turn,
@@ -121,6 +129,8 @@ class CoreComponents:
             sender=self.sender,
             new_streams=NewStreamLimit(turn, membership),
             events=events,
+            bundle_filter=self.bundle_filter,
+            refusals=RefusedBundles(config.max_wants, self.origin_bans),
         )
         self.promises = Promises(turn, links)
         self.catchup = CatchUp(turn, membership, links, positions, push, self.promises, events)
@@ -137,8 +147,9 @@ class CoreComponents:
         self.send_queues = SendQueues(turn, links, events)
         self.requester = RequestClient(turn, membership, links, overlay, self.send_queues, events)
         self.responder = RequestServer(turn, links, self.send_queues, events)
+        throttle = RelayedMessageThrottle(turn, self.send_queues, relay_limit)
         self.relayed_messages = RelayedMessaging(
-            turn, network, membership, links, self.send_queues, signer, self.requester, events
+            turn, network, membership, links, self.send_queues, signer, self.requester, events, throttle
         )
         self.transfers = TransferLinks(turn, membership, links, events, self.punching, has_piece_links)
 

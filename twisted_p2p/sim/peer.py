@@ -9,7 +9,7 @@ import random
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -40,22 +40,22 @@ from twisted_p2p.core.actions import (
     WriteLines,
     split_at_commit,
 )
+from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
-from twisted_p2p.core.interfaces import ISigner, LogEntry, Stream
+from twisted_p2p.core.interfaces import ISigner, IVerifier, LogEntry, Stream
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.backlog import ReadBacklog
+from twisted_p2p.sim.connection import SimConnection
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
+from twisted_p2p.sim.virtualclock import SimDelayedCall, VirtualClock
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.log.memorylog import MemoryLog
-
-if TYPE_CHECKING:
-    from twisted_p2p.sim.world import SimConnection, SimDelayedCall, World
 
 Address = tuple[str, int]
 RESTART_DELAY = 1.0
@@ -102,11 +102,36 @@ class TrafficFilter(Protocol):
         """Return the lines to pass to the core instead of `lines`."""
 
 
+class SimNetwork(VirtualClock, Protocol):
+    """The members of `World` that a peer uses."""
+
+    seed: int
+    network: str
+    access: AccessRules
+    verifier: IVerifier
+    listening: dict[Address, SimPeer]
+
+    def dial(self, peer: SimPeer, action: Dial) -> None:
+        """Open a connection."""
+
+    def open_circuit(self, peer: SimPeer, action: OpenTunnel) -> None:
+        """Turn a connection to a relay into a relay circuit."""
+
+    def write(self, peer: SimPeer, action: WriteLines) -> None:
+        """Carry lines to the other end of a link."""
+
+    def pause(self, peer: SimPeer, action: PauseReading) -> None:
+        """Pause reading from a link."""
+
+    def close(self, connection: SimConnection[SimPeer], peer: SimPeer, link: int) -> None:
+        """Close a link."""
+
+
 @implementer(IPeerShell)
 class SimPeer:
     """The shell of a simulated peer. Records application events in `received`, `gaps` and `changes`."""
 
-    def __init__(self, world: World, name: str, address: Address, config: Config, signer: ISigner) -> None:
+    def __init__(self, world: SimNetwork, name: str, address: Address, config: Config, signer: ISigner) -> None:
         self.world, self.name, self.address = world, name, address
         self.clock, self.port, self.config, self.signer = world, address[1], config, signer
         self._rng = random.Random(f"{world.seed} {name}")
@@ -117,6 +142,7 @@ class SimPeer:
         self._access = world.access
         self._about = ""
         self.verifier = CountingVerifier(world.verifier)
+        self.validation = ValidationRule()
         self.traffic = TrafficCounters()
         self.mask: TrafficFilter | None = None
         """The traffic filter of a hostile peer, or None for an honest peer."""
@@ -124,7 +150,7 @@ class SimPeer:
         self.peer = signer.peer
         self.near: list[Address] = []
         """The addresses on the peer's LAN at which `look_around` can discover peers."""
-        self.connections: dict[int, SimConnection] = {}
+        self.connections: dict[int, SimConnection[SimPeer]] = {}
         self.circuits: dict[int, int] = {}
         """The relay circuits: maps each relayed link to the link on which its data is forwarded."""
         self.handed: list[HandOver] = []
@@ -134,6 +160,8 @@ class SimPeer:
         self.gaps: list[Gap] = []
         self.forks: list[Fork] = []
         self.banned: list[Banned] = []
+        self.banned_origins: set[str] = set()
+        """The peers that a validator or the application has ever banned."""
         self.changes: list[Changed] = []
         self.refused: list[AdmissionRefused] = []
         self.asked: dict[int, str] = {}
@@ -207,6 +235,7 @@ class SimPeer:
             about=self._about,
             has_piece_links=True,
             shares_ports=True,
+            validation=self.validation,
         )
 
     @property
@@ -348,7 +377,7 @@ class SimPeer:
 
     def bans(self) -> list[Banned]:
         """Return the current bans of peers and addresses."""
-        return [ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)]
+        return [*{ban.subject: ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)}.values()]
 
     def lift(self, subject: str) -> bool:
         """Lift a ban, and return whether there was one."""
@@ -565,6 +594,8 @@ class SimPeer:
                 self.world.pause(self, action)
             elif isinstance(action, Banned):
                 self.banned.append(action)
+                if self.core.origin_bans.is_banned(action.subject):
+                    self.banned_origins.add(action.subject)
             elif isinstance(action, Finished):
                 self._finish()
             elif isinstance(action, ReplaceCore):

@@ -11,6 +11,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from twisted_p2p.core import queries
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
@@ -123,7 +124,10 @@ class ArchiveBackfill:
             is_there = not left
             while left:
                 found, left = await self._asker.part(source, left)
-                count += await self.call(partial(self.database.add, [_as_line(each) for each in found]))
+                valid = [
+                    _as_line(each) for each in found if queries.validation_of(self.node.shell.core).accepts(each[1])
+                ]
+                count += await self.call(partial(self.database.add, valid))
                 source.progress(size_of(found))
                 is_there = is_there or bool(found)
             if not is_there:
