@@ -11,6 +11,7 @@ from twisted_p2p import Gap, InvalidMessage, Message, Node, P2PError, verify
 from twisted_p2p.cli.formatting import TerminalColours, status_lines
 from twisted_p2p.net.boundedlog import MAX_LINES
 from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.web.metrics import render_metrics
 from twisted_p2p.web.monitor.overview import NodeOverview
 
 
@@ -121,12 +122,14 @@ class ReceivedMessageTests(PairCase):
         self.network.result(alice.when_caught_up())
         self.assertEqual((self.received, len(alice.bans)), ([1], 1))
 
-    def test_rejection_shows_in_the_status(self) -> None:
+    def test_rejection_shows_in_the_status_and_the_metrics(self) -> None:
         overview = NodeOverview(self.alice, self.network.world.seconds)
         self.alice.validate(is_positive)
         self.send(-1)
         lines = status_lines(overview.status(), TerminalColours(False))
         self.assertIn("rejected    1 invalid bundle; 1 sender banned (see p2p bans)", lines)
+        metrics = render_metrics(overview.findings).decode().splitlines()
+        self.assertLessEqual({"p2p_rejected_total 1.0", "p2p_banned_senders 1.0"}, {*metrics})
 
 
 class BanTests(PairCase):

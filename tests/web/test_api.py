@@ -114,6 +114,12 @@ class MessageRouteTests(ApiCase):
             self.assertEqual(self.request("POST", "/api/messages", {"value": name, "to": name}, wait=2.0).status, 200)
         self.assertEqual(received, ["bob", self.bob.peer[:8], self.bob.peer])
 
+    def test_validator_rejects_a_broadcast_with_400_but_not_a_direct_message(self) -> None:
+        self.ann.validate(lambda message: False)
+        self.bob.on_direct(lambda direct: None)
+        self.assertEqual(self.request("POST", "/api/messages", {"value": 1}).status, 400)
+        self.assertEqual(self.request("POST", "/api/messages", {"value": 1, "to": "bob"}, wait=2.0).status, 200)
+
     def test_direct_message_without_a_handler_gets_502_with_advice(self) -> None:
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "bob"}, wait=2.0)
         self.assertEqual(answer.status, 502)
@@ -124,7 +130,7 @@ class MessageRouteTests(ApiCase):
         self.assertEqual(answer.status, 404)
         self.assertEqual(answer.json["error"], 'No peer is named "bop". Did you mean bob?')
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "O"})
-        self.assertEqual(answer.json["error"], 'Nobody is called "O". Do you mean bob?')
+        self.assertEqual(answer.json["error"], 'No peer is named "O". Did you mean bob?')
 
     def test_zero_or_negative_timeout_responds_immediately(self) -> None:
         for timeout in (0, -1):

@@ -96,7 +96,7 @@ async def send_messages(overview: NodeOverview, body: MessagesRequestBody, pendi
         )
     peer = None if isinstance(body.to, UnsetType) else _find_recipient(overview, body.to)
     # Validate all values before sending any, so that a client can retry a rejected request in parts.
-    prepared = [node.prepare(value, body.topic) for value in values]
+    prepared = [node.prepare(value, body.topic, validates=peer is None) for value in values]
     size = sum(message.size for message in prepared)
     if peer is not None:
         timeout = read_seconds("timeout", body.timeout) or 0.0
