@@ -59,6 +59,12 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
+def is_listening(port: int) -> bool:
+    """Return whether a loopback port accepts connections."""
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def wait_until_up(probe: Callable[[], object]) -> None:
     """Call `probe` until it returns a true value."""
     for _ in range(600):
@@ -102,8 +108,9 @@ class Servers:
         if os.geteuid() == 0:
             os.makedirs("/run/sshd", exist_ok=True)  # Debian's sshd needs it, and only its service creates it.
         self._start(shutil.which("sshd") or "/usr/sbin/sshd", "-D", "-f", root / "sshd.conf")
-        wait_until_up(lambda: socket.create_connection(("127.0.0.1", port)).__exit__() is None)
-        return f"ssh -F none -p {port} -i {root}/user -oBatchMode=yes -oIdentitiesOnly=yes -oUserKnownHostsFile={root}/known"
+        wait_until_up(lambda: is_listening(port))
+        options = f"-oBatchMode=yes -oIdentitiesOnly=yes -oUserKnownHostsFile={root}/known"
+        return f"ssh -F none -p {port} -i {root}/user {options}"
 
     def rsync(self, source: Path, target: Path) -> None:
         """Copy with rsync."""

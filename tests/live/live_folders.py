@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.homes import NatLab, available
+from tests.live.natlab import NatLab, available
 from tests.live.processes import Peers
 from tests.nodes.folders.trees import read_tree, write_tree
 from twisted_p2p import AsyncNetwork, Network

@@ -82,7 +82,7 @@ def list_folders(peer: ControlClient) -> list[dict[str, Any]]:
 def folder_line(folder: dict[str, Any]) -> str:
     """Format a folder for the list of `p2p share`."""
     size = f"{count(folder['files'], 'file')}, {size_text(folder['size'])}"
-    return f"{_full_name(folder)}  {size}  {sanitise_text(folder['path'])}" + "  (watched)" * folder["watch"]
+    return f"{_full_name(folder)}  {size}  {sanitise_text(folder['path'])}" + "  (watched)" * bool(folder["watch"])
 
 
 def unshare_folder(peer: ControlClient, word: str, path: str) -> Any:

@@ -101,7 +101,7 @@ class FolderHistory:
         self.edits = {content for content in read_files(self.target).values() if content.startswith(b"local:")}
 
     def _change(self, root: Path, content: Callable[[], bytes]) -> None:
-        """Make one random change. Only the publisher renames and creates directories, so that the trees can be equal."""
+        """Make one random change. Only the publisher renames and makes directories, so the trees can become equal."""
         rng, is_source = self.rng, root == self.source
         paths = [root / path for path in read_tree(root) if path != "anchor"]
         files = [path for path in paths if path.is_file()]

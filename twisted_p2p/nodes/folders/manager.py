@@ -129,7 +129,7 @@ class FolderManager:
         return bool(matches)
 
     def _held_at(self, path: Any) -> list[HeldFolder]:
-        root = path.get("path") if isinstance(path, dict) and "file" not in path else path
+        root: Any = path.get("path") if isinstance(path, dict) and "file" not in path else path
         with contextlib.suppress(BadPath, TypeError):
             return [held for held in self._offers.current.values() if held.root == full_path(root)]
         return []
