@@ -68,17 +68,18 @@ def test_follow_applies_each_change_that_watch_publishes(peers: Peers, source: P
 
 NAT_PEER_PROGRAM = """
 import sys
-from twisted_p2p import TEST, Network
+from twisted_p2p import Network
 address, role, folder, *join = sys.argv[1:]
-with Network(address, port=5050, config=TEST) as peer:
-    if join:
-        peer.join_network(join[0], 5050)
-    print("joined", flush=True)
-    if role == "share":
-        peer.share(folder)
-    if role == "fetch":
-        print(peer.fetch("project/", folder, newer_than=0), flush=True)
-    sys.stdin.read()
+peer = Network(address)
+peer.start(5050)
+if join:
+    peer.join_network(join[0], 5050)
+print("joined", flush=True)
+if role == "share":
+    peer.share(folder)
+if role == "fetch":
+    print(peer.fetch("project/", folder, newer_than=0), flush=True)
+sys.stdin.read()
 """
 
 

@@ -242,9 +242,13 @@ class AsyncNetwork(NetworkBase):
             lambda report: node_thread.call_async(lambda node: node.who_has(message, timeout_seconds, report)), progress
         )
 
-    async def share(self, file: AnyPath | bytes, name: str | None = None) -> dict[str, Any]:
-        """Offer a file of any size, or bytes, for download by all peers. See `Network.share`."""
-        return await outcome(self.__node_thread().call_async(lambda node: node.share(file, name)))
+    async def share(
+        self, file: AnyPath | bytes, name: str | None = None, *, exclude: Sequence[str] = (), watch: bool = False
+    ) -> dict[str, Any]:
+        """Offer a file of any size, a folder, or bytes, for download by all peers. See `Network.share`."""
+        return await outcome(
+            self.__node_thread().call_async(lambda node: node.share(file, name, exclude=exclude, watch=watch))
+        )
 
     @property
     def shared(self) -> list[dict[str, Any]]:
@@ -255,8 +259,13 @@ class AsyncNetwork(NetworkBase):
         node_thread.call_sync(lambda node: node.shared)
         return node_thread.node.shared_lately
 
+    @property
+    def shared_folders(self) -> list[dict[str, Any]]:
+        """The folders that this peer offers. See `Network.shared_folders`."""
+        return self.__peer.current().node.shared_folders
+
     async def unshare(self, file: Any) -> bool:
-        """Stop offering a shared or fetched file. See `Network.unshare`."""
+        """Stop offering a shared or fetched file or folder. See `Network.unshare`."""
         return await outcome(self.__node_thread().call_sync(lambda node: node.unshare(file)))
 
     async def fetch(
@@ -266,8 +275,12 @@ class AsyncNetwork(NetworkBase):
         timeout: float | None = 60.0,
         progress: Callable[[Progress], object] | None = None,
         overwrite: bool = False,
+        *,
+        delete: bool = False,
+        dry_run: bool = False,
+        newer_than: int | None = None,
     ) -> Any:
-        """Download a file from all peers that have pieces of it. See `Network.fetch`.
+        """Download a file or folder from the peers that have it. See `Network.fetch`.
 
         `progress` may be a coroutine function. If you cancel the call, `NAME.part` stays on disk, so that a later call
         can resume the download.
@@ -275,7 +288,11 @@ class AsyncNetwork(NetworkBase):
         check_progress("fetch", progress, may_wait=True)
         node_thread = self.__node_thread()
         return await follow(
-            lambda report: node_thread.call_async(lambda node: node.fetch(file, path, timeout, report, overwrite)),
+            lambda report: node_thread.call_async(
+                lambda node: node.fetch(
+                    file, path, timeout, report, overwrite, delete=delete, dry_run=dry_run, newer_than=newer_than
+                )
+            ),
             progress,
         )
 

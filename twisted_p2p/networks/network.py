@@ -444,37 +444,53 @@ class Network(NetworkBase):
 
     # --- files
 
-    def share(self, file: AnyPath | bytes, name: str | None = None) -> dict[str, Any]:
-        """Offer a file of any size, or bytes, for download. Broadcast the result so that other peers can `fetch` it.
+    def share(
+        self, file: AnyPath | bytes, name: str | None = None, *, exclude: Sequence[str] = (), watch: bool = False
+    ) -> dict[str, Any]:
+        """Offer a file of any size, a folder, or bytes, for download. Other peers pass the result to `fetch`.
 
             peer.broadcast(peer.share("film.mkv"), topic="films")
 
         The file is not copied. It is served from its path until it changes, including after a restart with the same
         data directory. Bytes are served until this peer stops.
 
+        Sharing a folder publishes its current content as the newest version of its name. To publish changes, call
+        `share` again, or pass `watch`.
+
         Args:
             file: a path, or bytes, of which up to 64 MiB are kept in memory.
-            name: the name that other peers see; defaults to the file's name.
+            name: the name that other peers see; defaults to the name of the file or folder.
+            exclude: for a folder, shell patterns of the paths to leave out, such as "*.tmp" or "/build/".
+            watch: for a folder, keep publishing its changes in the background, until `unshare` is called.
 
         Returns:
-            {"file": the file's id, "size": its size in bytes, "name": its name}, once the file has been hashed.
+            {"file": the file's id, "size": its size in bytes, "name": its name}, once the file has been hashed. For a
+            folder: its id as "folder", "name", "publisher", "version", "signature", the number of "files", their total
+            "size", and, if links or special files were left out, "skipped" with the reason for each path.
 
         Raises:
             FileError: the file cannot be shared; the error message gives the cause.
             NotRunning
         """
-        return outcome(self.__peer.current().call_async(lambda node: node.share(file, name)))
+        return outcome(
+            self.__peer.current().call_async(lambda node: node.share(file, name, exclude=exclude, watch=watch))
+        )
 
     @property
     def shared(self) -> list[dict[str, Any]]:
         """The shared and fetched files that this peer offers, each as the result of `share` plus its local `path`."""
         return outcome(self.__peer.current().call_sync(lambda node: node.shared))
 
+    @property
+    def shared_folders(self) -> list[dict[str, Any]]:
+        """The published and fetched folders that this peer offers, each as from `share`, plus `path` and `watch`."""
+        return self.__peer.current().node.shared_folders
+
     def unshare(self, file: Any) -> bool:
-        """Stop offering a shared or fetched file, and return whether it was offered.
+        """Stop offering a shared or fetched file or folder, and return whether it was offered.
 
         Args:
-            file: the result of `share`, or the file id in it.
+            file: the result of `share`, the id in it, or an entry of `shared_folders`.
         """
         return outcome(self.__peer.current().call_sync(lambda node: node.unshare(file)))
 
@@ -485,34 +501,50 @@ class Network(NetworkBase):
         timeout: float | None = 60.0,
         progress: Callable[[Progress], object] | None = None,
         overwrite: bool = False,
+        *,
+        delete: bool = False,
+        dry_run: bool = False,
+        newer_than: int | None = None,
     ) -> Any:
-        """Download a file from all peers that have pieces of it, verifying each piece. This peer then offers it too.
+        """Download a file or folder from all peers that have it, verifying the content. This peer then offers it too.
 
             peer.fetch(message.value, "film.mkv", progress=print)
 
         The incomplete file is named `NAME.part`. To resume an interrupted download, call `fetch` again.
 
+        For a folder, `path` becomes a copy of it. Only missing content is transferred, and local edits are kept as
+        conflict copies.
+
         Args:
-            file: the result of `share` at another peer, or the file id in it.
+            file: the result of `share` at another peer, or the id in it. For the current version of a folder,
+                "NAME@PUBLISHER", or "NAME/" if only one peer publishes that name.
             path: a new file, or a directory in which the file is saved under its own name, sanitised. With None, the
                 content is returned instead, up to 64 MiB.
             timeout: seconds without any progress after which the download fails; None means no limit.
             progress: called in the calling thread with a `Progress`, a few times per second and at the end.
-            overwrite: replace an existing file.
+            overwrite: replace an existing file. It does not apply to folders.
+            delete: for a folder, delete the unchanged files that an earlier fetch wrote and this version lacks.
+            dry_run: for a folder, report the changes without making them.
+            newer_than: for a folder, first wait, without a timeout, for a version with a higher number than this.
 
         Returns:
-            The path, or the content as bytes.
+            The path, the content as bytes, or for a folder a `FolderResult`.
 
         Raises:
             FileAbsent: the timeout expired, and every live peer denies having the file. This is also a NoAnswer.
             NoAnswer: the timeout expired, and it is unknown whether a live peer can deliver the missing pieces.
+            FolderIncomplete: some files of a folder could not be fetched. This is also a FileError.
             FileError: the file already exists, or cannot be written.
             NotRunning, TypeError, ValueError
         """
         check_progress("fetch", progress)
         node_thread = self.__peer.current()
         return follow(
-            lambda report: node_thread.call_async(lambda node: node.fetch(file, path, timeout, report, overwrite)),
+            lambda report: node_thread.call_async(
+                lambda node: node.fetch(
+                    file, path, timeout, report, overwrite, delete=delete, dry_run=dry_run, newer_than=newer_than
+                )
+            ),
             progress,
         )
 

@@ -21,6 +21,8 @@ from twisted_p2p.nodes.direct import Direct, DirectHandler, DirectMessaging
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.files import FileManager
 from twisted_p2p.nodes.files.serving import FILE, FileServer
+from twisted_p2p.nodes.folders.manager import FolderManager
+from twisted_p2p.nodes.folders.names import FOLDER_TOPIC
 from twisted_p2p.nodes.listeners import MessageDelivery
 from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.nodes.neighbourwait import NeighbourWait
@@ -76,6 +78,8 @@ class NodeComponents:
         self.inquiries = PendingQueries(shell, call)
         self.puller = Puller(shell, self.directs, self.inquiries)
         self.files = FileManager(shell, self.puller, call, self.serving)
+        self.folders = FolderManager(self.files, self.date, settings.data_dir)
+        self.directs.set_internal_handler(FOLDER_TOPIC, self.folders.answer)
         self.dictionaries: DictionaryRegistry | None = None
         neighbours = NeighbourWait(
             shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
@@ -105,6 +109,7 @@ class NodeComponents:
             self.directory.set_own(self.shell.peer, self.shell.address)
             self.readers.open()
             self.files.restore()
+            self.folders.restore()
             self.listening.wake()
 
     def begin(self) -> None:
@@ -124,6 +129,7 @@ class NodeComponents:
         self.async_handlers.end()
         self.stream_server.end()
         self.contacts.end()
+        self.folders.end()
         self.files.end()
         self.puller.stop()
         self.inquiries.stop()
