@@ -60,7 +60,9 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messages import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
+    from twisted_p2p.nodes.replies.client import ReplyStream
     from twisted_p2p.nodes.signatures import verify
+    from twisted_p2p.web.monitorednode import MonitoredNode
 
 __all__ = [
     "LAN",
@@ -96,6 +98,7 @@ __all__ = [
     "Message",
     "MessageReader",
     "MessageTooBig",
+    "MonitoredNode",
     "Network",
     "NoAnswer",
     "Node",
@@ -109,6 +112,7 @@ __all__ = [
     "Progress",
     "Reason",
     "Receipt",
+    "ReplyStream",
     "UnknownMessage",
     "WrongThread",
     "verify",
@@ -142,6 +146,8 @@ _DEFINING_MODULES = {
     "Message": "nodes.messages",
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",
+    "ReplyStream": "nodes.replies.client",
+    "MonitoredNode": "web.monitorednode",
     "verify": "nodes.signatures",
 }
 """The module that defines each public name. Unlisted names are in `errors`."""

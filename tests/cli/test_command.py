@@ -224,6 +224,12 @@ class InspectionCommandTests(CommandCase):
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after", "0", "--topic", "t", "--json")
         self.assertEqual(json.loads(self.printed())["message"], {"n": 1})
 
+    def test_follow_with_several_topics_prints_their_messages_with_the_topic(self) -> None:
+        for topic in ("tx", "other", "block"):
+            self.network.result(self.bob.broadcast(1, topic))
+        self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after=0", "--topic=tx", "--topic=block")
+        self.assertEqual([line.split(" ", 1)[1] for line in self.printed().splitlines()], ["bob #tx 1", "bob #block 1"])
+
     def test_follow_warns_and_repeats_nothing_if_peer_restarts_without_its_log(self) -> None:
         self.network.result(self.bob.broadcast("before"))
         peer = MemoryControlClient(self.network, self.overview)

@@ -35,11 +35,11 @@ class ArgumentTests(SynchronousTestCase):
     def test_repeated_option_with_another_value_is_rejected(self) -> None:
         """No value is dropped. Repeating the same value is harmless."""
         for line in (
-            "follow --topic tx --topic block", "send --to ann --to bob x", "-p 1 status --port 2",
+            "send --topic tx --topic block x", "send --to ann --to bob x", "-p 1 status --port 2",
             "bans --lift a --lift b", "send --timeout 10 --timeout 3", "set a b --value 1 --value 2",
         ):  # fmt: skip
             self.assertIn("is repeated", self.error_of(*line.split()))
-        self.assertEqual(make_parser().parse_args(["follow", "--topic", "tx", "--topic", "tx"]).topic, "tx")
+        self.assertEqual(make_parser().parse_args(["send", "--topic", "tx", "--topic", "tx"]).topic, "tx")
 
     def test_to_is_not_an_abbreviation_of_topic(self) -> None:
         """`p2p share --to bob FILE` does not announce the file to all peers. Other abbreviations work."""

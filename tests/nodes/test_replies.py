@@ -9,6 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.nodes import test_letters
 from twisted_p2p import LAN, AskError, Direct, MessageTooBig, NoAnswer, NotJSON, NotRunning, P2PError
 from twisted_p2p.nodes.messages import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.client import ReplyStream
@@ -214,3 +215,19 @@ class StreamedReplyTests(SynchronousTestCase):
         error = self.assertRaises(AskError, self.network.result, self.bob.ask(self.alice.peer, None))
         self.assertIn("262145 bytes as JSON; the limit is 262144", str(error))
         self.assertEqual(len(self.flushLoggedErrors(MessageTooBig)), 1)
+
+
+class RelayedStreamTests(SynchronousTestCase):
+    """Both peers are behind symmetric NATs."""
+
+    def test_full_pages_arrive_through_a_relay(self) -> None:
+        world = test_letters.RelayedRequestTests()
+        world.setUp()
+        server, caller, _ = world.nat_peers
+        items = [LONGEST, *range(100), LONGEST, LONGEST]
+        server.on_direct(lambda _: iter(items))
+
+        async def collect() -> list[Any]:
+            return [item async for item in caller.ask_stream(server.peer, None)]
+
+        self.assertEqual(world.network.result(collect()), items)

@@ -25,7 +25,7 @@ A peer has three APIs: [`Network`](#network) (blocking), [`AsyncNetwork`](#async
 [`Node`](#node) (Twisted). The methods that they share are documented in full under `Network`.
 """
 GROUPS = {
-    "Peers": ["Network", "AsyncNetwork", "Node", "MessageReader", "HistoryReader"],
+    "Peers": ["Network", "AsyncNetwork", "Node", "MonitoredNode", "MessageReader", "HistoryReader", "ReplyStream"],
     "Shared dictionaries (CRDT)": ["Dictionary", "AsyncDictionary", "NodeDictionary", "Change"],
     "Messages and events": [
         "Message",
@@ -45,7 +45,7 @@ GROUPS = {
     "Errors": [],
 }
 """The public names by section. The errors are collected automatically."""
-NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary")
+NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary", "ReplyStream")
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
 SHARED_BASES = ("NetworkBase", "EventSubscriptions")
 """Base classes without a section of their own. Their members are listed under each class that inherits them."""

@@ -25,6 +25,8 @@ over the Internet, or `TEST` for fast tests on one machine. To override individu
 
     peer = Network(config=attrs.evolve(LAN, retention_age=3600.0))
 
+On the command line, use `--profile` and a [configuration file](../guides/twistd.md#configuration-file).
+
 Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. All
 peers should use the timeouts of the same profile, or those with shorter timeouts will suspect the rest of failing.
 

@@ -40,7 +40,7 @@ class QueryTests(ApiCase):
             ("events?own=maybe", "own is a boolean"),
             ("events?own=", "own is a boolean"),
             ("events?own", "own has no value"),
-            ("events?topic=a&topic=b", "topic is repeated"),
+            ("files?topic=a&topic=b", "topic is repeated"),
             ("events?topics=a", "Did you mean topic?"),
             ("events?Topic=a", "Did you mean topic?"),
             ("events?peer=bob", "no query parameter 'peer'"),

@@ -240,7 +240,9 @@ def make_parser(with_run: bool = False) -> _CommandParser:
             help="seconds to wait for other peers [default: %(default)g]",
         )
     follow = add("follow", subcommands.follow, "print messages and membership changes as they arrive")
-    follow.add_argument("--topic", type=parse_text, help="print only messages on this topic")
+    follow.add_argument(
+        "--topic", action="append", type=parse_text, help="print only messages on this topic; may be repeated"
+    )
     follow.add_argument(
         "--after", type=parse_cursor, metavar="CURSOR", help="start after this cursor; 0 replays all retained messages"
     )

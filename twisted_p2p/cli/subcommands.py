@@ -101,11 +101,11 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
         parameters["progress"] = 1 if "history" in where and screen.bar.is_shown else None
         query = {name: value for name, value in parameters.items() if value is not None}
         try:
-            for line in peer.events(f"/api/events?{urlencode(query)}"):
+            for line in peer.events(f"/api/events?{urlencode(query, doseq=True)}"):
                 is_disconnected = False
                 event = json.loads(line)
                 after = peer.last_event_id or after
-                if options.topic and not options.json:
+                if len({*(options.topic or ())}) == 1 and not options.json:
                     # All messages have this topic, so it is not shown.
                     event.pop("topic", None)
                 if event["event"] == "cursor":

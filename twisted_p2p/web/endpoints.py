@@ -225,13 +225,16 @@ def read_body(request: Request, kind: type[T]) -> T:
 
 def query_parameter(request: Request, name: str) -> str | None:
     """Return the value of a query parameter, or None if it is absent. Raises BadRequest."""
-    values = request.args.get(name.encode())
-    if not values:
-        return None
+    values = query_values(request, name)
     if len({*values}) > 1:
         raise BadRequest(f"The query parameter {name} is repeated with different values: give it once.")
+    return values[0] if values else None
+
+
+def query_values(request: Request, name: str) -> list[str]:
+    """Return all values of a query parameter that may be repeated. Raises BadRequest."""
     try:
-        return str(values[0], "utf-8")
+        return [str(value, "utf-8") for value in request.args.get(name.encode(), ())]
     except UnicodeDecodeError:
         raise BadRequest(f"The query parameter {name} is not valid UTF-8.") from None
 

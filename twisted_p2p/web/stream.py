@@ -13,6 +13,7 @@ from twisted_p2p.core.actions import CURSOR_BITS, Changed, Fork, Gap
 from twisted_p2p.core.queries import log_created_at
 from twisted_p2p.errors import LogDamaged, P2PError
 from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
+from twisted_p2p.nodes.arguments import read_topic_filter
 from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, events_of
@@ -20,7 +21,7 @@ from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 from twisted_p2p.nodes.topics import TopicFilter, matches_topic
-from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_parameter
+from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_parameter, query_values
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.eventwriter import EventWriter
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -60,7 +61,7 @@ def serve_events(overview: NodeOverview, request: Request) -> Any:
         raise BadRequest(
             "The query parameter after must be the id or cursor of the last processed event (digits only)."
         )
-    topic, own = query_parameter(request, "topic"), query_flag(request, "own")
+    topic, own = read_topic_filter(query_values(request, "topic") or None), query_flag(request, "own")
     events = EventStream(overview, request, position, topic, own, most)
     if position is None and last is not None:
         events.begin_at_newest(last)
