@@ -76,7 +76,7 @@ def test_example_converges_across_joins_kills_and_archive_recovery(peers: Peers)
         each.end_input()
         assert each.wait_end() == 0, each.output
         assert "Traceback" not in each.stderr, each.output
-    heir, _ = start_chain_peer(peers, "heir", "three", "0", f"127.0.0.1:{port}", blocks=r"[1-9]\d*")
+    start_chain_peer(peers, "heir", "three", "0", f"127.0.0.1:{port}", blocks=r"[1-9]\d*")
     wait_chain(peers, "three", sent=sent)
 
 
