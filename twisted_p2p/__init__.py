@@ -57,11 +57,13 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
     from twisted_p2p.nodes.direct import Direct
     from twisted_p2p.nodes.files.progress import FileAbsent, Progress
+    from twisted_p2p.nodes.folders.incomplete import FolderIncomplete
     from twisted_p2p.nodes.messages import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
     from twisted_p2p.nodes.replies.client import ReplyStream
     from twisted_p2p.nodes.signatures import verify
+    from twisted_p2p.store.folders.changes import FolderResult
     from twisted_p2p.web.monitorednode import MonitoredNode
 
 __all__ = [
@@ -85,6 +87,8 @@ __all__ = [
     "Direct",
     "FileAbsent",
     "FileError",
+    "FolderIncomplete",
+    "FolderResult",
     "Fork",
     "Gap",
     "History",
@@ -143,6 +147,8 @@ _DEFINING_MODULES = {
     "Direct": "nodes.direct",
     "FileAbsent": "nodes.files.progress",
     "Progress": "nodes.files.progress",
+    "FolderIncomplete": "nodes.folders.incomplete",
+    "FolderResult": "store.folders.changes",
     "Message": "nodes.messages",
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",

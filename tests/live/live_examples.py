@@ -137,37 +137,25 @@ def test_chat_example_prints_usage_without_arguments(peers: Peers) -> None:
     assert "python docs/examples/chat.py PORT HOST:PORT" in chat.stderr
 
 
-def test_files_example_syncs_folders_recursively_and_rejects_unsafe_paths(peers: Peers, tmp_path: Path) -> None:
-    """It overwrites nothing, and writes neither outside its folder nor into hidden folders."""
-    folders = [tmp_path / "first", tmp_path / "second"]
-    for folder in folders:
-        (folder / "summer").mkdir(parents=True)
-        (folder / ".git").mkdir()
-        (folder / "summer" / f"{folder.name}.jpg").write_text("a photo")
-        (folder / ".git" / "config").write_text("mine")
-        (folder / f"{folder.name}.txt").write_text(folder.name)
-        (folder / "same.txt").write_text(f"of {folder.name}")
-    first = example(peers, "files", str(folders[0]), name="first")
-    address = first.wait_for(lambda: re.search(r"127\.0\.0\.1:\d+", first.stdout), "its address")[0]
-    second = example(peers, "files", str(folders[1]), address, name="second")
-    for process, folder, other in ((first, *folders), (second, *folders[::-1])):
-        process.wait_output(f"Fetched {folder / other.name}.txt\n")
-        process.wait_output(f"{folder / 'same.txt'} already exists")
-        assert (folder / f"{other.name}.txt").read_text() == other.name
-        assert (folder / "same.txt").read_text() == f"of {folder.name}"
-        process.wait_output(f"Fetched {folder / 'summer' / other.name}.jpg\n")
-    with Network(network="files") as attacker:
-        attacker.join_network(address)
-        for folder in ("..", ".git", str(tmp_path), "summer/../../x"):
-            attacker.broadcast({**attacker.share(b"bad", "bad"), "folder": folder}, topic="files")
-        for value in (5, "x", None, {"folder": 5}):
-            attacker.broadcast(value, topic="files")
-        attacker.broadcast({**attacker.share(b"good", "good"), "folder": "a/b"}, topic="files")
-        for process, folder in zip((first, second), folders, strict=True):
-            process.wait_output(f"Fetched {folder / 'a' / 'b' / 'good'}\n")
-            process.wait_for(lambda p=process: p.stdout.count("Not fetched:") == 8, "all other offers to be refused")
-    assert not [*tmp_path.rglob("bad*")]
-    for process in (first, second):
+def test_files_example_delivers_edits_and_deletions_and_keeps_a_local_edit(peers: Peers, tmp_path: Path) -> None:
+    source, copy = tmp_path / "source", tmp_path / "copy"
+    (source / "summer").mkdir(parents=True)
+    (source / "summer" / "photo.jpg").write_text("a photo")
+    (source / ".notes").write_text("draft")
+    publisher = example(peers, "files", str(source), name="publisher")
+    address = publisher.wait_for(lambda: re.search(r"127\.0\.0\.1:\d+", publisher.stdout), "its address")[0]
+    receiver = example(peers, "files", str(copy), address, name="receiver")
+    receiver.wait_output("Updated: 2 written, 0 unchanged\n")
+    assert (copy / "summer" / "photo.jpg").read_text() == "a photo"
+    (copy / ".notes").write_text("mine")
+    (tmp_path / "new").write_text("corrected")
+    (tmp_path / "new").replace(source / ".notes")
+    receiver.wait_output("Kept your edit of .notes as .notes.conflict-1.\n")
+    (source / "summer" / "photo.jpg").unlink()
+    receiver.wait_output("1 deleted\n")
+    assert [(copy / name).read_text() for name in (".notes", ".notes.conflict-1")] == ["corrected", "mine"]
+    assert not (copy / "summer" / "photo.jpg").exists()
+    for process in (receiver, publisher):
         process.stop(signal.SIGINT)
 
 

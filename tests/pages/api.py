@@ -32,6 +32,7 @@ GROUPS = {
         "Receipt",
         "Direct",
         "Progress",
+        "FolderResult",
         "HistoryProgress",
         "Gap",
         "Changed",

@@ -250,21 +250,33 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         "--history", choices=["all"], help="replay the network's entire history (requires an archive peer)"
     )
     follow.add_argument("--own", action="store_true", help="include this peer's own messages")
-    share = add("share", files.share, "share files with all peers, or list the shared files")
-    share.add_argument("file", nargs="*", metavar="FILE", help="the files to share")
+    share = add("share", files.share, "share files or folders with all peers, or list what is shared")
+    share.add_argument("file", nargs="*", metavar="FILE", help="the files or folders to share")
+    share.add_argument("--watch", action="store_true", help="make the peer publish each later change to the folder")
+    share.add_argument(
+        "--exclude",
+        action="append",
+        default=[],
+        type=parse_text,
+        metavar="PATTERN",
+        help="leave out the folder's paths that match, such as '*.tmp' or /build/; may be repeated",
+    )
+    share.add_argument(
+        "--name", type=parse_text, help="the name under which to publish the folder [default: its own name]"
+    )
     share.add_argument("--topic", type=parse_text, help="announce the files in a broadcast on this topic")
     share.add_argument(
         "--wait-all", action="store_true", help="report each finished download; exit when every peer has the files"
     )
-    unshare = add("unshare", files.unshare, "stop sharing a file")
+    unshare = add("unshare", files.unshare, "stop sharing a file or folder")
     unshare.add_argument("file", type=require_value, metavar="FILE", help="the file's path, name or id prefix")
-    fetch = add("fetch", files.fetch, "download a file from the peers that have pieces of it")
+    fetch = add("fetch", files.fetch, "download a file or folder from the peers that have it")
     fetch.add_argument(
         "file",
         nargs="?",
         type=require_value,
         metavar="FILE",
-        help="the file's id, its name, or its JSON announcement",
+        help="the id, name or JSON announcement of the file or folder",
     )
     fetch.add_argument(
         "path", nargs="?", metavar="PATH", help="the destination file or folder [default: the current folder]"
@@ -274,6 +286,13 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         type=parse_text,
         help="download the newest version of each file shared on this topic; give only PATH, a folder",
     )
+    fetch.add_argument("--follow", action="store_true", help="keep running, and fetch each new version of the folder")
+    fetch.add_argument(
+        "--delete",
+        action="store_true",
+        help="delete the unchanged files that an earlier fetch wrote and the folder no longer has",
+    )
+    fetch.add_argument("--dry-run", action="store_true", help="list the changes to the folder without making them")
     fetch.add_argument("--overwrite", action="store_true", help="replace an existing file")
     fetch.add_argument(
         "--timeout",
