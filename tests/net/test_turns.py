@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from tests.net.memory import ServiceCase, encoded
-from twisted_p2p.core.actions import Deliver
+from twisted_p2p.core.actions import Actions, Deliver
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ApplicationEvent
 
 
@@ -27,6 +28,22 @@ class TurnRunnerTests(ServiceCase):
             first = min(call.getTime() for call in self.net.reactor.getDelayedCalls())
             wakes = [service.core.next_wake for service in (self.one, self.two)]
             self.assertLessEqual(first, min(wake for wake in wakes if wake is not None) + 1e-6)
+
+    def test_turns_do_not_postpone_a_timer_that_was_overdue_when_it_was_set(self) -> None:
+        """Otherwise a sender that runs a turn in each reactor iteration starves all timers of the core."""
+        self.join()
+        reactor = self.net.reactor
+
+        def slow_turn(core: PeerCore, now: float) -> Actions:
+            core.turn.timers.after(0.0, lambda: None)
+            reactor.rightNow += 0.001
+            return ()
+
+        self.one._turns.run(slow_turn)
+        due = min(call.getTime() for call in reactor.getDelayedCalls())
+        reactor.rightNow += 0.001
+        self.one.broadcast([encoded("a")])
+        self.assertEqual(min(call.getTime() for call in reactor.getDelayedCalls()), due)
 
     def test_broadcasts_from_a_callback_run_in_order_after_the_current_turn(self) -> None:
         self.join()

@@ -57,7 +57,7 @@ class TurnRunner:
         self._is_busy = self._has_ended = False
         self._timer: IDelayedCall | None = None
         self._timer_due = 0.0
-        """The monotonic time for which `_timer` is set."""
+        """The deadline for which `_timer` was set, even if overdue: a reset in each turn would starve the timer."""
 
     def run(self, call: CoreCall, is_awaited: bool = False) -> None:
         """Run the call as a turn. A reentrant call is queued until the current turn has finished.
@@ -131,12 +131,11 @@ class TurnRunner:
         wake = None if self._has_ended or self.failure is not None else self.core.next_wake
         if wake is None or (self._timer is not None and self._timer_due <= wake):
             return
-        now = self._time.seconds()
-        self._timer_due = max(now, wake)
+        self._timer_due, delay = wake, max(0.0, wake - self._time.seconds())
         if self._timer is None:
-            self._timer = self._time.timers.callLater(self._timer_due - now, self._wake)
+            self._timer = self._time.timers.callLater(delay, self._wake)
         else:
-            self._timer.reset(self._timer_due - now)
+            self._timer.reset(delay)
 
     def _wake(self) -> None:
         self._timer = None
