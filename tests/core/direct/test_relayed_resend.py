@@ -7,7 +7,7 @@ import base64
 from tests.core.direct.test_relayed import sealed
 from tests.core.direct.test_requestclient import RequestClientCase, rpc_puppet
 from tests.core.natpuppet import NATPuppet
-from tests.core.puppet import NETWORK, OWN
+from tests.core.puppet import NETWORK, OWN, Line
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason, RequestFault
 from twisted_p2p.core.wire import Answer, Ask, Letter, Returned
@@ -73,3 +73,34 @@ class RelayedResendTests(RequestClientCase):
     def test_request_sent_once_that_the_new_run_refuses_is_refused(self) -> None:
         self.refuse_as_restarted()
         self.assertEqual(self.faults(), [RequestFault.REFUSED])
+
+    def return_a_second_request(self) -> None:
+        """Make the relay return a message, after it has delivered the first request."""
+        self.ask(timeout=None, peer=self.carol.peer)
+        self.line.send(Returned(self.carol.peer))
+
+    def connect_directly(self, life: int) -> Line:
+        line = self.stage.connect(self.carol)
+        line.shake_hands(life=life)
+        return line
+
+    def test_request_is_not_resent_directly_to_a_new_run_after_a_relay_returns_a_message(self) -> None:
+        self.return_a_second_request()
+        self.assertEqual(self.asks(self.connect_directly(life=2)), [])
+        self.assertEqual(self.faults(), [RequestFault.LOST] * 2)
+
+    def test_request_is_marked_as_resent_on_a_direct_link_after_a_relay_returns_a_message(self) -> None:
+        """Without the mark, a recipient that has dropped its cached response handles the request again."""
+        self.return_a_second_request()
+        self.assertEqual([ask.again for ask in self.asks(self.connect_directly(life=1))], [True, True])
+
+    def test_requests_are_lost_if_the_last_relay_returns_one_of_several(self) -> None:
+        """The relay does not identify the returned message, so each request may have arrived."""
+        self.return_a_second_request()
+        self.stage.pass_time(0.1)
+        self.assertEqual(self.faults(), [RequestFault.LOST] * 2)
+
+    def test_peer_is_away_if_the_last_relay_returns_the_only_request(self) -> None:
+        self.line.send(Returned(self.carol.peer))
+        self.stage.pass_time(0.1)
+        self.assertEqual(self.faults(), [RequestFault.AWAY])

@@ -55,8 +55,9 @@ class OutgoingRequest:
         key: The application's id for the request.
         answer: Whether the application expects a response rather than an acknowledgement.
         number: The request number on the wire, once it has been sent.
-        tries: The number of links on which it has been sent.
+        tries: The number of links on which it has been sent, excluding those whose relay returned a message.
         writes: The number of times that it has been sent, including periodic resends.
+        returned: The number of those writes that a relay has returned as undeliverable.
         incarnation: An incarnation of the peer's run that may have received the request.
         resend_at: When to resend the request, if it is relayed.
         pause: The current seconds between resends. The delay doubles each time.
@@ -69,6 +70,7 @@ class OutgoingRequest:
     number: int = 0
     tries: int = 0
     writes: int = 0
+    returned: int = 0
     incarnation: int = 0
     pause: float = 0.0
     resend_at: float = 0.0
@@ -175,7 +177,7 @@ class RequestClient:
             # Relayed resends keep this incarnation, so that a restarted peer refuses them.
             request.incarnation = self.events.relayed_incarnation(link)
         request.pause, request.resend_at = _RESEND_DELAY, self.turn.now + _RESEND_DELAY
-        self._write(link, request, again=request.tries > 1)
+        self._write(link, request, again=request.writes > 0)
 
     def _write(self, link: Link, request: OutgoingRequest, again: bool) -> None:
         request.writes += 1
@@ -199,7 +201,7 @@ class RequestClient:
         for request in [*channel.open.values()]:
             # A restarted peer would pass the request to its application again. On a relayed link the peer decides,
             # because a peer behind NAT also raises its incarnation whenever it changes a relay.
-            if link.id >= 0 and request.tries and _incarnation_on(link) > request.incarnation:
+            if link.id >= 0 and request.writes and _incarnation_on(link) > request.incarnation:
                 self._close(request)
                 self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST, why=_MAY_HAVE_RESTARTED))
             else:
@@ -348,6 +350,8 @@ class RequestClient:
         channel.failed_relays.add(relay)
         for request in channel.open.values():
             request.tries -= 1
+            # The relay does not identify the returned message. Of several requests, each may have arrived.
+            request.returned += len(channel.open) == 1
         self.on_link_lost(relayed_link, Reason.DONE)
 
     def on_link_lost(self, link: Link, reason: Reason) -> None:
@@ -379,7 +383,7 @@ class RequestClient:
         """Fail all requests to a peer. A request that was sent on an earlier link may have arrived."""
         for request in (*channel.open.values(), *channel.waiting):
             self._close(request)
-            is_lost = fault is RequestFault.AWAY and request.tries > 0
+            is_lost = fault is RequestFault.AWAY and request.writes > request.returned
             self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST if is_lost else fault, why=why))
         self._close_channel(channel)
 
