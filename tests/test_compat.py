@@ -9,12 +9,15 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 import twisted_p2p
 from tests.systems import is_importable_here
 from twisted_p2p import compat
+from twisted_p2p.net.clocks import PeerClock
 
 PUBLIC = {
     "aio": "AsyncNetwork",
@@ -77,6 +80,27 @@ class CompatibilityTests(SynchronousTestCase):
     def test_old_module_path_runs_with_python_m(self) -> None:
         command = [sys.executable, "-m", "twisted_p2p.bans", "--help"]
         self.assertIn(b"--lift", subprocess.run(command, check=True, capture_output=True).stdout)
+
+    def test_package_can_be_imported_again_in_one_process(self) -> None:
+        """Notebooks reload modules, and some test runners remove them from `sys.modules`."""
+        script = """
+import importlib, sys, twisted_p2p
+importlib.reload(twisted_p2p.compat)
+importlib.reload(twisted_p2p)
+import twisted_p2p.core.timers
+for name in [name for name in sys.modules if name.startswith("twisted_p2p")]:
+    del sys.modules[name]
+from twisted_p2p.core.direct import throttle
+assert importlib.reload(throttle).LetterThrottle is throttle.RelayedMessageThrottle
+"""
+        done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=False)
+        self.assertEqual((done.returncode, done.stderr[-200:]), (0, b""))
+
+    def test_patching_an_old_member_name_of_an_instance_patches_and_restores_the_current_one(self) -> None:
+        clock = PeerClock(Clock())
+        with mock.patch.object(clock, "was_set", lambda now: 7.0), mock.patch.object(clock, "ahead", 3.0):
+            self.assertEqual((clock.detect_step(0.0), clock.wall_offset), (7.0, 3.0))
+        self.assertEqual((clock.detect_step(0.0), clock.wall_offset), (0.0, 0.0))
 
     def test_all_modules_import_with_warnings_as_errors(self) -> None:
         names = [

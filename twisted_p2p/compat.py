@@ -21,7 +21,8 @@ _PREFIX = "twisted_p2p."
 
 def install() -> None:
     """Add the import hook. It must come first, or Python would load a second copy of a module in a moved package."""
-    sys.meta_path.insert(0, _Finder)
+    # After a reload, the earlier hook and this one would call each other endlessly.
+    sys.meta_path[:] = [_Finder, *(each for each in sys.meta_path if getattr(each, "__module__", "") != __name__)]
     _add_aliases(sys.modules[_PREFIX + "supported"])  # the only module that is imported before this one
 
 
@@ -117,6 +118,9 @@ class _MemberAlias:
 
     def __set__(self, instance: object, value: object) -> None:
         setattr(instance, self._name, value)
+
+    def __delete__(self, instance: object) -> None:
+        delattr(instance, self._name)
 
 
 MOVED_MODULES: dict[str, str] = {
