@@ -81,6 +81,22 @@ class BackpressureTests(ThrottleCase):
         stage, line = self.befriend(bytes_burst=size - 1, bytes_rate=10.0)
         self.check_pause(stage, line, lines, 0.1)
 
+    def test_single_bundles_are_charged_in_batches_that_lose_no_line(self) -> None:
+        """A batch is a thousandth of the burst size: 3 lines."""
+        stage, line = self.befriend(lines_burst=3_000, lines_rate=1.0)
+        line.send_lines(*[ALICE.bundle(1)] * 2_998)
+        for seq in (2, 3, 4, 5, 6, 7):
+            line.send_lines(ALICE.bundle(seq))
+        self.assertEqual([round(pause.seconds) for pause in stage.pauses], [1, 4])
+
+    def test_single_bundles_are_charged_in_batches_that_lose_no_byte(self) -> None:
+        size = len(ALICE.bundle(1, "x"))
+        stage, line = self.befriend(bytes_burst=2_000 * size, bytes_rate=float(size))
+        line.send_lines(*[ALICE.bundle(1, "x")] * 2_000)
+        for seq in (2, 3, 4, 5):
+            line.send_lines(ALICE.bundle(seq, "x"))
+        self.assertEqual([round(pause.seconds) for pause in stage.pauses], [2, 4])
+
     def test_control_line_limit_pauses_reading_and_excludes_bundles(self) -> None:
         stage, line = self.befriend(control_burst=10, control_rate=5.0)
         line.send_lines(*(ALICE.bundle(seq) for seq in range(1, 50)))
