@@ -26,7 +26,7 @@ BATCHES = attrs.evolve(PIECES, name="batches", width=4)
 
 
 @attrs.define(eq=False)
-class _Batch:
+class _FileBatch:
     """Files that are requested together.
 
     Attributes:
@@ -57,12 +57,12 @@ class BatchPull:
     connect: Callable[[str, int], PartReader]
     store: Callable[[list[int], Bytes], Awaitable[list[int]]]
     on_stored: Callable[[int, str], object]
-    _batches: dict[_Batch, None] = attrs.field(factory=dict)
+    _batches: dict[_FileBatch, None] = attrs.field(factory=dict)
     _size: int = 0
 
     def add(self, indexes: list[int], lacking: frozenset[str] = frozenset()) -> None:
         """Queue files, given the ascending indexes of their entries."""
-        self._batches.update({_Batch(batch, lacking): None for batch in split_into_batches(self.entries, indexes)})
+        self._batches.update({_FileBatch(batch, lacking): None for batch in split_into_batches(self.entries, indexes)})
         self._size += sum(self.entries[index].size for index in indexes)
 
     @property
@@ -116,7 +116,7 @@ class BatchPull:
             self.on_stored(size, source.peer)
         return True
 
-    def _choose(self, peer: str) -> _Batch | None:
+    def _choose(self, peer: str) -> _FileBatch | None:
         """Return a batch that no holder is working on, or that is overdue at other holders."""
         overdue = self.clock.seconds() - SLOW_PIECE_TIMEOUT
         for batch in self._batches:
