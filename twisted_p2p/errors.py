@@ -32,7 +32,7 @@ class CannotListen(P2PError):
 
 
 class JoinError(P2PError):
-    __doc__ = "Joining the network timed out. Check that the genesis node is running at that address."
+    __doc__ = "Joining the network timed out. Check that a peer is running at that address."
 
 
 class NotCaughtUp(P2PError, TimeoutError):
@@ -103,9 +103,7 @@ class NoAnswer(P2PError, TimeoutError):
 
 
 class AskError(P2PError):
-    __doc__ = (
-        "The peer could not answer the request. Raise this in a request handler to send an error message to the caller."
-    )
+    __doc__ = "The remote peer could not handle the request."
 
 
 class FileError(P2PError):

@@ -9,6 +9,7 @@ from unicodedata import combining, east_asian_width
 from twisted_p2p.nodes.eventlines import TerminalColours, text_of
 from twisted_p2p.nodes.peernames import short_name
 from twisted_p2p.nodes.usertext import (
+    behind_text,
     count,
     is_local,
     names_text,
@@ -85,7 +86,7 @@ def headline(status: Mapping[str, Any], others: int) -> str:
         return f"{name} is in the network {network}, but is not connected to any peer."
     if not others:
         return f"{name} is alone in the network {network}."
-    behind = f"is {status['behind']} messages behind" if status["behind"] else "is up to date"
+    behind = f"is {behind_text(status['behind'])}" if status["behind"] else "is up to date"
     return f"{name} is in the network {network} with {count(others, 'other peer')}, and {behind}."
 
 
@@ -150,7 +151,7 @@ def state_text(peer: Mapping[str, Any]) -> str:
     words += ["archive"] if "archive" in peer["about"].get("roles", "").split(",") else []
     words += [] if peer["reachable"] else ["behind NAT"]
     if peer.get("behind"):
-        words.append(f"{peer['behind']} messages behind")
+        words.append(behind_text(peer["behind"]))
     words += [sanitise_text(code) for code in peer.get("warnings", ()) if code not in ("behind", "unreachable")]
     return ", ".join(words)
 

@@ -193,6 +193,11 @@ _MAX_NAMES = 10
 """The maximum number of peers that a sentence names. The rest are only counted."""
 
 
+def behind_text(bundles: int) -> str:
+    """Describe a backlog of missing bundles. Each bundle holds one or more messages."""
+    return f"at least {count(bundles, 'message')} behind"
+
+
 def size_text(count: float) -> str:
     """Format a number of bytes, such as "31 MB"."""
     for unit, size in _UNITS:

@@ -44,7 +44,8 @@ def archive(words: Sequence[str]) -> int:
     hold_signals()
     options = ArchiveOptions()
     options.longdesc = (
-        "Run a peer that stores every message of its network in a database, exactly once and permanently."
+        "Run a peer that stores every message of its network in a database, exactly once and permanently. Unlike "
+        "p2p run, it has one default data directory per network, whatever its port, and does not accept --ephemeral."
     )
     addresses, others = _split_database(words)
     options.has_database = bool(addresses)

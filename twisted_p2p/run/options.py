@@ -67,8 +67,8 @@ class Options(usage.Options):
         "none, it creates the network. Each line of standard input is broadcast to all other peers."
     )
     optFlags = [
-        ["genesis", "g", "Start a network without looking for other peers."],
-        ["lan", None, "Accept connections from the local network, not only from this machine."],
+        ["genesis", "g", "Create (bootstrap) a network without looking for other peers."],
+        ["lan", None, "Listen on the local network, not only on this machine, and discover peers there."],
         ["trust-lan", None, "With --lan and no network key: also accept unknown peers on the current LAN from now on."],
         [
             "plaintext",
@@ -114,7 +114,7 @@ class Options(usage.Options):
             "synchronous",
             None,
             "normal",
-            "When to fsync the log: full, normal or off. See docs/internals/storage.md.",
+            "When to fsync the log: full, normal or off. Only full loses nothing in a power failure.",
         ],
         [
             "retention",
@@ -132,8 +132,8 @@ class Options(usage.Options):
             "history",
             None,
             None,
-            "Earlier messages to fetch on first joining: an age (90s, 5m, 1h, 2d), a count (1000), or all. [default: "
-            "none]",
+            "Earlier messages to fetch on first joining: an age (90s, 5m, 1h, 2d), a number of bundles (1000), or all. "
+            "[default: none]",
         ],
         [
             "network-key-file",

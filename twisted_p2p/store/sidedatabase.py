@@ -113,7 +113,7 @@ class SideDatabase:
             else:
                 move_database(path, self._salvaging)
         except OSError as error:
-            raise DataDirError(f"{path} is damaged, and can't be renamed ({error}). Check its disk.") from error
+            raise DataDirError(f"{path} is damaged, and cannot be renamed ({error}). Check its disk.") from error
         self.losses += 1
 
     def _open(self) -> sqlite3.Connection:

@@ -132,7 +132,7 @@ class ArchiveBackfill:
                 is_there = is_there or bool(found)
             if not is_there:
                 # Otherwise an invented inventory could prolong the comparison forever.
-                raise BadReply("none of the bundles that its inventory lists")
+                raise BadReply("it sent none of the bundles that its inventory lists")
         return count
 
 

@@ -89,7 +89,7 @@ class ArchiveClient:
         # An empty page must be the last, or an archive could send empty pages forever.
         is_end = answer.last >= answer.total
         if answer.last < after or (bundles and answer.last == after) or not (bundles or is_end):
-            raise BadReply("a page that does not advance")
+            raise BadReply("invalid page: it does not advance past the previous page")
         return bundles, answer
 
     async def part(self, source: Source, ranges: Sequence[BundleRange]) -> tuple[list[SignedBundle], list[BundleRange]]:
@@ -112,7 +112,7 @@ class ArchiveClient:
         left = list(asked[answer.last :])
         # The page may include bundles of the first unfinished range, but of no later range.
         if not are_within(positions, asked[: answer.last + 1]) or (left and not positions):
-            raise BadReply("other bundles than the requested ones")
+            raise BadReply("invalid page: it does not contain the requested bundles")
         if left and positions[-1] >= left[0][:3]:
             left[0] = left[0]._replace(first=positions[-1][2] + 1)
         return bundles, [each for each in left if each.size > 0] + rest
@@ -165,7 +165,7 @@ class ArchiveClient:
                 if more.size != answer.size:
                     return None
                 if not data:
-                    raise ValueError("a truncated page")
+                    raise ValueError("invalid page: it is truncated")
                 packed += data
             bundles: list[SignedBundle] = await run_in_steps(self.node.shell.clock, self._verify(unpack(bytes(packed))))
         except (BadFrame, ValueError) as error:
@@ -181,7 +181,7 @@ class ArchiveClient:
             frame = decode_bundle(line)
             data = bundle_bytes(core.network, *frame.stream, frame.seq, frame.messages)
             if not verifier_of(core).verify(frame.origin, data, frame.sig):
-                raise ValueError("a bad signature")
+                raise ValueError("invalid page: a bundle has an invalid signature")
             found.append((line, Bundle(frame.origin, frame.epoch, frame.seq, frame.messages, replayed=True)))
             if number % _STEP == 0:
                 yield

@@ -279,14 +279,14 @@ class HistoryReader:
     async def _page(self, source: Source) -> tuple[list[SignedBundle], PageBlock]:
         bundles, answer = await self._archives.asker.page(source, self._after.get(source.peer, 0))
         if len(self._have) > STREAMS_MAX:
-            raise BadReply(f"more than {STREAMS_MAX:,} streams")
+            raise BadReply(f"it has sent more than {STREAMS_MAX:,} streams")
         # A second archive repeats what the first has delivered, but each bundle only once.
         repeats_max = self._delivered_count + min(self._gap_bundles, LATE_BUNDLES_MAX)
         if self._repeated[source.peer] + self._count_repeated(bundles) > repeats_max:
             # Its database may have been replaced, so a later attempt starts at its first page.
             del self._repeated[source.peer]
             self._after.pop(source.peer, None)
-            raise BadReply("pages that repeat the same bundles")
+            raise BadReply("its pages repeat the same bundles")
         source.progress(size_of(bundles))
         return bundles, answer
 

@@ -103,7 +103,7 @@ def unpack(packed: bytes) -> list[bytes]:
     """Return the lines of a compressed page. Raises BadReply if the page is invalid or too long."""
     data = decompress(packed, PACKED_MAX)
     if data.count(b"\n") >= LINES_MAX:
-        raise BadReply("a page with too many lines")
+        raise BadReply(f"invalid page: it has more than {LINES_MAX:,} lines")
     return data.split(b"\n") if data else []
 
 
@@ -113,9 +113,9 @@ def read_block(value: Any) -> tuple[PageBlock, bytes]:
         answer = msgspec.convert(value, PageBlock)
         data = base64.b64decode(answer.data, validate=True)
     except (msgspec.ValidationError, binascii.Error) as error:
-        raise ValueError(f"an invalid page: {error}") from None
+        raise ValueError(f"invalid page: {error}") from None
     if answer.size > PACKED_MAX:
-        raise ValueError("a page that is too long")
+        raise ValueError(f"invalid page: it has more than {PACKED_MAX:,} bytes")
     return answer, data
 
 
@@ -124,11 +124,11 @@ def read_inventory(value: Any, behind: BundlePosition) -> list[BundleRange]:
     try:
         held = [BundleRange(*each) for each in msgspec.convert(value, InventoryReply).held]
     except msgspec.ValidationError as error:
-        raise ValueError(f"an invalid inventory: {error}") from None
+        raise ValueError(f"invalid inventory: {error}") from None
     end = behind
     for each in held:
         if not end < each[:3] <= (each.origin, each.epoch, each.last):
-            raise ValueError("ranges that are out of order")
+            raise ValueError("invalid inventory: its ranges are out of order")
         end = each.origin, each.epoch, each.last
     return held
 

@@ -90,4 +90,4 @@ def _credential_copy(passfile: str | None) -> Iterator[str | None]:
             copy.flush()
             yield copy.name
     except OSError as error:
-        raise psycopg.OperationalError(f"can't copy the credential {passfile}: {error}") from error
+        raise psycopg.OperationalError(f"cannot copy the credential {passfile}: {error}") from error

@@ -213,7 +213,7 @@ class ReplicaPersistence:
             return
         if not self._is_failing:
             self.log.error(
-                "The dictionary {name} can't be loaded or stored: {error} Retrying every {seconds:g} s.",
+                "The dictionary {name} cannot be loaded or stored: {error} Retrying every {seconds:g} s.",
                 name=self._name,
                 error=error,
                 seconds=RETRY_INTERVAL,

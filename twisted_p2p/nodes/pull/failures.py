@@ -10,7 +10,7 @@ class SourceError(P2PError):
 
 
 class Unavailable(SourceError):
-    __doc__ = "The peer can't deliver the data at the moment."
+    __doc__ = "The peer cannot deliver the data at the moment."
 
 
 class Busy(Unavailable):

@@ -104,7 +104,7 @@ class Source:
         """
         if self._fruitless >= self.fruitless_max:
             self._fruitless = 0
-            raise BadReply(f"{self.fruitless_max:,} consecutive replies without new data")
+            raise BadReply(f"it sent {self.fruitless_max:,} consecutive replies without new data")
         while True:
             try:
                 data = await self._request(request, max_bytes)
@@ -188,7 +188,7 @@ class Source:
         except PeerAway:
             raise Unreachable("unreachable") from None
         except LogError:
-            raise Unavailable("not asked, because the local log can't be written") from None
+            raise Unavailable("no request was sent, because the local log cannot be written") from None
         finally:
             context.budget.release(slot)
         context.sources.on_reply(job.feature, self.peer, len(data), context.clock.seconds() - began)

@@ -178,6 +178,8 @@ def first_detection(seed: int, quick: bool, progress: Progress) -> ResultTable:
         (
             "Killed: the operating system closes the connections, so the neighbours suspect the peer at once. Stopped:"
             " connections are accepted, but nothing is answered. Unplugged: no packet arrives in either direction.",
+            "Last directory: the time until every peer has recorded the failure. The last two columns are the "
+            "frames that an idle member sends per period, here and in the paper.",
             "Neighbours suspect a peer whose reply to a ping is late, which they notice one period after the ping. "
             "The remaining time is the wait for the first ping. The paper's 1.58 = e/(e - 1) also includes such a "
             "wait.",
@@ -341,7 +343,8 @@ def false_positives(seed: int, quick: bool, progress: Progress) -> ResultTable:
     return ResultTable(
         "false_positives",
         f"False positives while {paused} of {peers} members pause repeatedly for {lasting:g} s",
-        "Lifeguard (arXiv 1707.00788), section V: all false positives, those at healthy members 1.89 %",
+        "Lifeguard (arXiv 1707.00788), section V. In the paper, Lifeguard reduces all false positives to 1.53 % of "
+        "SWIM's, and those at healthy members to 1.89 %.",
         (
             "paused members are",
             "for s",
@@ -360,6 +363,8 @@ def false_positives(seed: int, quick: bool, progress: Progress) -> ResultTable:
             "The paper varies the number of paused members, the pause length and the interval between pauses. Here a "
             "tenth of the members take long pauses, because pauses of up to 8 s cause no false positives, with or "
             "without local health.",
+            "The first three columns give the kind of pause, its length, and the interval between pauses. % of "
+            "without: the false positives as a percentage of those without local health.",
             "Without local health, timeouts never grow, and a peer counts attempts during which it was itself "
             "stopped. In both cases, deadlines are extended by the time for which a peer was stopped.",
             "A peer that is back for only 1 ms is declared failed once, because it has no time to refute this.",
@@ -404,7 +409,8 @@ def losses(seed: int, quick: bool, progress: Progress) -> ResultTable:
     return ResultTable(
         "losses",
         "Live members declared failed under packet loss",
-        "SWIM (DSN 2002), figure 4: 17 processes keep a group of 12 with its suspicions, of 4 without",
+        "SWIM (DSN 2002), figure 4. Of the paper's 17 processes, 12 stay in the group with the suspicion "
+        "mechanism, and 4 without it.",
         (
             "peers",
             "loss, %",
@@ -418,6 +424,7 @@ def losses(seed: int, quick: bool, progress: Progress) -> ResultTable:
         ),
         rows,
         (
+            "The column s is the duration of the run. Links given up for silence: links closed by a ping timeout.",
             "These peers use TCP, which retransmits lost packets after 0.2 s, 0.4 s and so on, or after 1 s, 2 s and "
             "so on while connecting. The paper's peers use datagrams.",
         ),

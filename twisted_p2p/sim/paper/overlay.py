@@ -77,6 +77,8 @@ def properties(network: PaperNetwork) -> ResultTable:
         rows,
         (
             "In the paper, almost all peers have 5 neighbours.",
+            "The last two rows are the payload frames received per flood, and the number expected: twice the number "
+            "of links, minus the number of peers other than the origin.",
             "In a flood, a peer sends the message on all its links, except the one on which it arrived first.",
         ),
     )

@@ -52,7 +52,7 @@ def counts(network: PaperNetwork, progress: Callable[[str], None]) -> list[Resul
         ResultTable(
             "plumtree_counts",
             f"Frames received for one broadcast, {size:,} peers",
-            f"{SOURCE}, table 1; the paper's at 10,000 peers, cycle 100",
+            f"{SOURCE}, table 1. The paper's figures are for 10,000 peers, in cycle 100.",
             ("", "paper: payload", "paper: control", "ours: payload", "ours: control", "ours: RMR"),
             rows,
             (

@@ -11,7 +11,15 @@ from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.snapshot import PeerSnapshot
 from twisted_p2p.nodes.peernames import short_name
-from twisted_p2p.nodes.usertext import explain_join_failure, is_local, names_text, sanitise_text, size_text, span_text
+from twisted_p2p.nodes.usertext import (
+    behind_text,
+    explain_join_failure,
+    is_local,
+    names_text,
+    sanitise_text,
+    size_text,
+    span_text,
+)
 from twisted_p2p.system import machine
 from twisted_p2p.web.monitor.vitals import PeerVitals
 
@@ -166,7 +174,7 @@ class HealthMonitor:
         if state.behind:
             yield (
                 "behind",
-                f"This peer is {state.behind} messages behind other peers.",
+                f"This peer is {behind_text(state.behind)} other peers.",
                 "It should catch up automatically. If it does not, this machine or its network is too slow.",
             )
         lost = self._seconds_since("gap")
