@@ -31,6 +31,11 @@ class StatusFormatTests(SynchronousTestCase):
         lines = status_lines(STATUS | more, TerminalColours(False))
         return [line.partition("  ")[2].strip() for line in lines if line.startswith("relay")]
 
+    def test_missing_bundles_are_reported_as_a_minimum_number_of_messages(self) -> None:
+        for behind, expected in ((1, "at least 1 message behind."), (3, "at least 3 messages behind.")):
+            headline, *_ = status_lines(STATUS | {"behind": behind}, TerminalColours(False))
+            self.assertEqual(headline, f"server is in the network p2p with 2 other peers, and is {expected}")
+
     def test_relay_line_shows_traffic_and_limit_only_for_a_reachable_peer(self) -> None:
         carried = {"relays": 2, "relayed": 31_000_000, "relay_rate": 4_000_000}
         self.assertEqual(self.relay(**carried), ["31 MB relayed for peers behind NAT, 2 circuits open, limit 4 MB/s"])

@@ -64,7 +64,7 @@ def settings() -> Iterator[Settings]:
 
 def value(number: float) -> str:
     """Format a number with thousands separators and without trailing zeros."""
-    return f"{number:,}" if isinstance(number, int) or number >= 1000 else f"{number:g}"
+    return f"{number:,}".removesuffix(".0")
 
 
 def values(profile: Config, names: list[str]) -> str:

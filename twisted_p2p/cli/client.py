@@ -268,7 +268,8 @@ def find_peer(data_dir: str | None, port: int | None) -> ControlClient:
     if port and _is_port_in_use(port):
         raise PeerUnavailable(
             f"The program on port {port} is not accepting your commands. It may still be starting. Commands need a "
-            "peer that you started with p2p run, p2p archive, twistd or the Python class Network with a data_dir."
+            "peer that you started with p2p run, p2p archive or twistd p2p. In a Python program, they need a Network "
+            "with a data_dir, or a MonitoredNode."
         )
     if port:
         raise PeerUnavailable(f"None of your peers is running on port {port}. Start one: p2p run --port {port}")

@@ -139,7 +139,8 @@ def churn(network: PaperNetwork, progress: Callable[[str], None]) -> ResultTable
     return ResultTable(
         "plumtree_churn",
         f"The tree during churn, {len(network.world.running):,} peers",
-        f"ours (the paper's overlay is static); each second, {100 * CHURN:g} % of the peers fail and as many join",
+        f"our own experiment; the paper's overlay is static. Each second, {100 * CHURN:g} % of the peers fail and as "
+        "many join.",
         ("many senders", "ours"),
         rows,
         (f"Measured in the second half of {CHURN_SECONDS} s. Peers that have not joined yet count as not reached.",),
