@@ -31,10 +31,8 @@ LITERALS = {
     "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
     # Errors that the core sends itself.
     "core/direct/requestserver.py": ['"It has answered, but the answer is lost."'],
-    "core/direct/relayed.py": [
-        '"It does not admit this peer."',
-        '"It was restarted before this arrived. Try again in a moment."',
-    ],
+    "core/direct/relayed.py": ['"It does not admit this peer."'],
+    "core/direct/requestclient.py": ['"It was restarted before this arrived. Try again in a moment."'],
     # Keys in a peer's signed record.
     "core/directory/reachability.py": ['"p2p-doors"', '"p2p-at"'],
     # Inputs of hashes, signatures and derived secrets.
