@@ -48,7 +48,7 @@ GROUPS = {
 """The public names by section. The errors are collected automatically."""
 NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary", "ReplyStream")
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
-SHARED_BASES = ("NetworkBase", "EventSubscriptions")
+SHARED_BASES = ("NetworkBase", "EventSubscriptions", "_ThreadedDictionary")
 """Base classes without a section of their own. Their members are listed under each class that inherits them."""
 LOW_LEVEL = {
     "Node": (
@@ -139,8 +139,8 @@ def described(name: str, thing: Any) -> Iterator[str]:
             yield from described_member(name, member, vars(thing)[member])
     for base in (base for base in thing.__mro__ if base.__name__ in SHARED_BASES):
         for member, function in vars(base).items():
-            if not member.startswith("_"):
-                yield from described_member(name, member, function, is_brief=name != "Network")
+            if not member.startswith("_") and member not in vars(thing):
+                yield from described_member(name, member, function, is_brief=name not in ("Network", "Dictionary"))
     if low_level:
         yield f"### Low-level `{name}` API\n"
         yield "The other APIs and the `p2p` command are built on these members. Most applications do not need them.\n"
@@ -152,14 +152,15 @@ def described_member(name: str, member: str, function: Any, is_brief: bool = Fal
     """Yield the documentation of a method or property of the class `name`.
 
     Args:
-        is_brief: give only the first paragraph, and link to the rest under `Network`.
+        is_brief: give only the first paragraph, and link to the rest under the blocking class.
     """
     if isinstance(function, staticmethod):
         function = function.__func__
     description = text(function)
     summary, has_more, _ = description.partition("\n\n")
     if is_brief and has_more:
-        description = f"{summary} See [`Network.{member}`](#network{member})."
+        main = "Dictionary" if name == "AsyncDictionary" else "Network"
+        description = f"{summary} See [`{main}.{member}`](#{main.lower()}{member})."
     if isinstance(function, property):
         yield f"#### `{name}.{member}`\n\n{description}\n"
     elif inspect.isfunction(function) and function.__doc__:

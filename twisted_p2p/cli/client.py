@@ -274,8 +274,8 @@ def find_peer(data_dir: str | None, port: int | None) -> ControlClient:
     if port:
         raise PeerUnavailable(f"None of your peers is running on port {port}. Start one: p2p run --port {port}")
     raise PeerUnavailable(
-        "No peer is running on this machine. Start one: p2p run (A peer in a Python program is found only if it has "
-        "a data_dir.)"
+        "No peer is running on this machine. Start one with p2p run. A Network in a Python program is found only if "
+        "it has a data_dir."
     )
 
 

@@ -410,8 +410,8 @@ class Network(NetworkBase):
         """Send a request to all peers, and return their `on_direct` responses as {peer id: response} (scatter-gather).
 
         The call waits until all peers have responded, or for `timeout` seconds (at most 60). A peer is missing from the
-        result if it did not respond in time, has no handler for this topic, or its handler failed. The request may have
-        up to 16 KiB, and each response 4 KiB.
+        result if it did not respond in time, if it has no handler for this topic, or if its handler failed. The request
+        is limited to 16 KiB, and each response to 4 KiB.
 
         Calls are rate-limited to a burst of ten, and then one per second; further calls are queued. If a request is
         still queued at its timeout, it is not sent, and the result is empty.

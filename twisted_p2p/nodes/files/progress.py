@@ -20,7 +20,7 @@ limit exists because Unicode normalisation can take quadratic time.
 
 
 class FileAbsent(NoAnswer):
-    __doc__ = "Every live peer has denied having the file. A plain NoAnswer means that this is unknown."
+    __doc__ = "The download timed out, and every live peer reports that it does not have the file."
 
 
 class Progress(msgspec.Struct, frozen=True):
