@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import sys
 import threading
 from collections.abc import AsyncIterator, Iterator
 from itertools import count
 
 import pytest
 
-from tests.live.processes import TIMEOUT, wait_until
+from tests.live.processes import ROOT, TIMEOUT, Peers, wait_until
 from twisted_p2p import AskError, AsyncNetwork, Direct, Network, P2PError
 
 
@@ -90,3 +92,11 @@ def test_async_generator_runs_in_the_loop_and_a_cancelled_wait_closes_it() -> No
                     await anext(stream)
 
     asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+
+
+def test_program_in_the_guide_prints_the_documented_sum(peers: Peers) -> None:
+    page = (ROOT / "docs" / "guides" / "streaming.md").read_text(encoding="utf-8")
+    (program,) = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    process = peers.process(sys.executable, "-c", program)
+    assert process.wait_end() == 0, process.output
+    assert process.stdout == program.rpartition("# ")[2]

@@ -63,6 +63,11 @@ class ConfigFileTests(SynchronousTestCase):
         self.assertEqual(options.protocol, attrs.evolve(WAN, retention_age=60, retention_bytes=1 << 20))
         self.assertEqual(self.read("").protocol, LAN)
 
+    def test_file_in_the_guide_is_valid(self) -> None:
+        page = (Path(__file__).parents[2] / "docs" / "guides" / "twistd.md").read_text(encoding="utf-8")
+        options = self.read(page.partition("```toml")[2].partition("```")[0])
+        self.assertEqual((options["port"], options.protocol.retention_age), (5050, 604_800))
+
     def test_bom_crlf_and_utf16_are_accepted(self) -> None:
         text = '# peer\r\nnetwork = "a"\r\n'
         for data in (codecs.BOM_UTF8 + text.encode(), text.encode("utf-16")):
