@@ -7,6 +7,7 @@ import tempfile
 from collections.abc import Generator
 
 import pytest
+from hypothesis import settings
 
 from tests import scale
 from tests.seeding.hooks import is_seeded
@@ -14,7 +15,7 @@ from tests.seeding.seed import reproduction_hint
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--full", action="store_true", help="run network and fault tests at full size")
+    parser.addoption("--full", action="store_true", help="run network, fault and property tests at full size")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -24,6 +25,8 @@ def pytest_configure(config: pytest.Config) -> None:
     a temporary bytecode cache, which is removed after the run.
     """
     scale.is_full = bool(config.getoption("full"))
+    if scale.is_full:
+        settings.load_profile("twisted_p2p-full")
     if os.environ.pop("PYTHONDONTWRITEBYTECODE", "") and "PYTHONPYCACHEPREFIX" not in os.environ:
         folder = tempfile.TemporaryDirectory(prefix="bytecode-")
         os.environ["PYTHONPYCACHEPREFIX"] = folder.name

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import gc
+import sys
 from typing import Any
 
 from hypothesis import HealthCheck, settings
@@ -15,7 +17,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.seeding.seed import SEED, reproduction_hint
 from tests.seeding.sources import seeded
 
+QUICK_EXAMPLES, FULL_EXAMPLES = 25, 100
+"""The default number of examples of a Hypothesis property, without and with pytest's --full."""
+
 _run_unseeded = SynchronousTestCase.run
+_frozen_modules = 0
 
 
 def install() -> None:
@@ -24,8 +30,14 @@ def install() -> None:
     # A slow machine must not fail a property. The example database would replay the failures of earlier runs, and
     # `derandomize`, which Hypothesis turns on in CI, would ignore our seed.
     settings.register_profile(
-        "twisted_p2p", deadline=None, suppress_health_check=[HealthCheck.too_slow], database=None, derandomize=False
+        "twisted_p2p",
+        deadline=None,
+        suppress_health_check=[HealthCheck.too_slow],
+        database=None,
+        derandomize=False,
+        max_examples=QUICK_EXAMPLES,
     )
+    settings.register_profile("twisted_p2p-full", settings.get_profile("twisted_p2p"), max_examples=FULL_EXAMPLES)
     settings.load_profile("twisted_p2p")
     # Hypothesis also draws literals from all imported project modules, so a test run alone would get other examples
     # than in the whole suite. No setting disables this; `_local_constants` stays empty if the scan never runs.
@@ -41,11 +53,21 @@ def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
     if not is_seeded(type(test)):
         _run_unseeded(test, result)
         return
+    _freeze_imports()
     # pytest needs the original exception to show its traceback, so conftest.py adds the hint there.
     if IReporter.providedBy(result) and not type(result).__module__.startswith("_pytest."):
         result = HintingReporter(result)
     with seeded(f"{SEED} {test.id()}"):
         _run_unseeded(test, result)
+
+
+def _freeze_imports() -> None:
+    """Exempt newly imported modules from garbage collection, which would otherwise take half a second per run."""
+    global _frozen_modules
+    if len(sys.modules) != _frozen_modules:
+        _frozen_modules = len(sys.modules)
+        gc.collect()
+        gc.freeze()
 
 
 class HintingReporter(proxyForInterface(IReporter)):
