@@ -209,7 +209,7 @@ class ServiceClockStepTests(SynchronousTestCase):
     def test_ban_issued_with_a_wrong_clock_keeps_its_duration_after_the_correction(self) -> None:
         self.net.ahead = 2 * DAY
         self.net.run(2)
-        self.one.core.penalties._ban("192.0.2.1", Reason.FLOODING)
+        self.one.core.penalties.ban("192.0.2.1", Reason.FLOODING.value)
         self.one.run(lambda core, now: core.wake(now))
         self.net.ahead = 0.0
         self.net.run(2)
