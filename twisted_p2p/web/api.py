@@ -18,6 +18,7 @@ from twisted_p2p.web.monitor.doctor import run_checks
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.parameters import check_request
 from twisted_p2p.web.receipts import follow_receipt
+from twisted_p2p.web.sharedfolders import folder_routes
 from twisted_p2p.web.stream import serve_events
 
 
@@ -43,7 +44,7 @@ def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Reso
         "questions": ApiEndpoint({"POST": lambda request: ask(overview, read_body(request, QuestionRequestBody))}),
         "doctor": ApiEndpoint({"GET": lambda request: run_checks(overview.findings)}),
         **dictionary_routes(overview.node),
-        **({} if owner is None else {**owner.routes(), **file_routes(overview.node)}),
+        **({} if owner is None else {**owner.routes(), **file_routes(overview.node), **folder_routes(overview.node)}),
     }
     for name, answer in endpoints.items():
         answer.check = partial(check_request, name)
