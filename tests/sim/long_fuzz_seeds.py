@@ -93,3 +93,7 @@ class SeedTests(SynchronousTestCase):
     def test_waves_on_slow_links(self) -> None:
         """Waves stop circulating, so they do not use up the rate limit of later requests."""
         self.check(20001067)
+
+    def test_messages_expire_before_a_new_genesis_has_a_neighbour(self) -> None:
+        """The guarantee exempts these messages, and the checker demands all later ones."""
+        self.check(34000210)
