@@ -145,13 +145,14 @@ MOVED_MODULES: dict[str, str] = {
     "core.antientropy": "core.broadcast.antientropy",
     "core.arrivals": "core.links.inboundlimits",
     "core.belonging": "core.joinstate",
-    "core.broadcast.bringers": "core.broadcast.sources",
+    "core.broadcast.bringers": "core.broadcast.deliveringlinks",
     "core.broadcast.bundleevents": "core.broadcast.events",
     "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
     "core.broadcast.early": "core.broadcast.reorderbuffer",
     "core.broadcast.lateness": "core.broadcast.grafttimeout",
     "core.broadcast.sent": "core.broadcast.sentindex",
     "core.broadcast.serving": "core.broadcast.graftserver",
+    "core.broadcast.sources": "core.broadcast.deliveringlinks",
     "core.broadcast.speakers": "core.broadcast.streamlimits",
     "core.buckets": "core.tokenbuckets",
     "core.catchup": "core.broadcast.catchup",
@@ -163,12 +164,13 @@ MOVED_MODULES: dict[str, str] = {
     "core.direct.asking": "core.direct.requestclient",
     "core.direct.letters": "core.direct.relayed",
     "core.direct.outlets": "core.direct.sendqueues",
+    "core.directory.draw": "core.directory.samplingset",
     "core.directory.facts": "core.directory.metadata",
     "core.directory.introduction": "core.directory.ownmetadata",
     "core.directory.rations": "core.directory.ratelimits",
     "core.directory.standing": "core.directory.reachability",
     "core.directory.whereabouts": "core.directory.livepeers",
-    "core.draw": "core.directory.draw",
+    "core.draw": "core.directory.samplingset",
     "core.early": "core.broadcast.reorderbuffer",
     "core.files.swarm": "core.files.pieceselector",
     "core.flood": "core.overlay.flood",
@@ -195,7 +197,7 @@ MOVED_MODULES: dict[str, str] = {
     "core.promises": "core.broadcast.promises",
     "core.ranges": "core.directory.ranges",
     "core.routes": "core.dispatch",
-    "core.runs": "store.log.runs",
+    "core.runs": "store.log.gapranges",
     "core.serving": "core.broadcast.graftserver",
     "core.shares": "store.log.quotas",
     "core.shuffle": "core.overlay.shuffle",
@@ -221,6 +223,7 @@ MOVED_MODULES: dict[str, str] = {
     "net.buffer": "net.buffersize",
     "net.children": "net.afterfork",
     "net.kept": "net.storage",
+    "net.lans": "net.lanidentity",
     "net.misses": "net.dialerrors",
     "net.nearby": "net.landiscovery",
     "net.pieces": "net.piecelinks",
@@ -228,10 +231,12 @@ MOVED_MODULES: dict[str, str] = {
     "net.recovery": "net.logrecovery",
     "net.refusals": "net.refusallog",
     "net.retries": "net.retrylog",
+    "net.routers": "net.gateway",
     "net.stranger": "net.wrongprotocol",
     "net.surroundings": "net.discovery",
     "networkkeys": "store.networkkeys",
-    "networks.commands": "networks.control",
+    "networks.commands": "networks.controlsocket",
+    "networks.control": "networks.controlsocket",
     "networks.ending": "networks.exithooks",
     "networks.reading": "networks.iterators",
     "node": "nodes.node",
@@ -239,6 +244,7 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.archive.census": "nodes.archive.peertable",
     "nodes.archive.mending": "nodes.archive.backfill",
     "nodes.archive.newcomer": "nodes.archive.historyreader",
+    "nodes.archive.sheet": "nodes.archive.spreadsheetview",
     "nodes.dictionary.answering": "nodes.dictionary.server",
     "nodes.dictionary.comparing": "nodes.dictionary.rounds",
     "nodes.dictionary.following": "nodes.dictionary.logfollower",
@@ -254,7 +260,9 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.names": "nodes.peernames",
     "nodes.outline": "nodes.topology",
     "nodes.parts": "nodes.components",
+    "nodes.pull.run": "nodes.pull.sourcerunner",
     "nodes.search": "nodes.bootstrap",
+    "nodes.summaries": "nodes.summaryrequests",
     "nodes.wording": "nodes.usertext",
     "nodethread": "networks.nodethread",
     "operate": "web",
@@ -298,10 +306,18 @@ MOVED_MODULES: dict[str, str] = {
     "publishing": "networks.publishing",
     "reader": "nodes.reader",
     "run.athome": "run.natstatus",
+    "run.greetings": "run.startupmessages",
     "run.pasting": "run.invitationinput",
     "shell": "core.shell",
     "signals": "run.signals",
+    "sim.answers": "sim.resultchecks",
+    "sim.backlog": "sim.cpubacklog",
+    "sim.contract": "sim.deliverychecks",
+    "sim.cores": "sim.corechecks",
     "sim.homes": "sim.natscenarios",
+    "sim.plan": "sim.faultplan",
+    "sim.process": "sim.nodeshell",
+    "sim.streams": "sim.streamindex",
     "sim.swarm": "sim.sybil",
     "standardlog": "networks.standardlog",
     "stdin": "run.stdin",
@@ -318,11 +334,15 @@ MOVED_MODULES: dict[str, str] = {
     "store.keptsalvage": "store.dbsalvage",
     "store.life": "store.log.cleanshutdown",
     "store.log.clearing": "store.log.compaction",
+    "store.log.forgotten": "store.log.streampurge",
     "store.log.holdings": "store.log.summary",
+    "store.log.jumps": "store.log.numberjumps",
     "store.log.late": "store.log.unindexed",
     "store.log.life": "store.log.cleanshutdown",
     "store.log.mending": "store.log.repair",
     "store.log.newest": "store.log.linecache",
+    "store.log.reserve": "store.log.diskreserve",
+    "store.log.runs": "store.log.gapranges",
     "store.log.said": "store.log.uncommitted",
     "store.log.shares": "store.log.quotas",
     "store.log.streamlog": "store.log.memorylog",
@@ -333,7 +353,7 @@ MOVED_MODULES: dict[str, str] = {
     "store.offers": "store.sharedfiles",
     "store.parts": "store.partfiles",
     "store.privacy": "store.permissions",
-    "store.runs": "store.log.runs",
+    "store.runs": "store.log.gapranges",
     "store.salvage": "store.log.salvage",
     "store.shares": "store.log.quotas",
     "store.sqlitelog": "store.log.sqlitelog",
@@ -345,8 +365,10 @@ MOVED_MODULES: dict[str, str] = {
     "textinput": "store.textinput",
     "waiters": "nodes.waiters",
     "web.answers": "web.endpoints",
+    "web.folder": "web.userpages",
     "web.monitor.figures": "web.monitor.timeseries",
     "web.monitor.letterbox": "web.monitor.inbox",
+    "web.newest": "web.recentmessages",
     "web.owner": "web.admin",
     "web.reports": "web.taskevents",
     "web.running": "web.registry",
@@ -405,6 +427,10 @@ RENAMED: dict[str, str] = {
         "CatchUp.arrived_early=on_out_of_order Lateness=GraftTimeout"
     ),
     "core.broadcast.deliveredpolls": "DeliveredQuestions=DeliveredPolls",
+    "core.broadcast.deliveringlinks": (
+        "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
+        "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
+    ),
     "core.broadcast.events": (
         "BundleEvents.log_loaded=on_log_loaded BundleEvents.published=on_published BundleEvents.accepted=on_accepted "
         "BundleEvents.arrived_early=on_out_of_order BundleEvents.came_again=on_duplicate "
@@ -456,10 +482,6 @@ RENAMED: dict[str, str] = {
     ),
     "core.broadcast.reorderbuffer": "Held=BufferedBundle Early=ReorderBuffer",
     "core.broadcast.sentindex": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
-    "core.broadcast.sources": (
-        "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
-        "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
-    ),
     "core.broadcast.streamlimits": "NewStreamLimit.displaced=evicted_epoch NewStreamLimit.begins=on_stream_started",
     "core.broadcast.tree": (
         "Tree=BroadcastTree BroadcastTree.spread=push BroadcastTree.accepted=on_accepted "
@@ -747,6 +769,10 @@ RENAMED: dict[str, str] = {
         "PeerDiscovery.be_at=set_hosts PeerDiscovery.look_around=discover PeerDiscovery.leave=stop "
         "PeerDiscovery.forsake=close_after_fork"
     ),
+    "net.gateway": (
+        "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway "
+        "address_towards=net.interfaces:source_address"
+    ),
     "net.landiscovery": (
         "PAUSE=POLL_INTERVAL TIMES=MAX_POLLS AGAIN=RESEND_AT_POLL MOST=MAX_REPLIES LONGEST=MAX_DATAGRAM_BYTES "
         "proof=discovery_mac read=parse_datagram Nearby=LanDiscovery LanDiscovery.be_at=set_hosts"
@@ -785,8 +811,8 @@ RENAMED: dict[str, str] = {
         "NEWS_PORT=ANNOUNCEMENT_PORT SOON=MAX_RENEWAL_DELAY NONCE=NONCE_BYTES TRIES=ATTEMPT_TIMEOUTS "
         "AGAIN=RETRY_INTERVAL SHORTEST=MIN_RENEWAL_INTERVAL NotMapped=PortMappingError Silent=RouterTimeout "
         "Mapped=PortMapping OldRouter=PcpUnsupported Asker=PortMappingClient News=AnnouncementListener "
-        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram find_router=net.routers:find_router "
-        "router_in=net.routers:parse_linux_gateway router_said=net.routers:parse_bsd_gateway"
+        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram find_router=net.gateway:find_router "
+        "router_in=net.gateway:parse_linux_gateway router_said=net.gateway:parse_bsd_gateway"
     ),
     "net.refusallog": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
     "net.relay": (
@@ -799,10 +825,6 @@ RENAMED: dict[str, str] = {
     "net.resolver": "AT_ONCE=MAX_CONCURRENT_LOOKUPS PATIENCE=LOOKUP_TIMEOUT",
     "net.retrylog": (
         "FIRST=UNTHROTTLED_FAILURES PERIOD=REPEAT_INTERVAL RetryLog.failed=on_failure RetryLog.joined=on_joined"
-    ),
-    "net.routers": (
-        "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway "
-        "address_towards=net.interfaces:source_address"
     ),
     "net.service": (
         "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS MEMORY_COUNT=net.storage:MAX_MEMORY_BUNDLES "
@@ -826,7 +848,7 @@ RENAMED: dict[str, str] = {
         "AGAIN=REPEAT_INTERVAL what_it_spoke=detect_protocol StrangerLog=WrongProtocolLog WrongProtocolLog.met=record"
     ),
     "networks.awaiting": "Begun=PendingCall",
-    "networks.control": "take_commands=open_control_socket",
+    "networks.controlsocket": "take_commands=open_control_socket",
     "networks.dictionaries": "Face=DictionaryT",
     "networks.exithooks": "at_end=call_at_exit",
     "networks.interruptible": "SLICE=SIGNAL_CHECK_INTERVAL",
@@ -1009,8 +1031,8 @@ RENAMED: dict[str, str] = {
     "nodes.pull.health": "Running=RunningJob Problem=JobProblem",
     "nodes.pull.job": "Job=PullJob",
     "nodes.pull.race": "Race=SourceRace",
-    "nodes.pull.run": "Run=JobRunner",
     "nodes.pull.source": "Context=PullContext",
+    "nodes.pull.sourcerunner": "Run=JobRunner",
     "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
     "nodes.topology": (
         "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source "
@@ -1078,12 +1100,16 @@ RENAMED: dict[str, str] = {
         "JOURNAL_LEAST=MIN_JOURNAL_BYTES JOURNAL_PART=JOURNAL_DIVISOR STEPS=MIGRATIONS is_lost=is_index_unusable "
         "ours=log_errors wait_for_disk=set_synchronous state=read_state"
     ),
+    "store.log.diskreserve": "Reserve=DiskReserve STEP=GROWTH_BYTES",
     "store.log.droppedranges": "pass_front=trim_front is_any=has_ranges",
     "store.log.expiry": (
         "Expiry=RetentionEnforcer RetentionEnforcer.has_runs=has_dropped_ranges SLICE=MAX_DROPS_PER_TURN "
         "SLICE_BYTES=MAX_DROP_BYTES_PER_TURN"
     ),
-    "store.log.forgotten": "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN",
+    "store.log.gapranges": (
+        "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
+        "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
+    ),
     "store.log.index": "some_peers=read_recent_peers",
     "store.log.linecache": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
     "store.log.memorylog": "ROOM=EVICTION_DIVISOR",
@@ -1099,11 +1125,6 @@ RENAMED: dict[str, str] = {
     ),
     "store.log.repair": "note_lost=record_lost_range drop_strays=drop_orphan_entries mend_end=truncate_lost_tail",
     "store.log.replay": "take_over=replay_segments",
-    "store.log.reserve": "Reserve=DiskReserve STEP=GROWTH_BYTES",
-    "store.log.runs": (
-        "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
-        "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
-    ),
     "store.log.salvage": "Stretch=NumberRange is_whole=is_line_intact",
     "store.log.segments": (
         "Segments=SegmentFiles SEGMENT=MAX_SEGMENT_BYTES FILES=SEGMENTS_PER_LOG place_of=make_location "
@@ -1111,7 +1132,10 @@ RENAMED: dict[str, str] = {
         "SegmentFiles.go_on_at=resume_at"
     ),
     "store.log.sqlitelog": (
-        "SPARE_AN_HOUR=EXPIRY_SLACK_PER_HOUR SLICE_BYTES=store.log.forgotten:MAX_DROP_BYTES_PER_TURN"
+        "SPARE_AN_HOUR=EXPIRY_SLACK_PER_HOUR SLICE_BYTES=store.log.streampurge:MAX_DROP_BYTES_PER_TURN"
+    ),
+    "store.log.streampurge": (
+        "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN"
     ),
     "store.log.summary": (
         "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
@@ -1176,7 +1200,6 @@ RENAMED: dict[str, str] = {
     "web.files": (
         "Shared=ShareRequestBody Fetched=FetchRequestBody heard_of=find_known_files announced=find_announced_files"
     ),
-    "web.folder": "OWN=USER_PAGES_PATH OwnFolder=UserPagesFolder",
     "web.guard": (
         "HEADERS=SECURITY_HEADERS Refusal=HttpRefusal Guard=HttpGuard Guarded=GuardedResource "
         "Preflight=PreflightResource Refused=RefusalResource HttpGuard.judge=check HttpGuard.permits=allows_origin"
@@ -1212,18 +1235,19 @@ RENAMED: dict[str, str] = {
         "PeerVitals.heard=receive_rate PeerVitals.said=send_rate PeerVitals.look=measure "
         "PeerVitals.ahead=clock_offset PeerVitals.facts=to_json"
     ),
-    "web.newest": "LOOK=INITIAL_WINDOW LOOK_MAX=MAX_WINDOW",
     "web.page": (
         "CONNECTIONS_MAX=web.connections:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
         "File=StaticFile WebPage.key=token_fragment Bounded=HttpConnectionLimiter"
     ),
     "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
+    "web.recentmessages": "LOOK=INITIAL_WINDOW LOOK_MAX=MAX_WINDOW",
     "web.registry": (
         "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
         "made_at=entry_created_at is_left_over=is_stale_entry"
     ),
     "web.stream": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
     "web.taskevents": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
+    "web.userpages": "OWN=USER_PAGES_PATH OwnFolder=UserPagesFolder",
 }
 """Current module path -> the renamed names of that module, separated by spaces.
 

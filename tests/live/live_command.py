@@ -17,8 +17,8 @@ import pytest
 
 from tests.live.processes import ROOT, TIMEOUT, Peers, Process, python_environment
 from twisted_p2p.cli.client import ControlClient, PeerUnavailable, find_peer
-from twisted_p2p.run.greetings import greeting
 from twisted_p2p.run.options import Options
+from twisted_p2p.run.startupmessages import greeting
 from twisted_p2p.store.datadir import DataDir, folder_name
 from twisted_p2p.web.registry import socket_address
 

@@ -17,6 +17,7 @@ from twisted.internet.testing import EventLoggingObserver
 from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.net.gateway import parse_bsd_gateway, parse_linux_gateway
 from twisted_p2p.net.portmap import (
     ANNOUNCEMENT_PORT,
     ATTEMPT_TIMEOUTS,
@@ -34,7 +35,6 @@ from twisted_p2p.net.portmap import (
     read_pmp,
     read_pmp_address,
 )
-from twisted_p2p.net.routers import parse_bsd_gateway, parse_linux_gateway
 
 OWN, PUBLIC, ROUTER = "192.168.7.2", "203.0.113.7", ("192.168.7.1", PORT)
 NONCE = b"n" * 12

@@ -13,12 +13,12 @@ from tests.scale import sized
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN, TEST
 from twisted_p2p.sim.checks import settles
-from twisted_p2p.sim.cores import directories_equal
+from twisted_p2p.sim.corechecks import directories_equal
 from twisted_p2p.sim.paper import detection
 from twisted_p2p.sim.paper.detection import DetectionWorld, PauseSchedule
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import broadcast_from, build
-from twisted_p2p.sim.streams import delivered
+from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.world import World
 
 

@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from tests.sim.test_fuzz import BrokenCoreCase, command
 from twisted_p2p.sim import fuzz
+from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, describe
 from twisted_p2p.sim.faults import FAULTS
-from twisted_p2p.sim.plan import FaultPlan, FaultStep, describe
 
 SEEDS = sized(10, 100)
 """The number of seeds to run here. Use `python -m twisted_p2p.sim fuzz --seeds 2000` for more."""

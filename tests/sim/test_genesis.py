@@ -12,7 +12,7 @@ from tests.scale import sized
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import broadcast_from, build
-from twisted_p2p.sim.streams import delivered
+from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.world import World
 
 SEEDS = sized(10, 200)

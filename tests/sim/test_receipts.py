@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import RELEASES
 from tests.released.peers import add_released, released
 from twisted_p2p.core.actions import Receipt, WriteLines
-from twisted_p2p.sim import answers, streams
+from twisted_p2p.sim import resultchecks, streamindex
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -73,7 +73,7 @@ class FaultCase(ReceiptCase):
         self.talk(*self.peers[:2], seconds=4)
 
     def assertHold(self) -> None:
-        self.assertEqual(answers.receipts_accurate(self.world, self.world.honest), [])
+        self.assertEqual(resultchecks.receipts_accurate(self.world, self.world.honest), [])
 
 
 class FaultTests(FaultCase):
@@ -123,4 +123,4 @@ class ReleasedTests(ReceiptCase):
             self.assertEqual(str(receipt), "7 of 15 have it, 8 silent" if is_first else "15 of 15 have it")
             for peer in old:
                 self.assertEqual(peer.core.turn.counts["unknown_title"], 0)
-                self.assertIn(peers[0].sent[-1][1], streams.delivered(peer)[peers[0].stream])
+                self.assertIn(peers[0].sent[-1][1], streamindex.delivered(peer)[peers[0].stream])

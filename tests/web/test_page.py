@@ -19,8 +19,8 @@ from tests.web.test_api import ApiCase
 from twisted_p2p.errors import AccessError, CannotListen
 from twisted_p2p.store.permissions import permission_advice
 from twisted_p2p.system import machine
-from twisted_p2p.web import newest
 from twisted_p2p.web import page as web
+from twisted_p2p.web import recentmessages
 from twisted_p2p.web.connections import CONNECTIONS_MAX
 from twisted_p2p.web.page import WebPage, read_token
 
@@ -56,7 +56,7 @@ class PageRouteTests(ApiCase):
 
     def test_last_counts_only_messages_that_match_the_filter(self) -> None:
         """Other topics, own messages and dictionary updates do not count."""
-        self.patch(newest, "INITIAL_WINDOW", 3)
+        self.patch(recentmessages, "INITIAL_WINDOW", 3)
         prices = self.ann.dictionary("prices")
         for value in range(5):
             self.network.result(self.bob.broadcast([value, value + 0.5], "readings"))
@@ -78,8 +78,8 @@ class PageRouteTests(ApiCase):
             self.assertEqual([event["message"] for event in streamed if event["event"] == "message"], messages, query)
 
     def test_last_omits_messages_beyond_the_search_window(self) -> None:
-        self.patch(newest, "INITIAL_WINDOW", 3)
-        self.patch(newest, "MAX_WINDOW", 10)
+        self.patch(recentmessages, "INITIAL_WINDOW", 3)
+        self.patch(recentmessages, "MAX_WINDOW", 10)
         for value in range(30):
             self.network.result(self.bob.broadcast(value, "buttons" if value else "readings"))
             self.network.advance(0.1)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.addressgroups import parse_ip_address
-from twisted_p2p.net.lans import Lan
+from twisted_p2p.net.lanidentity import Lan
 from twisted_p2p.store.networkstate import NetworkStateFile
 
 CACHE_SECONDS = 5.0

@@ -21,7 +21,7 @@ from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.reader import LogWaiters
-from twisted_p2p.nodes.summaries import ask_summary
+from twisted_p2p.nodes.summaryrequests import ask_summary
 from twisted_p2p.nodes.timedwaits import pause
 
 __all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]

@@ -32,11 +32,11 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import fuzz, natscenarios  # noqa: F401  # registers the NAT scenarios
 from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
+from twisted_p2p.sim.faultplan import describe
 from twisted_p2p.sim.faults import FAULTS
 from twisted_p2p.sim.outcome import MAX_VIOLATIONS_SHOWN, play, report
 from twisted_p2p.sim.paper import report as papers
 from twisted_p2p.sim.paper.plots import NoMatplotlib, draw
-from twisted_p2p.sim.plan import describe
 from twisted_p2p.sim.scenarios import SCENARIOS
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 

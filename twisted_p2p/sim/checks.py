@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from twisted_p2p.sim.answers import receipts_accurate
-from twisted_p2p.sim.contract import agreement, fifo, integrity, no_gaps, no_invented_gaps, no_silent_loss, validity
-from twisted_p2p.sim.cores import (
+from twisted_p2p.sim.corechecks import (
     directories_equal,
     links_agreed,
     members_known,
@@ -18,7 +16,17 @@ from twisted_p2p.sim.cores import (
     queues_drained,
     views_symmetric,
 )
+from twisted_p2p.sim.deliverychecks import (
+    agreement,
+    fifo,
+    integrity,
+    no_gaps,
+    no_invented_gaps,
+    no_silent_loss,
+    validity,
+)
 from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.resultchecks import receipts_accurate
 from twisted_p2p.sim.world import World
 
 Check = Callable[[World, Sequence[SimPeer]], list[str]]

@@ -8,9 +8,9 @@ from functools import partial
 
 from twisted_p2p.core.actions import RequestReceived
 from twisted_p2p.core.wire import History
+from twisted_p2p.sim.faultplan import FaultStep, PlanRunner
 from twisted_p2p.sim.hostile import KINDS, make_hostile
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer
-from twisted_p2p.sim.plan import FaultStep, PlanRunner
 from twisted_p2p.sim.signing import CheapSigner
 from twisted_p2p.sim.stage import broadcast_from
 

@@ -49,8 +49,8 @@ from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
-from twisted_p2p.sim.backlog import ReadBacklog
 from twisted_p2p.sim.connection import SimConnection
+from twisted_p2p.sim.cpubacklog import ReadBacklog
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
 from twisted_p2p.sim.virtualclock import SimDelayedCall, VirtualClock

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 import attrs
 
 from twisted_p2p.core.actions import Bundle
+from twisted_p2p.sim.faultplan import FaultStep, PlanRunner
 from twisted_p2p.sim.faults import inject_fault
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.plan import FaultStep, PlanRunner
 from twisted_p2p.sim.stage import broadcast_from
 
 INVALID_TEXT = "counterfeit"

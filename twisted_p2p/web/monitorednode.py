@@ -17,10 +17,10 @@ from twisted_p2p.store.paths import AnyPath
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.control import ControlSocket
-from twisted_p2p.web.folder import read_folder
 from twisted_p2p.web.guard import read_origins
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.page import HOST, WebPage, read_token
+from twisted_p2p.web.userpages import read_folder
 
 
 class MonitoredNode(Service):

@@ -25,10 +25,10 @@ from twisted_p2p.store.textinput import numbered_lines
 from twisted_p2p.system import machine
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.connections import HttpConnectionLimiter
-from twisted_p2p.web.folder import USER_PAGES_PATH, UserPagesFolder
 from twisted_p2p.web.guard import GuardedResource, HttpGuard, is_loopback
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.server import QuietSite
+from twisted_p2p.web.userpages import USER_PAGES_PATH, UserPagesFolder
 
 HOST = "127.0.0.1"
 MIN_TOKEN_LENGTH = 16

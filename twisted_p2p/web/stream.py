@@ -25,7 +25,7 @@ from twisted_p2p.web.endpoints import BadRequest, log_of, query_flag, query_para
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.eventwriter import EventWriter
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.newest import find_newest
+from twisted_p2p.web.recentmessages import find_newest
 
 MAX_QUEUED_CHANGES = 1_000
 """The maximum number of changes, such as `joined`, queued for a slow client. Further changes are only counted."""

@@ -7,6 +7,7 @@ from collections.abc import Container, Iterable
 import attrs
 
 from twisted_p2p.core.boundeddict import put_bounded
+from twisted_p2p.core.broadcast.deliveringlinks import StreamSources
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.grafts import GraftBatcher
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
@@ -14,7 +15,6 @@ from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
-from twisted_p2p.core.broadcast.sources import StreamSources
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link

@@ -13,10 +13,10 @@ from itertools import chain, zip_longest
 import attrs
 
 from twisted_p2p.core.addressgroups import is_this_machine
-from twisted_p2p.core.directory.draw import DrawSet
 from twisted_p2p.core.directory.presence import PresenceHistory
 from twisted_p2p.core.directory.ranges import RangeIndex
 from twisted_p2p.core.directory.reachability import Reachability, parse_reachability, relay_name
+from twisted_p2p.core.directory.samplingset import DrawSet
 from twisted_p2p.core.wire import Record
 
 _NAT_PORT = -1

@@ -17,7 +17,7 @@ from itertools import chain
 import attrs
 
 from twisted_p2p.core.addressgroups import NARROW_PREFIXES, WIDE_PREFIXES, group_of, is_address
-from twisted_p2p.core.directory.draw import DrawSet
+from twisted_p2p.core.directory.samplingset import DrawSet
 
 Range = tuple[str, str]
 """The wide and the narrow address group of a host."""

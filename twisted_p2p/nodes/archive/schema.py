@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.nodes.archive.sheet import POSTGRESQL_SHEET, SQLITE_SHEET
+from twisted_p2p.nodes.archive.spreadsheetview import POSTGRESQL_SHEET, SQLITE_SHEET
 
 DATABASE_TIMEOUT = 10
 """Seconds to wait for a database connection, and for locks that other programs hold."""

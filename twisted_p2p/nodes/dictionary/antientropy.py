@@ -18,7 +18,7 @@ from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.summaries import ask_summary
+from twisted_p2p.nodes.summaryrequests import ask_summary
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary

@@ -25,7 +25,7 @@ from twisted_p2p.nodes.neighbourwait import NeighbourWait
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.summaries import ask_summary
+from twisted_p2p.nodes.summaryrequests import ask_summary
 
 BACKGROUND_STALL = 30.0
 """Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""

@@ -7,8 +7,8 @@ from typing import Any
 
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
-from twisted_p2p.nodes.pull.run import JobRunner, Work
 from twisted_p2p.nodes.pull.source import PullContext, Source
+from twisted_p2p.nodes.pull.sourcerunner import JobRunner, Work
 
 NOT_ASKED = "not asked yet"
 OVERTAKEN_PENALTY = 10.0

@@ -13,8 +13,8 @@ from twisted_p2p.nodes.pendingqueries import PollResult
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.job import PullJob, RoundResult
 from twisted_p2p.nodes.pull.race import NOT_ASKED
-from twisted_p2p.nodes.pull.run import JobRunner, Work
 from twisted_p2p.nodes.pull.source import PullContext, Source
+from twisted_p2p.nodes.pull.sourcerunner import JobRunner, Work
 
 DIRECT_MAX = 16
 """Up to this many members are asked directly. A poll follows only if one of them does not reply."""

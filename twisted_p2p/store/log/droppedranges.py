@@ -1,4 +1,4 @@
-"""Persists the ranges of entries that were dropped while older entries remain (see `store.log.runs`)."""
+"""Persists the ranges of entries that were dropped while older entries remain (see `store.log.gapranges`)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Callable, Iterable
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.store.log.runs import NO_STREAM, DroppedRange
+from twisted_p2p.store.log.gapranges import NO_STREAM, DroppedRange
 
 _NO_STREAM_ID = 0
 """The stream id of a range that belongs to no single stream."""

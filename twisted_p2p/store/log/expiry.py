@@ -13,9 +13,9 @@ from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.store.log import droppedranges
 from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
-from twisted_p2p.store.log.forgotten import MAX_DROP_BYTES_PER_TURN, MAX_DROPS_PER_TURN, ForgottenStreams
 from twisted_p2p.store.log.memorylog import EVICTION_DIVISOR
 from twisted_p2p.store.log.quotas import OriginUsage
+from twisted_p2p.store.log.streampurge import MAX_DROP_BYTES_PER_TURN, MAX_DROPS_PER_TURN, ForgottenStreams
 from twisted_p2p.store.log.summary import LogSummary
 
 _Bundle = tuple[int, Stream, int, int, int | None]

@@ -10,7 +10,6 @@ import attrs
 from twisted_p2p.store.log import droppedranges
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.database import read_state
-from twisted_p2p.store.log.forgotten import forget
 from twisted_p2p.store.log.index import (
     read_progress,
     read_totals,
@@ -22,6 +21,7 @@ from twisted_p2p.store.log.index import (
 from twisted_p2p.store.log.records import SegmentRecord
 from twisted_p2p.store.log.repair import drop_orphan_entries, record_lost_range, recount
 from twisted_p2p.store.log.segments import SegmentFiles, list_segments
+from twisted_p2p.store.log.streampurge import forget
 from twisted_p2p.store.log.unindexed import insert_entries, locate_entries
 
 

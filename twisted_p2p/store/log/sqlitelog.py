@@ -27,23 +27,23 @@ from twisted_p2p.store.log.database import (
     log_errors,
     set_synchronous,
 )
+from twisted_p2p.store.log.diskreserve import DiskReserve
 from twisted_p2p.store.log.expiry import RetentionEnforcer
-from twisted_p2p.store.log.forgotten import ForgottenStreams
 from twisted_p2p.store.log.index import (
     read_progress,
     read_streams,
     read_totals,
     read_values,
 )
-from twisted_p2p.store.log.jumps import jump_if_copied, read_jumps, without_jumps
 from twisted_p2p.store.log.lookup import last_seq
+from twisted_p2p.store.log.numberjumps import jump_if_copied, read_jumps, without_jumps
 from twisted_p2p.store.log.opening import check_index, first_open, reopen
 from twisted_p2p.store.log.reading import LogReader
 from twisted_p2p.store.log.reclaim import Reclaimer
 from twisted_p2p.store.log.records import StoredPeer
-from twisted_p2p.store.log.reserve import DiskReserve
 from twisted_p2p.store.log.salvage import salvage, set_aside
 from twisted_p2p.store.log.segments import SegmentFiles
+from twisted_p2p.store.log.streampurge import ForgottenStreams
 from twisted_p2p.store.log.summary import LogSummary, LogTotals, StreamSummary
 from twisted_p2p.store.log.writer import TurnWriter
 

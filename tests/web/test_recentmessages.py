@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes import reader
 from twisted_p2p.testing import MemoryNetwork
-from twisted_p2p.web.newest import find_newest
+from twisted_p2p.web.recentmessages import find_newest
 
 
 class NewestTests(SynchronousTestCase):
