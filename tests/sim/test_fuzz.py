@@ -13,9 +13,9 @@ from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.__main__ import main
-from twisted_p2p.sim.contract import validity
+from twisted_p2p.sim.deliverychecks import validity
+from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.hostile import make_hostile
-from twisted_p2p.sim.plan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
