@@ -52,7 +52,7 @@ def counts(network: PaperNetwork, progress: Callable[[str], None]) -> list[Resul
         ResultTable(
             "plumtree_counts",
             f"Frames received for one broadcast, {size:,} peers",
-            f"{SOURCE}, table 1; the paper's at 10,000 peers, cycle 100",
+            f"{SOURCE}, table 1. The paper's figures are for 10,000 peers, in cycle 100.",
             ("", "paper: payload", "paper: control", "ours: payload", "ours: control", "ours: RMR"),
             rows,
             (
@@ -139,7 +139,8 @@ def churn(network: PaperNetwork, progress: Callable[[str], None]) -> ResultTable
     return ResultTable(
         "plumtree_churn",
         f"The tree during churn, {len(network.world.running):,} peers",
-        f"ours (the paper's overlay is static); each second, {100 * CHURN:g} % of the peers fail and as many join",
+        f"our own experiment; the paper's overlay is static. Each second, {100 * CHURN:g} % of the peers fail and as "
+        "many join.",
         ("many senders", "ours"),
         rows,
         (f"Measured in the second half of {CHURN_SECONDS} s. Peers that have not joined yet count as not reached.",),
