@@ -255,6 +255,7 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.files.holders": "nodes.files.partreaders",
     "nodes.files.seeking": "nodes.files.lookup",
     "nodes.files.taking": "nodes.files.piecerequests",
+    "nodes.files.waiting": "nodes.timedwaits",
     "nodes.files.words": "nodes.files.progress",
     "nodes.inquiries": "nodes.pendingqueries",
     "nodes.names": "nodes.peernames",
@@ -1012,7 +1013,6 @@ RENAMED: dict[str, str] = {
         "FileServer.keep_in=restore_from FileServer.copy=add_copy FileServer.is_there=is_available "
         "FileServer.whole=complete_offers FileServer.whole_lately=cached_complete_offers"
     ),
-    "nodes.files.waiting": "Bell=WakeupEvent in_steps=run_in_steps WakeupEvent.ring=notify",
     "nodes.jsonvalues": "DEPTH=MAX_NESTING_DEPTH plain=to_plain_json",
     "nodes.listeners": (
         "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
@@ -1034,6 +1034,7 @@ RENAMED: dict[str, str] = {
     "nodes.pull.source": "Context=PullContext",
     "nodes.pull.sourcerunner": "Run=JobRunner",
     "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
+    "nodes.timedwaits": "Bell=WakeupEvent in_steps=run_in_steps WakeupEvent.ring=notify",
     "nodes.topology": (
         "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source "
         "BEHIND_MAX=core.snapshot:BEHIND_MAX is_told=core.snapshot:is_synchronised"

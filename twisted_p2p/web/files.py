@@ -15,11 +15,11 @@ from twisted_p2p.errors import LogError, NotCaughtUp
 from twisted_p2p.nodes.arguments import read_topic
 from twisted_p2p.nodes.files.files import listing_entry
 from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
-from twisted_p2p.nodes.files.waiting import run_in_steps
 from twisted_p2p.nodes.messages import Message, decode
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.nodes.reader import BATCH_BYTES
+from twisted_p2p.nodes.timedwaits import run_in_steps
 from twisted_p2p.nodes.usertext import is_same_name
 from twisted_p2p.web.announcements import AnnouncementIndex
 from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body

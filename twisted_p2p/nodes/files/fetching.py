@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
 from twisted_p2p.core.files.pieceselector import PieceSelector
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
 from twisted_p2p.nodes.files.candidates import HolderCandidates
@@ -22,12 +23,12 @@ from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader, PieceRequester, StorePieceFunction
 from twisted_p2p.nodes.files.progress import FileAbsent, FileDescriptor, Progress
 from twisted_p2p.nodes.files.serving import LIST
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown, describe
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.race import NOT_ASKED
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.timedwaits import pause
 
 INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY = 0.5, 30.0
 """The initial and maximum delay between searches for holders, in seconds. The delay doubles after each search."""
@@ -152,7 +153,7 @@ class FileDownload:
                 raise self._timeout_error(Unknown(joined) if joined and isinstance(outcome, Absent) else outcome)
 
     def _can_ask_all_members(self) -> bool:
-        return not self.shell.core.membership.is_sample and len(self.puller.members()) <= DIRECT_MAX
+        return not directory_of(self.shell.core).is_sample and len(self.puller.members()) <= DIRECT_MAX
 
     def _timeout_error(self, outcome: Obtained[Holding] | Absent | Unknown) -> NoAnswer:
         waited = f"No data of file {self.wanted.file[:16]} arrived for {self.timeout:g} s"

@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.core.files.manifest import Manifest
+from twisted_p2p.core.queries import are_transfer_links_full, can_dial_transfer_link, has_open_request_from
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NotRunning, P2PError
 from twisted_p2p.net.pieceformat import Bytes
@@ -99,7 +100,7 @@ class FileManager:
             self._links.serve(self.serving.find)
             self._connections = PieceLinkPool(self._clock, self._links, self._ask_to_dial, self._can_dial)
             self.serving.set_dialler(self._dial)
-        self.serving.pause_while(lambda: bool(self.shell.core.transfers.is_full))
+        self.serving.pause_while(lambda: are_transfer_links_full(self.shell.core))
 
     def _dial(self, peer: str) -> bool:
         """Dial a peer that wants pieces but cannot dial the local peer. Return whether it is dialled.
@@ -107,7 +108,7 @@ class FileManager:
         Only a direct request is honoured. Otherwise a member could use one poll to make all peers dial the same
         address.
         """
-        asks_us = bool(self.shell.core.responder.open.get(peer))
+        asks_us = has_open_request_from(self.shell.core, peer)
         can = asks_us and self._links is not None and self._can_dial(peer)
         if can and self._links is not None:
             self._links.dial_to_upload(peer)
@@ -118,8 +119,7 @@ class FileManager:
         return will_dial
 
     def _can_dial(self, peer: str) -> bool:
-        can: bool = self.shell.core.transfers.can_dial(peer)
-        return can
+        return can_dial_transfer_link(self.shell.core, peer)
 
     def share(self, file: AnyPath | bytes, name: str | None) -> Deferred[dict[str, Any]]:
         """Offer a file or bytes to other peers, and return the descriptor that they need to fetch it."""

@@ -10,17 +10,18 @@ import msgspec
 
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.core.queries import verifier_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import AskError, FileError, NoAnswer
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.jobs import FEATURE
 from twisted_p2p.nodes.files.progress import FileAbsent
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.folders.offers import FolderOffers
 from twisted_p2p.nodes.folders.references import FolderReference
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError
 from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.timedwaits import pause
 
 FOLDER_TOPIC = "p2p-folder"
 NAME_UNKNOWN = "The peer has no folder with this name."
@@ -47,7 +48,7 @@ class FolderNames:
 
     def is_authentic(self, version: FolderVersion) -> bool:
         """Return whether a version was signed by its publisher, for this network."""
-        return version.is_authentic(self.shell.core.network, self.shell.core.membership.verifier)
+        return version.is_authentic(self.shell.core.network, verifier_of(self.shell.core))
 
     def answer(self, direct: Direct) -> Any:
         """Reply with the newest known version from each matching publisher, the local peer first. Raises AskError."""

@@ -13,10 +13,11 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.folders.manifest import FolderManifest
 from twisted_p2p.core.folders.versions import FOLDER_PREFIX, FolderVersion, is_folder_name
+from twisted_p2p.core.queries import signer_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.folders.offers import FolderOffers
+from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.store.folders.heldfolders import HeldFolder, SourceSettings
 from twisted_p2p.store.folders.localfiles import Steps
 from twisted_p2p.store.folders.scanning import ExcludePatterns, FolderScan
@@ -126,7 +127,7 @@ class FolderPublisher:
             return old
         # Based on the time, the numbers keep increasing after the folder was unshared, or its state was lost.
         number = max(int(self.date() * 1000), 1 if old is None else old.version + 1)
-        return FolderVersion.sign(self.shell.core.network, self.shell.core.membership.signer, name, file, number)
+        return FolderVersion.sign(self.shell.core.network, signer_of(self.shell.core), name, file, number)
 
 
 def _scan(scan: FolderScan, old: HeldFolder | None) -> Steps[tuple[FolderManifest, BytesInMemory]]:

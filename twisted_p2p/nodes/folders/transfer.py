@@ -17,10 +17,10 @@ from twisted_p2p.nodes.files.files import FileManager
 from twisted_p2p.nodes.files.jobs import Holding
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget
 from twisted_p2p.nodes.files.progress import FileAbsent, FileDescriptor, Progress
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.folders.batchpull import BatchPull
 from twisted_p2p.nodes.folders.offers import FolderOffers
 from twisted_p2p.nodes.folders.tasks import run_together
+from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.store.folders.localfiles import Steps
 from twisted_p2p.store.folders.target import FolderUpdate
 from twisted_p2p.store.partfiles import PartFile
