@@ -34,7 +34,7 @@ LITERALS = {
     "core/direct/relayed.py": ['"It does not admit this peer."'],
     "core/direct/requestclient.py": ['"It was restarted before this arrived. Try again in a moment."'],
     # Keys in a peer's signed record.
-    "core/directory/reachability.py": ['"p2p-doors"', '"p2p-at"'],
+    "core/directory/reachabilityformat.py": ['"p2p-doors"', '"p2p-at"'],
     # Inputs of hashes, signatures and derived secrets.
     "core/wire/signed.py": [
         f'"p2p {kind}"' for kind in ("record", "claim", "proof", "question", "answer", "bundle", "letter")

@@ -19,7 +19,7 @@ from twisted_p2p.errors import BadNetworkName, P2PError
 from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.sim.checks import settles
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 

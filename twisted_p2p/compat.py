@@ -130,16 +130,19 @@ MOVED_MODULES: dict[str, str] = {
     "archive": "nodes.archive",
     "arguments": "nodes.arguments",
     "athome": "run.natstatus",
-    "awaiting": "networks.awaiting",
-    "backlog": "nodes.backlog",
+    "awaiting": "networks.asynciobridge",
+    "backlog": "nodes.listenerqueue",
     "bans": "cli.bans",
     "blocking": "networks.network",
     "catchingup": "nodes.catchingup",
     "children": "net.afterfork",
+    "cli.screen": "cli.stdio",
     "cli.show": "cli.formatting",
+    "cli.streams": "cli.stdout",
     "cli.tasks": "cli.subcommands",
+    "cli.values": "cli.argumenttypes",
     "console": "run.console",
-    "contacts": "nodes.contacts",
+    "contacts": "nodes.seedcontacts",
     "core.absence": "core.downtime",
     "core.access": "core.links.access",
     "core.antientropy": "core.broadcast.antientropy",
@@ -168,7 +171,8 @@ MOVED_MODULES: dict[str, str] = {
     "core.directory.facts": "core.directory.metadata",
     "core.directory.introduction": "core.directory.ownmetadata",
     "core.directory.rations": "core.directory.ratelimits",
-    "core.directory.standing": "core.directory.reachability",
+    "core.directory.reachability": "core.directory.reachabilityformat",
+    "core.directory.standing": "core.directory.reachabilityformat",
     "core.directory.whereabouts": "core.directory.livepeers",
     "core.draw": "core.directory.samplingset",
     "core.early": "core.broadcast.reorderbuffer",
@@ -218,7 +222,7 @@ MOVED_MODULES: dict[str, str] = {
     "interfaces": "core.interfaces",
     "joining": "networks.joining",
     "jsonvalues": "nodes.jsonvalues",
-    "listeners": "nodes.listeners",
+    "listeners": "nodes.messagedelivery",
     "messages": "nodes.messages",
     "net.buffer": "net.buffersize",
     "net.children": "net.afterfork",
@@ -234,30 +238,45 @@ MOVED_MODULES: dict[str, str] = {
     "net.routers": "net.gateway",
     "net.stranger": "net.wrongprotocol",
     "net.surroundings": "net.discovery",
+    "net.turns": "net.turnrunner",
     "networkkeys": "store.networkkeys",
+    "networks.awaiting": "networks.asynciobridge",
+    "networks.base": "networks.networkbase",
     "networks.commands": "networks.controlsocket",
     "networks.control": "networks.controlsocket",
     "networks.ending": "networks.exithooks",
+    "networks.page": "networks.webui",
+    "networks.publishing": "networks.broadcastqueue",
     "networks.reading": "networks.iterators",
+    "networks.waiting": "networks.blockingbridge",
     "node": "nodes.node",
     "nodes.archive.asking": "nodes.archive.client",
     "nodes.archive.census": "nodes.archive.peertable",
     "nodes.archive.mending": "nodes.archive.backfill",
     "nodes.archive.newcomer": "nodes.archive.historyreader",
+    "nodes.archive.selection": "nodes.archive.archiveselection",
     "nodes.archive.sheet": "nodes.archive.spreadsheetview",
+    "nodes.archive.worker": "nodes.archive.databasethread",
+    "nodes.backlog": "nodes.listenerqueue",
+    "nodes.completion": "nodes.syncwait",
+    "nodes.contacts": "nodes.seedcontacts",
     "nodes.dictionary.answering": "nodes.dictionary.server",
     "nodes.dictionary.comparing": "nodes.dictionary.rounds",
     "nodes.dictionary.following": "nodes.dictionary.logfollower",
-    "nodes.dictionary.opened": "nodes.dictionary.loaded",
+    "nodes.dictionary.loaded": "nodes.dictionary.opendictionary",
+    "nodes.dictionary.opened": "nodes.dictionary.opendictionary",
     "nodes.dictionary.opening": "nodes.dictionary.registry",
     "nodes.files.asking": "nodes.pull.budget",
+    "nodes.files.candidates": "nodes.files.holdercandidates",
     "nodes.files.disks": "nodes.files.diskthreads",
     "nodes.files.holders": "nodes.files.partreaders",
+    "nodes.files.index": "nodes.files.indexhints",
     "nodes.files.seeking": "nodes.files.lookup",
     "nodes.files.taking": "nodes.files.piecerequests",
     "nodes.files.waiting": "nodes.timedwaits",
     "nodes.files.words": "nodes.files.progress",
     "nodes.inquiries": "nodes.pendingqueries",
+    "nodes.listeners": "nodes.messagedelivery",
     "nodes.names": "nodes.peernames",
     "nodes.outline": "nodes.topology",
     "nodes.parts": "nodes.components",
@@ -267,19 +286,19 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.wording": "nodes.usertext",
     "nodethread": "networks.nodethread",
     "operate": "web",
-    "operate.answers": "web.endpoints",
+    "operate.answers": "web.apibase",
     "operate.api": "web.api",
     "operate.archive": "run.archive",
     "operate.bar": "cli.progressbar",
     "operate.carrying": "cli.files",
     "operate.client": "cli.client",
     "operate.command": "cli.command",
-    "operate.control": "web.control",
+    "operate.control": "web.controlsocket",
     "operate.doctor": "web.monitor.doctor",
     "operate.figures": "web.monitor.timeseries",
     "operate.files": "web.files",
     "operate.findings": "web.monitor.findings",
-    "operate.guard": "web.guard",
+    "operate.guard": "web.accesscontrol",
     "operate.interrupts": "run.interrupts",
     "operate.letterbox": "web.monitor.inbox",
     "operate.map": "web.monitor.map",
@@ -287,15 +306,15 @@ MOVED_MODULES: dict[str, str] = {
     "operate.names": "nodes.peernames",
     "operate.overview": "web.monitor.overview",
     "operate.owner": "web.admin",
-    "operate.places": "web.registry",
+    "operate.places": "web.localpeers",
     "operate.rates": "web.monitor.vitals",
     "operate.receipts": "web.receipts",
     "operate.run": "run.foreground",
     "operate.saying": "web.messages",
     "operate.show": "cli.formatting",
     "operate.site": "web.server",
-    "operate.stream": "web.stream",
-    "operate.streams": "cli.streams",
+    "operate.stream": "web.eventstream",
+    "operate.streams": "cli.stdout",
     "operate.tasks": "cli.subcommands",
     "operate.trial": "cli.tryjoin",
     "operate.vitals": "web.monitor.vitals",
@@ -304,11 +323,12 @@ MOVED_MODULES: dict[str, str] = {
     "optionwords": "run.optionhints",
     "outbox": "nodes.outbox",
     "outline": "nodes.topology",
-    "publishing": "networks.publishing",
+    "publishing": "networks.broadcastqueue",
     "reader": "nodes.reader",
     "run.athome": "run.natstatus",
     "run.greetings": "run.startupmessages",
     "run.pasting": "run.invitationinput",
+    "run.process": "run.peerprocess",
     "shell": "core.shell",
     "signals": "run.signals",
     "sim.answers": "sim.resultchecks",
@@ -316,8 +336,10 @@ MOVED_MODULES: dict[str, str] = {
     "sim.contract": "sim.deliverychecks",
     "sim.cores": "sim.corechecks",
     "sim.homes": "sim.natscenarios",
+    "sim.outcome": "sim.scenariorunner",
     "sim.plan": "sim.faultplan",
     "sim.process": "sim.nodeshell",
+    "sim.stage": "sim.scenariohelpers",
     "sim.streams": "sim.streamindex",
     "sim.swarm": "sim.sybil",
     "standardlog": "networks.standardlog",
@@ -327,7 +349,7 @@ MOVED_MODULES: dict[str, str] = {
     "store.expiry": "store.log.expiry",
     "store.here": "store.localpeers",
     "store.holder": "store.dirlock",
-    "store.holdings": "store.log.summary",
+    "store.holdings": "store.log.streamsummary",
     "store.invited": "store.invitationstore",
     "store.keptdatabase": "store.sidedatabase",
     "store.keptentries": "store.dictionarydb",
@@ -336,7 +358,8 @@ MOVED_MODULES: dict[str, str] = {
     "store.life": "store.log.cleanshutdown",
     "store.log.clearing": "store.log.compaction",
     "store.log.forgotten": "store.log.streampurge",
-    "store.log.holdings": "store.log.summary",
+    "store.log.holdings": "store.log.streamsummary",
+    "store.log.holes": "store.log.numberholes",
     "store.log.jumps": "store.log.numberjumps",
     "store.log.late": "store.log.unindexed",
     "store.log.life": "store.log.cleanshutdown",
@@ -347,6 +370,7 @@ MOVED_MODULES: dict[str, str] = {
     "store.log.said": "store.log.uncommitted",
     "store.log.shares": "store.log.quotas",
     "store.log.streamlog": "store.log.memorylog",
+    "store.log.summary": "store.log.streamsummary",
     "store.log.taken": "store.log.droppedranges",
     "store.log.turns": "store.log.writer",
     "store.lookup": "store.log.lookup",
@@ -361,18 +385,24 @@ MOVED_MODULES: dict[str, str] = {
     "store.streamlog": "store.log.memorylog",
     "store.taken": "store.log.droppedranges",
     "subscriptions": "nodes.callbacks",
-    "supervisor": "run.process",
-    "tap": "run.process",
+    "supervisor": "run.peerprocess",
+    "tap": "run.peerprocess",
     "textinput": "store.textinput",
     "waiters": "nodes.waiters",
-    "web.answers": "web.endpoints",
+    "web.announcements": "web.fileversions",
+    "web.answers": "web.apibase",
+    "web.control": "web.controlsocket",
+    "web.endpoints": "web.apibase",
     "web.folder": "web.userpages",
+    "web.guard": "web.accesscontrol",
     "web.monitor.figures": "web.monitor.timeseries",
     "web.monitor.letterbox": "web.monitor.inbox",
     "web.newest": "web.recentmessages",
     "web.owner": "web.admin",
+    "web.registry": "web.localpeers",
     "web.reports": "web.taskevents",
-    "web.running": "web.registry",
+    "web.running": "web.localpeers",
+    "web.stream": "web.eventstream",
     "wording": "nodes.usertext",
 }
 """Old module path -> current path. The value is always the final path, because `python -m` cannot follow a chain."""
@@ -389,9 +419,9 @@ RENAMED: dict[str, str] = {
     "cli.files": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
     "cli.formatting": "trip_text=format_rtt Paint=TerminalColours event_line=nodes.eventlines:event_line",
     "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
-    "cli.screen": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
     "cli.sending": "whole=read_single_message",
-    "cli.streams": (
+    "cli.stdio": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
+    "cli.stdout": (
         "Unread=OutputClosed Unwritable=OutputError fill_streams=open_missing_streams abandon=redirect_to_devnull"
     ),
     "cli.subcommands": (
@@ -550,7 +580,7 @@ RENAMED: dict[str, str] = {
         "Rations=DirectoryRateLimits DirectoryRateLimits.of=bucket_for DirectoryRateLimits.accused=charge_claim "
         "DirectoryRateLimits.may_answer_twin=may_refute_duplicate"
     ),
-    "core.directory.reachability": (
+    "core.directory.reachabilityformat": (
         "Standing=Reachability PROTOCOL_ROOM=PROTOCOL_FIELDS_LENGTH DOORS=MAX_NAMED_RELAYS TALKS=DIRECT_LEVEL "
         "PUNCHES=PUNCH_LEVEL OPEN=REACHABLE door_name=relay_name hidden=behind_nat standing_of=parse_reachability "
         "more_of=encode_reachability Reachability.doors=relays Reachability.at=public_ip Reachability.names=has_relay"
@@ -844,11 +874,12 @@ RENAMED: dict[str, str] = {
         "MUCH=MAX_BUFFER_SIZE Writes=CoalescedWritesMixin make_bulky=enable_bulk_mode "
         "CoalescedWritesMixin.is_bulky=is_bulk_mode"
     ),
-    "net.turns": "Call=CoreCall Turns=TurnRunner TurnRunner.last_words=drain_awaited_calls TurnRunner.end=stop",
+    "net.turnrunner": "Call=CoreCall Turns=TurnRunner TurnRunner.last_words=drain_awaited_calls TurnRunner.end=stop",
     "net.wrongprotocol": (
         "AGAIN=REPEAT_INTERVAL what_it_spoke=detect_protocol StrangerLog=WrongProtocolLog WrongProtocolLog.met=record"
     ),
-    "networks.awaiting": "Begun=PendingCall",
+    "networks.asynciobridge": "Begun=PendingCall",
+    "networks.broadcastqueue": "Publishing=BroadcastQueue",
     "networks.controlsocket": "take_commands=open_control_socket",
     "networks.dictionaries": "Face=DictionaryT",
     "networks.exithooks": "at_end=call_at_exit",
@@ -860,14 +891,14 @@ RENAMED: dict[str, str] = {
     "networks.loopcaller": "LOOK=LOOP_CHECK_INTERVAL PAUSE=RESUME_DELAY LoopCaller.move=adopt_current_loop",
     "networks.network": (
         "DELIVER_TIMEOUT=networks.nodethread:DELIVER_TIMEOUT STOP_TIMEOUT=networks.nodethread:STOP_TIMEOUT "
-        "UNACCEPTED_BYTES=networks.publishing:UNACCEPTED_BYTES UNACCEPTED_MAX=networks.publishing:UNACCEPTED_MAX"
+        "UNACCEPTED_BYTES=networks.broadcastqueue:UNACCEPTED_BYTES "
+        "UNACCEPTED_MAX=networks.broadcastqueue:UNACCEPTED_MAX"
     ),
     "networks.nodethread": (
         "Caller=CallbackRunner NodeThread.forget_exit=unregister_exit_hook NodeThread.deliver=start_delivery "
         "NodeThread.take_commands=open_control_socket NodeThread.ask=call_async NodeThread.do=call_sync "
         "NodeThread.call_back=call_after_callbacks"
     ),
-    "networks.publishing": "Publishing=BroadcastQueue",
     "networks.reactorthread": (
         "Begun=PendingCall ReactorThread.over=make_stopped_error ReactorThread.is_own=is_current "
         "ReactorThread.do=call_sync ReactorThread.ask=call_cancellable ReactorThread.forsake=close_after_fork"
@@ -877,13 +908,14 @@ RENAMED: dict[str, str] = {
     "networks.threadedpeer": "ThreadedPeer.life=node_thread ThreadedPeer.face=facade",
     "nodes.archive.backfill": "Mender=ArchiveBackfill",
     "nodes.archive.client": (
-        "BadArchive=nodes.archive.selection:BadArchive Asker=ArchiveClient Signed=SignedBundle place_of=position_of "
-        "ArchiveClient.held=inventory"
+        "BadArchive=nodes.archive.archiveselection:BadArchive Asker=ArchiveClient Signed=SignedBundle "
+        "place_of=position_of ArchiveClient.held=inventory"
     ),
     "nodes.archive.database": (
         "Page=StoredPage OtherCopy=CursorMismatch Database=ArchiveDatabase ArchiveDatabase.know=store_metadata "
         "ArchiveDatabase.held=inventory DatabaseAway=DatabaseUnavailable"
     ),
+    "nodes.archive.databasethread": "Worker=DatabaseWorker Call=BlockingCall",
     "nodes.archive.drivers": (
         "DatabaseAway=DatabaseUnavailable Driver=DatabaseDriver DatabaseDriver.is_there=is_same_file"
     ),
@@ -903,7 +935,6 @@ RENAMED: dict[str, str] = {
         "PATIENCE=DATABASE_TIMEOUT Dialect=SqlDialect SqlDialect.hopeless=fatal_errors "
         "SqlDialect.passing=transient_errors"
     ),
-    "nodes.archive.worker": "Worker=DatabaseWorker Call=BlockingCall",
     "nodes.archive.writer": (
         "Writer=ArchiveWriter SOONEST=MIN_RETRY_DELAY LATEST=MAX_RETRY_DELAY SLOW=SLOW_CALL_TIMEOUT "
         "IDLE=IDLE_INTERVAL TOLD_AGAIN=OUTAGE_LOG_INTERVAL FILL_TOLD=PROGRESS_LOG_INTERVAL "
@@ -912,10 +943,6 @@ RENAMED: dict[str, str] = {
     "nodes.arguments": (
         "read_patience=read_poll_timeout read_wanted_topic=read_topic_filter check_history=settings:check_history "
         "check_network=settings:check_network read_flag=settings:read_flag read_synchronous=settings:read_synchronous"
-    ),
-    "nodes.backlog": (
-        "Backlog=EventBacklog Place=CursorCheckpoint Mark=QueueBarrier EventBacklog.messages=put_messages "
-        "EventBacklog.direct=put_direct EventBacklog.mark=put_barrier"
     ),
     "nodes.bootstrap": (
         "USUAL=DEFAULT_ADDRESS GRACE=GRACE_PERIOD SOON=REDIAL_DELAY AGAIN=DISCOVERY_INTERVAL "
@@ -934,19 +961,18 @@ RENAMED: dict[str, str] = {
         "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
         "NodeComponents.outline=topology"
     ),
-    "nodes.contacts": "Contacts.told=on_change",
     "nodes.dictionary.antientropy": "AntiEntropy=DictionaryAntiEntropy STALL=STALL_TIMEOUT",
     "nodes.dictionary.changes": "Changes=ChangeQueue AT_ONCE=CHANGES_PER_TURN",
     "nodes.dictionary.entries": (
         "Entries=LwwMap LAST=MAX_STAMP ROOM=MEMORY_LIMIT sum_of=entry_hash LwwMap.take=merge LwwMap.sums=part_hashes"
     ),
     "nodes.dictionary.exchange": "Page=PageReply Sums=HashesReply Exchange=ReplicaExchange",
-    "nodes.dictionary.loaded": (
+    "nodes.dictionary.logfollower": "Batch=WriteBatch",
+    "nodes.dictionary.opendictionary": (
         "Opened=LoadedDictionary LoadedDictionary.answering=server LoadedDictionary.comparing=rounds "
         "LoadedDictionary.is_kept=is_pinned LoadedDictionary.keep=pin LoadedDictionary.face=facade "
         "LoadedDictionary.has_faces=has_facades"
     ),
-    "nodes.dictionary.logfollower": "Batch=WriteBatch",
     "nodes.dictionary.pages": "Packer=PageBuilder",
     "nodes.dictionary.persistence": "Persistence=ReplicaPersistence",
     "nodes.dictionary.registry": (
@@ -972,7 +998,6 @@ RENAMED: dict[str, str] = {
     ),
     "nodes.eventlines": "Paint=TerminalColours news_line=notice_line",
     "nodes.events": "TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS",
-    "nodes.files.candidates": "HUGE=HUGE_FILE_SIZE WASTED_MAX=MAX_WASTED_TRANSFERS Candidates=HolderCandidates",
     "nodes.files.connections": (
         "SMALL=SMALL_FILE_SIZE FEW=MAX_LINKLESS_FETCHES SHARED_MAX=MAX_SHARED_LINK_FILE_SIZE "
         "OWN_MAX=MAX_DEDICATED_LINKS LINGER=LINGER_TIME Connections=PieceLinkPool PieceLinkPool.begin=acquire "
@@ -992,7 +1017,10 @@ RENAMED: dict[str, str] = {
         "MEMORY_MAX=MAX_IN_MEMORY_BYTES BytesComing=MemoryTarget Files=FileManager said_of=descriptor_of "
         "listed=listing_entry place_of=destination_path begin_part=open_part_file"
     ),
-    "nodes.files.index": "PREFIX=PREFIX_LENGTH ENTRIES=MAX_INDEX_ENTRIES BEFORE=ENTRIES_BEFORE Indexes=IndexCache",
+    "nodes.files.holdercandidates": "HUGE=HUGE_FILE_SIZE WASTED_MAX=MAX_WASTED_TRANSFERS Candidates=HolderCandidates",
+    "nodes.files.indexhints": (
+        "PREFIX=PREFIX_LENGTH ENTRIES=MAX_INDEX_ENTRIES BEFORE=ENTRIES_BEFORE Indexes=IndexCache"
+    ),
     "nodes.files.jobs": "HOLDERS=MAX_ACTIVE_HOLDERS",
     "nodes.files.lookup": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
     "nodes.files.partreaders": "LINK_AGAIN=LINK_RETRY_DELAY Own=LocalPartReader Holder=RemotePartReader",
@@ -1014,7 +1042,11 @@ RENAMED: dict[str, str] = {
         "FileServer.whole=complete_offers FileServer.whole_lately=cached_complete_offers"
     ),
     "nodes.jsonvalues": "DEPTH=MAX_NESTING_DEPTH plain=to_plain_json",
-    "nodes.listeners": (
+    "nodes.listenerqueue": (
+        "Backlog=EventBacklog Place=CursorCheckpoint Mark=QueueBarrier EventBacklog.messages=put_messages "
+        "EventBacklog.direct=put_direct EventBacklog.mark=put_barrier"
+    ),
+    "nodes.messagedelivery": (
         "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
     ),
     "nodes.messages": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
@@ -1034,6 +1066,7 @@ RENAMED: dict[str, str] = {
     "nodes.pull.source": "Context=PullContext",
     "nodes.pull.sourcerunner": "Run=JobRunner",
     "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
+    "nodes.seedcontacts": "Contacts.told=on_change",
     "nodes.timedwaits": "Bell=WakeupEvent in_steps=run_in_steps WakeupEvent.ring=notify",
     "nodes.topology": (
         "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source "
@@ -1065,7 +1098,7 @@ RENAMED: dict[str, str] = {
     ),
     "run.optionhints": "Known=KnownOptions check_words=check_arguments KnownOptions.meant_by=suggest",
     "run.options": "ACCESS=ACCESS_OPTIONS ONCE=SINGLE_USE_OPTIONS",
-    "run.process": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
+    "run.peerprocess": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
     "run.signals": "Signals=SignalHandlers SignalHandlers.end_once=install_shutdown_guard",
     "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
     "settings": "ALL=ALL_INTERFACES",
@@ -1138,7 +1171,7 @@ RENAMED: dict[str, str] = {
     "store.log.streampurge": (
         "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN"
     ),
-    "store.log.summary": (
+    "store.log.streamsummary": (
         "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
         "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
         "LogSummary.name=stream_by_id"
@@ -1187,23 +1220,28 @@ RENAMED: dict[str, str] = {
         "CONVERT=CONVERT_HINT CONVERT_FOREIGN=CONVERT_UNKNOWN_HINT SPLIT_ZEROS=SPLIT_NUL_HINT"
     ),
     "system.winrights": "user_alone=private_attributes Right=AclEntry strangers=untrusted_readers",
+    "web.accesscontrol": (
+        "HEADERS=SECURITY_HEADERS Refusal=HttpRefusal Guard=HttpGuard Guarded=GuardedResource "
+        "Preflight=PreflightResource Refused=RefusalResource HttpGuard.judge=check HttpGuard.permits=allows_origin"
+    ),
     "web.admin": (
         "Wanted=InvitationRequestBody Owner=AdminHandlers AdminHandlers.read_again=reload_files "
         "AdminHandlers.has_left=on_left"
     ),
-    "web.connections": "Bounded=HttpConnectionLimiter",
-    "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
-    "web.endpoints": (
+    "web.apibase": (
         "Answer=RequestHandler TooLarge=RequestLimitExceeded WrongRequest=BadRequest Place=ApiParentResource "
         "NOTHING=NOT_FOUND Answers=ApiEndpoint begin_events=start_event_stream argument=query_parameter "
         "flag=query_flag"
     ),
+    "web.connections": "Bounded=HttpConnectionLimiter",
+    "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
+    "web.eventstream": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
     "web.files": (
         "Shared=ShareRequestBody Fetched=FetchRequestBody heard_of=find_known_files announced=find_announced_files"
     ),
-    "web.guard": (
-        "HEADERS=SECURITY_HEADERS Refusal=HttpRefusal Guard=HttpGuard Guarded=GuardedResource "
-        "Preflight=PreflightResource Refused=RefusalResource HttpGuard.judge=check HttpGuard.permits=allows_origin"
+    "web.localpeers": (
+        "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
+        "made_at=entry_created_at is_left_over=is_stale_entry"
     ),
     "web.messages": (
         "PATIENCE=DEFAULT_RECEIPT_TIMEOUT Said=MessagesRequestBody Asked=QuestionRequestBody say=send_messages"
@@ -1242,11 +1280,6 @@ RENAMED: dict[str, str] = {
     ),
     "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
     "web.recentmessages": "LOOK=INITIAL_WINDOW LOOK_MAX=MAX_WINDOW",
-    "web.registry": (
-        "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
-        "made_at=entry_created_at is_left_over=is_stale_entry"
-    ),
-    "web.stream": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
     "web.taskevents": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
     "web.userpages": "OWN=USER_PAGES_PATH OwnFolder=UserPagesFolder",
 }

@@ -11,7 +11,7 @@ from tests.cli.test_command import CommandCase, MemoryControlClient
 from tests.systems import posix_only
 from tests.web.client import connect
 from twisted_p2p.cli.client import PeerUnavailable, RequestRejected
-from twisted_p2p.cli.screen import CommandLineError
+from twisted_p2p.cli.stdio import CommandLineError
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine
 from twisted_p2p.web.admin import AdminHandlers

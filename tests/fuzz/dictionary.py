@@ -16,7 +16,7 @@ from tests.fuzz.mutation import mutated
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.exchange import check_progress
-from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
+from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 from twisted_p2p.nodes.dictionary.pages import unpack
 from twisted_p2p.nodes.dictionary.replica import row_of
 from twisted_p2p.nodes.direct import Direct

@@ -16,18 +16,20 @@ from tests.fuzz.shell import SMALL, CheckingShell
 from tests.fuzz.targets import CORPUS, TARGETS, Target
 from tests.fuzz.values import TITLES, FrameGenerator
 from tests.fuzz.watch import FuzzRunner
+from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.wire import codec
 from twisted_p2p.nodes import messages
 
 RUNS = {
+    "log-file": sized(20, 100),
     "framing": 1500,
     "decoding": 3000,
     "frames": 1000,
     "bodies": 3000,
     "messages": 300,
-    "core": 300,
-    "pieces": 150,
+    "core": sized(40, 300),
+    "pieces": sized(30, 150),
     "archive": 1000,
     "dictionary": 300,
 }

@@ -20,7 +20,7 @@ from twisted_p2p.cli.client import ControlClient, PeerUnavailable, find_peer
 from twisted_p2p.run.options import Options
 from twisted_p2p.run.startupmessages import greeting
 from twisted_p2p.store.datadir import DataDir, folder_name
-from twisted_p2p.web.registry import socket_address
+from twisted_p2p.web.localpeers import socket_address
 
 pytestmark = pytest.mark.xdist_group("command")
 

@@ -29,7 +29,7 @@ from twisted_p2p.core.hosts import read_contact
 from twisted_p2p.net.resolver import addresses_of
 from twisted_p2p.sim.checks import violations
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World
 
 HAS_IPV6 = socket.has_ipv6 and Path("/proc/net/if_inet6").exists()

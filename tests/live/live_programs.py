@@ -9,7 +9,7 @@ import pytest
 
 from twisted_p2p import TEST, Network, NotRunning
 from twisted_p2p.cli.client import PeerUnavailable, find_peer
-from twisted_p2p.web.registry import make_entry, running_folder
+from twisted_p2p.web.localpeers import make_entry, running_folder
 
 
 @pytest.fixture

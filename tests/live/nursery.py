@@ -161,7 +161,7 @@ def serve(connection: socket.socket) -> None:
     """Serve requests to start and poll peers, until the test process disconnects."""
     # Import only part of twist, because its main module reads sys.argv on import.
     twist = "twisted.application.twist._options"
-    for name in ("twisted.scripts.twistd", twist, "twisted_p2p.run.process", "twisted_p2p.nodes.node"):
+    for name in ("twisted.scripts.twistd", twist, "twisted_p2p.run.peerprocess", "twisted_p2p.nodes.node"):
         importlib.import_module(name)
     assert "twisted.internet.reactor" not in sys.modules, "each peer must install its own reactor"
     gc.collect()

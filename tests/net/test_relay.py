@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Transport
-from twisted_p2p.core.directory.reachability import behind_nat
+from twisted_p2p.core.directory.reachabilityformat import behind_nat
 from twisted_p2p.core.overlay.dialback import ReachabilityMonitor
 from twisted_p2p.core.shell import ShellCounters
 from twisted_p2p.net.pieceformat import ServedPart

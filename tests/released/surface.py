@@ -102,8 +102,8 @@ def _parameters(function: Any) -> list[list[str]]:
 def _events() -> dict[str, list[str]]:
     """Return the fields of each event."""
     from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
-    from twisted_p2p.nodes.backlog import CursorCheckpoint
     from twisted_p2p.nodes.events import events_of
+    from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
     from twisted_p2p.nodes.messages import Message
 
     message = Message("text", 1.0, "1" * 64, 1, 1, "2" * 64, cursor=1, replayed=True)

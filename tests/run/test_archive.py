@@ -19,7 +19,7 @@ from twisted_p2p.run.archive import (
     _split_database,
     _warnings,
 )
-from twisted_p2p.run.process import Options
+from twisted_p2p.run.peerprocess import Options
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.doctor import run_checks
 from twisted_p2p.web.monitor.overview import NodeOverview

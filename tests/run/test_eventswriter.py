@@ -11,14 +11,14 @@ import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
-from tests.nodes.test_backlog import TIMEOUT, A, message
+from tests.nodes.test_listenerqueue import TIMEOUT, A, message
 from tests.nodes.test_reader import ReaderCase
 from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.events import encode_lines, events_of
+from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 from twisted_p2p.run.eventswriter import EventsWriter, LineWriter
 from twisted_p2p.testing import MemoryNetwork
 

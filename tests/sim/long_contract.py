@@ -20,10 +20,10 @@ from twisted_p2p.core.overlay.failuredetector import Suspicion
 from twisted_p2p.sim import checks, corechecks, deliverychecks
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.attacks import ATTACKS
-from twisted_p2p.sim.outcome import fingerprint, play, report
 from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
+from twisted_p2p.sim.scenariorunner import fingerprint, play, report
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 PEERS = sized(9, 12)

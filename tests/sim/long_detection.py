@@ -17,7 +17,7 @@ from twisted_p2p.sim.corechecks import directories_equal
 from twisted_p2p.sim.paper import detection
 from twisted_p2p.sim.paper.detection import DetectionWorld, PauseSchedule
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.world import World
 

@@ -17,8 +17,8 @@ from twisted_p2p.sim import checks, faults, fuzz
 from twisted_p2p.sim.attacks import ATTACKS, PLACEMENTS, AttackCost, AttackRun, cost, run_attack
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep
 from twisted_p2p.sim.hostile import BOMBS, KINDS, make_hostile
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 PEERS = 10

@@ -10,7 +10,7 @@ from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.wire import Punch
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.routers import NatPortPolicy
-from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 
 
 class DirectLinkTests(RelayCase):

@@ -17,7 +17,7 @@ from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim.checks import settles, violations
 from twisted_p2p.sim.corechecks import eager_neighbours
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 BundleKey = tuple[str, int, int]

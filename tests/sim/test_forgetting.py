@@ -9,7 +9,7 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.deliverychecks import integrity
 from twisted_p2p.sim.hostile import make_hostile
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 CONFIG = attrs.evolve(LAN, departed_keep=60.0, retention_age=240.0, gap_patience=5.0)

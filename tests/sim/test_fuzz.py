@@ -16,7 +16,7 @@ from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.deliverychecks import validity
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.hostile import make_hostile
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 

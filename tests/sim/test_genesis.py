@@ -11,7 +11,7 @@ from tests.released.peers import add_released
 from tests.scale import sized
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.world import World
 

@@ -20,7 +20,7 @@ from twisted_p2p.core.wire import Frame, Punch
 from twisted_p2p.sim.natscenarios import broadcast_and_check, build
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.routers import NatPortPolicy
-from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World
 
 

@@ -11,7 +11,7 @@ from tests.released.peers import add_released, released
 from twisted_p2p.core.actions import Receipt, WriteLines
 from twisted_p2p.sim import resultchecks, streamindex
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.checks import UNDER_ATTACK, settles
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_for, broadcast_from, build
+from twisted_p2p.sim.scenariohelpers import broadcast_for, broadcast_from, build
 from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.validation import INVALID_TEXT, invalid_contained, is_valid
 from twisted_p2p.sim.world import World

@@ -14,8 +14,8 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.hostile import MAX_QUEUED, make_hostile
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import broadcast_from
 from twisted_p2p.sim.world import START_TIME, WINDOW, World
 
 

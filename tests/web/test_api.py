@@ -20,12 +20,12 @@ from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web import api
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_api, make_root
-from twisted_p2p.web.endpoints import start_event_stream
+from twisted_p2p.web.apibase import start_event_stream
 from twisted_p2p.web.eventids import EventId
+from twisted_p2p.web.eventstream import MAX_QUEUED_CHANGES
 from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.server import BODY_MAX
-from twisted_p2p.web.stream import MAX_QUEUED_CHANGES
 
 WEB = Path(api.__file__).parent
 

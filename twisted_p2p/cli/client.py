@@ -15,11 +15,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TextIO
 
-from twisted_p2p.cli.streams import WatchedSocket
+from twisted_p2p.cli.stdout import WatchedSocket
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.paths import BadPath, find_data_dir
 from twisted_p2p.system import machine
-from twisted_p2p.web.registry import (
+from twisted_p2p.web.localpeers import (
     BODY_MAX,
     HOST,
     entry_created_at,
@@ -42,7 +42,7 @@ RECONNECT_DELAY = 0.5
 _MAX_LISTED_PEERS = 10
 _PEER_STOPPED_MESSAGE = "The peer stopped before it responded."
 _ENTRY_PATTERN = re.compile(r"(?P<network>.*)-(?P<port>\d+)(\.\d+)?\Z")
-"""The name of a running peer's registry entry; see `twisted_p2p.web.registry`."""
+"""The name of a running peer's registry entry; see `twisted_p2p.web.localpeers`."""
 
 
 class PeerUnavailable(Exception):

@@ -15,10 +15,8 @@ from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from typing import Any, NoReturn
 
-from twisted_p2p.cli import dictionaries, files, identity, sending, streams, subcommands
-from twisted_p2p.cli.client import PeerUnavailable, RequestRejected, find_peer
-from twisted_p2p.cli.screen import CommandLineError, Screen
-from twisted_p2p.cli.values import (
+from twisted_p2p.cli import dictionaries, files, identity, sending, stdout, subcommands
+from twisted_p2p.cli.argumenttypes import (
     NoRecipient,
     StoreOnce,
     parse_cursor,
@@ -29,6 +27,8 @@ from twisted_p2p.cli.values import (
     parse_text,
     require_value,
 )
+from twisted_p2p.cli.client import PeerUnavailable, RequestRejected, find_peer
+from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.interrupts import exit_on_interrupt
@@ -375,19 +375,19 @@ def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit code."""
     try:
-        streams.open_missing_streams()
+        stdout.open_missing_streams()
         try:
             return _dispatch(list(sys.argv[1:] if argv is None else argv))
         finally:
             # The text of --help may still be in the buffer.
-            streams.write(sys.stdout)
-    except (streams.OutputClosed, BrokenPipeError):
+            stdout.write(sys.stdout)
+    except (stdout.OutputClosed, BrokenPipeError):
         # The reader of the output has exited, as `head` does after a few lines.
-        streams.redirect_to_devnull(sys.stdout)
+        stdout.redirect_to_devnull(sys.stdout)
         return EXIT_SUCCESS
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
-    except streams.OutputError as error:
+    except stdout.OutputError as error:
         Screen.of(sys.stdout, sys.stderr, None, os.environ).print_error(str(error))
         return EXIT_FAILURE
 

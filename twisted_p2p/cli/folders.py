@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
-from twisted_p2p.cli.screen import CommandLineError, Screen
+from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import count, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 
 from twisted_p2p.cli.client import ControlClient, RequestRejected
-from twisted_p2p.cli.screen import Screen
+from twisted_p2p.cli.stdio import Screen
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.run.exitcodes import EXIT_SUCCESS
 

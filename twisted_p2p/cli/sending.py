@@ -10,11 +10,11 @@ from typing import Any, NoReturn
 
 from twisted_p2p.cli import formatting
 from twisted_p2p.cli.client import ControlClient, PeerStalled, PeerStopped, RequestTooLarge
-from twisted_p2p.cli.screen import CommandLineError, Screen
+from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes import usertext
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.store.textinput import InputLine, InputLineDecoder, decode_text, describe_faults
-from twisted_p2p.web.registry import BODY_MAX
+from twisted_p2p.web.localpeers import BODY_MAX
 
 _MAX_BATCH_LINES = 500
 """The maximum number of lines in one request to the peer."""

@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from twisted_p2p.cli import formatting, streams
+from twisted_p2p.cli import formatting, stdout
 from twisted_p2p.cli.client import RECONNECT_DELAY, ControlClient, PeerStopped, PeerUnavailable, RequestRejected
-from twisted_p2p.cli.screen import CommandLineError, Screen
+from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes import usertext
 from twisted_p2p.nodes.eventlines import event_line
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
@@ -125,7 +125,7 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
         if not is_disconnected:
             screen.print_error("The peer has stopped. Waiting for it to restart.")
             is_disconnected = True
-        streams.wait(RECONNECT_DELAY, screen.out)
+        stdout.wait(RECONNECT_DELAY, screen.out)
 
 
 def _show_progress(screen: Screen, event: Mapping[str, Any]) -> None:

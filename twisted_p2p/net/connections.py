@@ -28,7 +28,7 @@ from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.relay import CircuitRateLimiter, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
 from twisted_p2p.net.tls import TLSCredentials, TLSFactory
-from twisted_p2p.net.turns import TurnRunner
+from twisted_p2p.net.turnrunner import TurnRunner
 from twisted_p2p.net.wrongprotocol import WrongProtocolLog
 
 

@@ -51,7 +51,7 @@ from twisted_p2p.net.relay import CircuitRateLimiter
 from twisted_p2p.net.sharedports import can_share
 from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.net.tls import TLSCredentials
-from twisted_p2p.net.turns import TurnRunner
+from twisted_p2p.net.turnrunner import TurnRunner
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Verifier
 

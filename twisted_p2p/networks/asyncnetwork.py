@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from twisted_p2p.errors import LogError
-from twisted_p2p.networks.awaiting import follow, in_loop, in_thread, outcome
-from twisted_p2p.networks.base import NetworkBase
+from twisted_p2p.networks.asynciobridge import follow, in_loop, in_thread, outcome
 from twisted_p2p.networks.iterators import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.loopcaller import AT_ONCE as AT_ONCE  # re-exported for compatibility
 from twisted_p2p.networks.loopcaller import LoopCaller
+from twisted_p2p.networks.networkbase import NetworkBase
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
-from twisted_p2p.networks.page import page_server
 from twisted_p2p.networks.replystreams import AsyncReplyStream
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
+from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.arguments import (
     check_callback,
     check_progress,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.networks import awaiting, waiting
+from twisted_p2p.networks import asynciobridge, blockingbridge
 from twisted_p2p.nodes.arguments import check_callback, read_seconds
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.networks.reactorthread import PendingCall
     from twisted_p2p.nodes.dictionary.changes import Change
-    from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
+    from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
     from twisted_p2p.nodes.messages import Prepared
     from twisted_p2p.nodes.node import Node
 
@@ -100,7 +100,7 @@ class Dictionary(_ThreadedDictionary):
             NotCaughtUp: the timeout expired. Its `unknown` lists the outstanding members. This is also a TimeoutError.
             NotRunning
         """
-        waiting.outcome(self._when_complete(timeout))
+        blockingbridge.outcome(self._when_complete(timeout))
 
     def close(self) -> None:
         """Store the dictionary, release its memory, and stop updating it. Later writes raise NotRunning.
@@ -112,7 +112,7 @@ class Dictionary(_ThreadedDictionary):
             DataDirError: the changes cannot be stored, so the dictionary stays open.
         """
         if not self._replica.is_ended():
-            waiting.outcome(self._close())
+            blockingbridge.outcome(self._close())
 
     def remove(self) -> None:
         """Close the dictionary and delete the local copy. To delete the keys at all peers, use `clear` instead.
@@ -120,7 +120,7 @@ class Dictionary(_ThreadedDictionary):
         Raises:
             DataDirError, NotRunning
         """
-        waiting.outcome(self._remove())
+        blockingbridge.outcome(self._remove())
 
     def who_has(self, key: str, timeout: float | None = 10.0) -> Receipt:
         """Wait until all peers have this peer's latest write to a key, and return a delivery receipt.
@@ -129,7 +129,7 @@ class Dictionary(_ThreadedDictionary):
             KeyError: this peer has not written the key since it started, or has since written 10,000 other keys.
             UnknownMessage, NotRunning
         """
-        return waiting.outcome(self._who_has(key, timeout))
+        return blockingbridge.outcome(self._who_has(key, timeout))
 
     def on_change(self, callback: Callable[[Change], object]) -> None:
         """Call `callback` in the callback thread with each Change that another peer makes.
@@ -161,25 +161,25 @@ class AsyncDictionary(_ThreadedDictionary):
         with self._rolling_back(message):
             begun = self._node_thread.publishing.begin(message)
             if begun is not None:
-                await awaiting.outcome(begun)
+                await asynciobridge.outcome(begun)
         return message.id
 
     async def when_complete(self, timeout: float | None = 30.0) -> None:
         """Wait until the local copy includes everything that the other members have. See `Dictionary.when_complete`."""
-        await awaiting.outcome(self._when_complete(timeout))
+        await asynciobridge.outcome(self._when_complete(timeout))
 
     async def close(self) -> None:
         """Store the dictionary and release its memory. See `Dictionary.close`."""
         if not self._replica.is_ended():
-            await awaiting.outcome(self._close())
+            await asynciobridge.outcome(self._close())
 
     async def remove(self) -> None:
         """Close the dictionary and delete the local copy. See `Dictionary.remove`."""
-        await awaiting.outcome(self._remove())
+        await asynciobridge.outcome(self._remove())
 
     async def who_has(self, key: str, timeout: float | None = 10.0) -> Receipt:
         """Wait until all peers have this peer's latest write to a key. See `Dictionary.who_has`."""
-        return await awaiting.outcome(self._who_has(key, timeout))
+        return await asynciobridge.outcome(self._who_has(key, timeout))
 
     def on_change(self, callback: Callable[[Change], object]) -> None:
         """Call `callback`, which may be a coroutine function, in the event loop with each Change by another peer."""

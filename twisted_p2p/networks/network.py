@@ -10,13 +10,13 @@ import attrs
 from twisted.logger import Logger
 
 from twisted_p2p.net.afterfork import check_for_fork
-from twisted_p2p.networks.base import NetworkBase
+from twisted_p2p.networks.blockingbridge import follow, outcome
 from twisted_p2p.networks.iterators import Messages, ThreadSafeReader
-from twisted_p2p.networks.page import page_server
+from twisted_p2p.networks.networkbase import NetworkBase
 from twisted_p2p.networks.replystreams import BlockingReplyStream
 from twisted_p2p.networks.threadcaller import ThreadCaller
 from twisted_p2p.networks.threadedpeer import ThreadedPeer, running
-from twisted_p2p.networks.waiting import follow, outcome
+from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.arguments import (
     check_callback,
     check_progress,

@@ -11,7 +11,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.errors import AskError, P2PError
-from twisted_p2p.networks import awaiting, waiting
+from twisted_p2p.networks import asynciobridge, blockingbridge
 from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.networks.reactorthread import PendingCall
 from twisted_p2p.nodes.replies.client import CONCURRENT_READ, WAIT_CANCELLED, ReplyStream
@@ -67,7 +67,7 @@ class BlockingReplyStream(_ThreadedReplyStream):
         """Block until the next item is available, and return it."""
         if not (self._items or self._is_ended):
             with self._next_batch() as call:
-                self._accept(waiting.outcome(call))
+                self._accept(blockingbridge.outcome(call))
         if self._is_ended:
             raise StopIteration
         return self._items.popleft()
@@ -89,7 +89,7 @@ class AsyncReplyStream(_ThreadedReplyStream):
         """Wait for the next item, and return it."""
         if not (self._items or self._is_ended):
             with self._next_batch() as call:
-                self._accept(await awaiting.outcome(call))
+                self._accept(await asynciobridge.outcome(call))
         if self._is_ended:
             raise StopAsyncIteration
         return self._items.popleft()

@@ -11,7 +11,6 @@ from twisted_p2p.core.queries import is_catching_up, is_stream_blocked, position
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.direct import Direct, DirectMessaging
 from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
@@ -22,6 +21,7 @@ from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.reader import LogWaiters
 from twisted_p2p.nodes.summaryrequests import ask_summary
+from twisted_p2p.nodes.syncwait import Completion
 from twisted_p2p.nodes.timedwaits import pause
 
 __all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]

@@ -16,14 +16,13 @@ from twisted_p2p.net.directory import PeerDirectory
 from twisted_p2p.nodes.asynchandlers import AsyncHandlers
 from twisted_p2p.nodes.callbacks import CallbackRegistry, call
 from twisted_p2p.nodes.catchingup import CatchingUp
-from twisted_p2p.nodes.contacts import Contacts
 from twisted_p2p.nodes.direct import Direct, DirectHandler, DirectMessaging
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.files import FileManager
 from twisted_p2p.nodes.files.serving import FILE, FileServer
 from twisted_p2p.nodes.folders.manager import FolderManager
 from twisted_p2p.nodes.folders.names import FOLDER_TOPIC
-from twisted_p2p.nodes.listeners import MessageDelivery
+from twisted_p2p.nodes.messagedelivery import MessageDelivery
 from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.nodes.neighbourwait import NeighbourWait
 from twisted_p2p.nodes.outbox import Outbox
@@ -33,6 +32,7 @@ from twisted_p2p.nodes.reader import LogWaiters
 from twisted_p2p.nodes.replies.client import StreamClient
 from twisted_p2p.nodes.replies.server import StreamServer
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
+from twisted_p2p.nodes.seedcontacts import Contacts
 from twisted_p2p.nodes.topology import MAP_TOPIC, TopologyReporter
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
-from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.backlog import Item
+    from twisted_p2p.nodes.listenerqueue import Item
     from twisted_p2p.nodes.messages import Message
 
 PEER_CHANGE_KINDS = (Kind.JOINED, Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN, Kind.LINK_UP, Kind.LINK_DOWN)

@@ -14,15 +14,15 @@ from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, open_database, open_sqlite
+from twisted_p2p.nodes.archive.databasethread import DatabaseWorker
 from twisted_p2p.nodes.archive.pages import ARCHIVE, ROLES, TOPIC, PageServer
-from twisted_p2p.nodes.archive.worker import DatabaseWorker
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.usertext import count, sanitise_text
 from twisted_p2p.run.connectionstrings import is_connection_string
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.interrupts import hold_signals
-from twisted_p2p.run.process import Options, PeerProcess
+from twisted_p2p.run.peerprocess import Options, PeerProcess
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.store.paths import BadPath
 from twisted_p2p.web.monitor.findings import Finding

@@ -21,14 +21,14 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Gap, Kind
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.net.clocks import wall_clock_of
-from twisted_p2p.nodes.backlog import CursorCheckpoint, EventBacklog
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
+from twisted_p2p.nodes.listenerqueue import CursorCheckpoint, EventBacklog
 from twisted_p2p.run.eventsfile import Bookmark, complete_lines_size, last_cursor, open_to_append
 from twisted_p2p.system import machine
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.backlog import TimedItem
+    from twisted_p2p.nodes.listenerqueue import TimedItem
     from twisted_p2p.nodes.messages import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import Item as Read

@@ -1,4 +1,4 @@
-"""The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `process.py` builds a peer from them."""
+"""The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `peerprocess.py` builds a peer from them."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_s
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.paths import find_data_dir, full_path
 from twisted_p2p.store.textinput import decode_argument
-from twisted_p2p.web.guard import read_origin
+from twisted_p2p.web.accesscontrol import read_origin
 
 GENESIS = ("127.0.0.1", PORT)
 NETWORK = "p2p"

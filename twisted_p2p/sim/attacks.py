@@ -18,8 +18,8 @@ from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim import hostile
 from twisted_p2p.sim.checks import UNDER_ATTACK, settles
 from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenariohelpers import InvariantViolated, broadcast_from, build
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import InvariantViolated, broadcast_from, build
 from twisted_p2p.sim.streamindex import messages_of
 from twisted_p2p.sim.world import World
 

@@ -17,7 +17,7 @@ from twisted_p2p.sim.checks import UNDER_FAULTS, settles
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.faults import FAULTS, inject_fault
 from twisted_p2p.sim.resultchecks import all_members_respond, receipts_complete, requests_completed
-from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.validation import ValidationPhase, draw_validation_steps
 from twisted_p2p.sim.world import World
 

@@ -19,7 +19,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, WriteLines
 from twisted_p2p.core.broadcast.linkflow import LinkFlow
 from twisted_p2p.core.broadcast.waves import short_id
-from twisted_p2p.core.directory.reachability import behind_nat
+from twisted_p2p.core.directory.reachabilityformat import behind_nat
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import Claim, Floor, Frame, Frontier, Graft, Position, Prune, Record
 from twisted_p2p.sim.peer import SimPeer

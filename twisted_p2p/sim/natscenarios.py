@@ -9,8 +9,8 @@ from collections.abc import Sequence
 
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenariohelpers import JOIN_LIMIT, InvariantViolated, broadcast_from
 from twisted_p2p.sim.scenarios import scenario
-from twisted_p2p.sim.stage import JOIN_LIMIT, InvariantViolated, broadcast_from
 from twisted_p2p.sim.world import World
 
 CONNECT_LIMIT = 15

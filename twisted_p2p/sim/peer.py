@@ -111,6 +111,10 @@ class SimNetwork(VirtualClock, Protocol):
     verifier: IVerifier
     listening: dict[Address, SimPeer]
 
+    @property
+    def running(self) -> list[SimPeer]:
+        """The peers whose process is running."""
+
     def dial(self, peer: SimPeer, action: Dial) -> None:
         """Open a connection."""
 

@@ -12,7 +12,7 @@ from twisted_p2p.core.actions import Bundle
 from twisted_p2p.sim.faultplan import FaultStep, PlanRunner
 from twisted_p2p.sim.faults import inject_fault
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 
 INVALID_TEXT = "counterfeit"
 """The message that `is_valid` rejects."""

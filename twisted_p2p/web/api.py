@@ -10,8 +10,9 @@ from twisted.web.server import Request
 
 from twisted_p2p.web import metrics
 from twisted_p2p.web.admin import AdminHandlers
+from twisted_p2p.web.apibase import ApiEndpoint, ApiParentResource, read_body
 from twisted_p2p.web.dictionaries import dictionary_routes
-from twisted_p2p.web.endpoints import ApiEndpoint, ApiParentResource, read_body
+from twisted_p2p.web.eventstream import serve_events
 from twisted_p2p.web.files import file_routes
 from twisted_p2p.web.messages import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
 from twisted_p2p.web.monitor.doctor import run_checks
@@ -19,7 +20,6 @@ from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.parameters import check_request
 from twisted_p2p.web.receipts import follow_receipt
 from twisted_p2p.web.sharedfolders import folder_routes
-from twisted_p2p.web.stream import serve_events
 
 
 def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Resource:

@@ -12,16 +12,16 @@ import msgspec
 from twisted.web.server import Request
 
 from twisted_p2p.errors import NotCaughtUp
-from twisted_p2p.nodes.completion import RETRY_ADVICE
 from twisted_p2p.nodes.dictionary.changes import Change
-from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
+from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.events import escaped
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.syncwait import RETRY_ADVICE
 from twisted_p2p.nodes.timedwaits import pause
-from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, read_body
+from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, query_flag, read_body
 from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL, EventWriter, ResponseFlowControl
 
 SYNC_TIMEOUT = 18.0

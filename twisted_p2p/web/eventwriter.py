@@ -11,7 +11,7 @@ from twisted.web.server import Request
 from zope.interface import implementer
 
 from twisted_p2p.nodes.events import encode_lines
-from twisted_p2p.web.endpoints import start_event_stream
+from twisted_p2p.web.apibase import start_event_stream
 
 KEEPALIVE_INTERVAL = 15.0
 """Seconds between keepalives. The peer can detect a vanished client only by writing to it."""

@@ -21,8 +21,8 @@ from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.nodes.reader import BATCH_BYTES
 from twisted_p2p.nodes.timedwaits import run_in_steps
 from twisted_p2p.nodes.usertext import is_same_name
-from twisted_p2p.web.announcements import AnnouncementIndex
-from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
+from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
+from twisted_p2p.web.fileversions import AnnouncementIndex
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskevents import TaskEventStream
 

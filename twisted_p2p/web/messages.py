@@ -16,7 +16,7 @@ from twisted_p2p.errors import AskError, NoAnswer, NotRunning
 from twisted_p2p.nodes.arguments import read_seconds
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
-from twisted_p2p.web.endpoints import BadRequest, Overloaded, RequestLimitExceeded
+from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
 DEFAULT_RECEIPT_TIMEOUT = 10.0

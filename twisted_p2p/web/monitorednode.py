@@ -14,10 +14,10 @@ from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.store.paths import AnyPath
+from twisted_p2p.web.accesscontrol import read_origins
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.control import ControlSocket
-from twisted_p2p.web.guard import read_origins
+from twisted_p2p.web.controlsocket import ControlSocket
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.page import HOST, WebPage, read_token
 from twisted_p2p.web.userpages import read_folder

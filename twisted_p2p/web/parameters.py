@@ -9,7 +9,7 @@ from urllib.parse import unquote_plus
 
 from twisted.web.server import Request
 
-from twisted_p2p.web.endpoints import BadRequest
+from twisted_p2p.web.apibase import BadRequest
 
 QUERY_PARAMETERS = {
     "events": ("after", "last", "history", "progress", "topic", "own", "most"),

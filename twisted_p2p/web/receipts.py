@@ -7,7 +7,7 @@ from typing import Any
 from twisted.web.server import NOT_DONE_YET, Request
 
 from twisted_p2p.core.actions import Receipt
-from twisted_p2p.web.endpoints import query_parameter
+from twisted_p2p.web.apibase import query_parameter
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 from twisted_p2p.web.taskevents import TaskEventStream
 

@@ -30,7 +30,7 @@ def count_back(log: IMessageLog, count: int) -> int:
     return number
 
 
-class _Batch(NamedTuple):
+class _CursorBatch(NamedTuple):
     """The cursors of the first and the last message of one batch of a reader, and the number of its messages."""
 
     first: int
@@ -44,7 +44,7 @@ class Newest:
 
     _read: Callable[[int], MessageReader]
     _limit: int
-    _batches: deque[_Batch] = attrs.field(factory=deque)
+    _batches: deque[_CursorBatch] = attrs.field(factory=deque)
     _size: int = 0
 
     def __len__(self) -> int:
@@ -52,7 +52,7 @@ class Newest:
 
     def add(self, cursors: list[int]) -> None:
         """Record the next batch, and forget those that have only older messages than the wanted ones."""
-        self._batches.append(_Batch(cursors[0], cursors[-1], len(cursors)))
+        self._batches.append(_CursorBatch(cursors[0], cursors[-1], len(cursors)))
         self._size += len(cursors)
         while self._batches and self._size - self._batches[0].size >= self._limit:
             self._size -= self._batches.popleft().size
@@ -66,7 +66,7 @@ class Newest:
             skip -= batch.size
         return None
 
-    async def _skip(self, batch: _Batch, count: int) -> int:
+    async def _skip(self, batch: _CursorBatch, count: int) -> int:
         """Return the cursor of the message that follows the first `count` of a batch."""
         found = list[int]()
         if count:

@@ -13,7 +13,7 @@ from twisted_p2p.nodes.folders.references import parse_folder_reference
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.store.folders.changes import FolderResult
-from twisted_p2p.web.endpoints import ApiEndpoint, BadRequest, read_body
+from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, read_body
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskevents import TaskEventStream
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.web.endpoints import log_of
+from twisted_p2p.web.apibase import log_of
 from twisted_p2p.web.eventwriter import EventWriter
 from twisted_p2p.web.monitor.overview import JsonObject
 

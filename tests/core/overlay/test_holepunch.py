@@ -7,7 +7,7 @@ from tests.core.overlay.test_dialback import ROUTER, ReachCase, public
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, OpenTunnel, Reason
-from twisted_p2p.core.directory.reachability import PUNCH_LEVEL
+from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL
 from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.links.link import LinkPurpose
 from twisted_p2p.core.overlay.relayserver import PUNCH_REQUEST_BURST, PUNCH_TIMEOUT

@@ -8,8 +8,8 @@ from functools import partial
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from tests.nodes.archive.test_misbehaving import ALL, COUNT
 from tests.nodes.pull.misbehaviours import CASES, Misbehaviour
+from twisted_p2p.nodes.archive.archiveselection import TIMEOUT
 from twisted_p2p.nodes.archive.backfill import START_DELAY
-from twisted_p2p.nodes.archive.selection import TIMEOUT
 from twisted_p2p.nodes.archive.writer import HEAD_START
 
 

@@ -12,11 +12,11 @@ from twisted_p2p.nodes.archive.mending import START_DELAY
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of
 from twisted_p2p import NoAnswer
+from twisted_p2p.nodes.archive.archiveselection import TIMEOUT, ArchiveSelection
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient, position_of
 from twisted_p2p.nodes.archive.merging import ArchiveMerger
 from twisted_p2p.nodes.archive.pages import BLOCK
 from twisted_p2p.nodes.archive.ranges import BundleRange
-from twisted_p2p.nodes.archive.selection import TIMEOUT, ArchiveSelection
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.timedwaits import pause
 

@@ -9,9 +9,9 @@ from twisted.internet.defer import Deferred
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from twisted_p2p import LAN, AskError, NoAnswer
+from twisted_p2p.nodes.archive.archiveselection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
-from twisted_p2p.nodes.archive.selection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.writer import HEAD_START
 from twisted_p2p.nodes.timedwaits import pause
 

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.web.client import HttpResponse, connect
 from twisted_p2p.core.actions import AdmissionRefused, Fork, Gap, RefusalReason
-from twisted_p2p.core.directory.reachability import behind_nat
+from twisted_p2p.core.directory.reachabilityformat import behind_nat
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.wire import bundle_line

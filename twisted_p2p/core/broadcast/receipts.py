@@ -15,7 +15,7 @@ from twisted_p2p.core.broadcast.sentindex import SentMessages
 from twisted_p2p.core.broadcast.waves import ECHO_INTERVAL, WAVE_BURST, WAVE_RATE, Waves, short_id
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.presence import PresenceHistory
-from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
+from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer

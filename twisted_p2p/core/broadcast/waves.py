@@ -17,7 +17,7 @@ from twisted_p2p.core.broadcast.deliveredpolls import DeliveredPolls
 from twisted_p2p.core.broadcast.events import BundleEvents, CarriedRequest
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
+from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import TokenBuckets

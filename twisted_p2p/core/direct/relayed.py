@@ -20,7 +20,7 @@ from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import level_of, parse_reachability
+from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reachability
 from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.links.link import DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager

@@ -14,7 +14,7 @@ import attrs
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import parse_reachability
+from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import PEER_ALIVE_REASONS, LinkManager
 from twisted_p2p.core.overlay.events import OverlayEvents

@@ -11,7 +11,7 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.actions import JoinCircuit, Reason
-from twisted_p2p.core.directory.reachability import PUNCH_LEVEL, level_of
+from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of
 from twisted_p2p.core.links.inboundlimits import oldest_of_largest_group
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import LinkManager

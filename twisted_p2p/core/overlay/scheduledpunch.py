@@ -13,7 +13,7 @@ from collections.abc import Iterable
 import attrs
 
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import PUNCH_LEVEL, level_of, parse_reachability
+from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of, parse_reachability
 from twisted_p2p.core.links.link import LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET, DirectLinks

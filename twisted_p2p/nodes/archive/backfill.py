@@ -15,7 +15,7 @@ from twisted_p2p.core import queries
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
-from twisted_p2p.nodes.archive.worker import BlockingCall
+from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply

@@ -9,9 +9,9 @@ from functools import partial
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.nodes.archive.archiveselection import ArchiveSelection
 from twisted_p2p.nodes.archive.client import SignedBundle, position_of, size_of
 from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange, without
-from twisted_p2p.nodes.archive.selection import ArchiveSelection
 from twisted_p2p.nodes.pull.source import Source
 
 _END = ("~", 0, 0)

@@ -15,8 +15,8 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, WrongDatabase
+from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange
-from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.replies import Count, PeerId, decompress

@@ -11,7 +11,7 @@ from twisted_p2p.core.directory.entry import ALIVE
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
-from twisted_p2p.nodes.archive.worker import BlockingCall
+from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.node import Node
 
 SCAN_INTERVAL = 10.0

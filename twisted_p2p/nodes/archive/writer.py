@@ -17,9 +17,9 @@ from twisted_p2p.errors import LogDamaged, NotRunning, P2PError
 from twisted_p2p.net.boundedlog import LogBudget
 from twisted_p2p.nodes.archive.backfill import CHECK_INTERVAL, START_DELAY, ArchiveBackfill
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, CursorMismatch, DatabaseUnavailable, WrongDatabase
+from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader, NoArchive, before_log
 from twisted_p2p.nodes.archive.peertable import PeerTableWriter
-from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import Item, MessageReader
 from twisted_p2p.nodes.timedwaits import WakeupEvent, pause

@@ -21,7 +21,7 @@ from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaryrequests import ask_summary
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
+    from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 
 STALL_TIMEOUT = 60.0
 """Seconds without new data after which an exchange fails."""

@@ -18,7 +18,7 @@ from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.messages import Prepared
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
+    from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 
 _MISSING = object()
 _REFUSALS = LogError, NotRunning

@@ -16,8 +16,8 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import AskError, DataDirError, NotRunning
 from twisted_p2p.nodes.dictionary.antientropy import DictionaryAntiEntropy, answer_catalogue
-from twisted_p2p.nodes.dictionary.loaded import LoadedDictionary
 from twisted_p2p.nodes.dictionary.logfollower import LogFollower
+from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
 from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.usertext import normalise_name

@@ -16,7 +16,6 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.dictionary.entries import LwwMap
 from twisted_p2p.nodes.dictionary.exchange import ReplicaExchange, job_for
 from twisted_p2p.nodes.dictionary.replica import Replica
@@ -26,6 +25,7 @@ from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaryrequests import ask_summary
+from twisted_p2p.nodes.syncwait import Completion
 
 BACKGROUND_STALL = 30.0
 """Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""

@@ -17,7 +17,7 @@ from twisted_p2p.core.files.pieceselector import PieceSelector
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
-from twisted_p2p.nodes.files.candidates import HolderCandidates
+from twisted_p2p.nodes.files.holdercandidates import HolderCandidates
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
 from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader, PieceRequester, StorePieceFunction

@@ -12,7 +12,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.entry import ALIVE
-from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
+from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell

@@ -16,7 +16,7 @@ from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
 from twisted_p2p.store.log.memorylog import EVICTION_DIVISOR
 from twisted_p2p.store.log.quotas import OriginUsage
 from twisted_p2p.store.log.streampurge import MAX_DROP_BYTES_PER_TURN, MAX_DROPS_PER_TURN, ForgottenStreams
-from twisted_p2p.store.log.summary import LogSummary
+from twisted_p2p.store.log.streamsummary import LogSummary
 
 _Bundle = tuple[int, Stream, int, int, int | None]
 """A bundle's entry number, stream, seq, length, and location in the segments."""

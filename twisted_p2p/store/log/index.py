@@ -10,7 +10,7 @@ import msgspec
 
 from twisted_p2p.store.log.database import read_state
 from twisted_p2p.store.log.records import StoredPeer
-from twisted_p2p.store.log.summary import StreamRow
+from twisted_p2p.store.log.streamsummary import StreamRow
 
 _RECENT_PEER_COUNT = 32
 

@@ -15,7 +15,6 @@ import msgspec
 from twisted_p2p.store.log import droppedranges
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.database import connect, is_damage
-from twisted_p2p.store.log.holes import count_bundles, find_holes
 from twisted_p2p.store.log.index import (
     read_progress,
     read_streams,
@@ -25,10 +24,11 @@ from twisted_p2p.store.log.index import (
     write_streams,
     write_values,
 )
+from twisted_p2p.store.log.numberholes import count_bundles, find_holes
 from twisted_p2p.store.log.records import is_line_intact, parse_records
 from twisted_p2p.store.log.repair import record_lost_range, recount
 from twisted_p2p.store.log.segments import SegmentFiles, list_segments, make_location, segment_number
-from twisted_p2p.store.log.summary import StreamRow
+from twisted_p2p.store.log.streamsummary import StreamRow
 from twisted_p2p.store.log.unindexed import LocatedEntry, locate_entries
 from twisted_p2p.system import disk
 

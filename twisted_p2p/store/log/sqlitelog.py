@@ -44,7 +44,7 @@ from twisted_p2p.store.log.records import StoredPeer
 from twisted_p2p.store.log.salvage import salvage, set_aside
 from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.streampurge import ForgottenStreams
-from twisted_p2p.store.log.summary import LogSummary, LogTotals, StreamSummary
+from twisted_p2p.store.log.streamsummary import LogSummary, LogTotals, StreamSummary
 from twisted_p2p.store.log.writer import TurnWriter
 
 _log = Logger(namespace="p2p")

@@ -16,7 +16,7 @@ from twisted_p2p.store.log.opening import begin_segment
 from twisted_p2p.store.log.records import TurnChanges
 from twisted_p2p.store.log.segments import SegmentFiles, segment_bytes
 from twisted_p2p.store.log.streampurge import ForgottenStreams
-from twisted_p2p.store.log.summary import LogSummary, StreamRow
+from twisted_p2p.store.log.streamsummary import LogSummary, StreamRow
 from twisted_p2p.store.log.uncommitted import UncommittedWrites
 from twisted_p2p.store.log.unindexed import UnindexedWrites, insert_entries, locate_entries
 

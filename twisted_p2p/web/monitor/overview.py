@@ -11,7 +11,7 @@ import attrs
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.metadata import read_about
-from twisted_p2p.core.directory.reachability import parse_reachability
+from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.queries import directory_of, relay_circuit_count
 from twisted_p2p.core.snapshot import PeerSnapshot

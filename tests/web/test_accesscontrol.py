@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
 
 from tests.web.client import HttpResponse, connect
-from twisted_p2p.web.endpoints import ApiEndpoint
-from twisted_p2p.web.guard import GuardedResource, HttpGuard, host_of, is_loopback, read_origin
+from twisted_p2p.web.accesscontrol import GuardedResource, HttpGuard, host_of, is_loopback, read_origin
+from twisted_p2p.web.apibase import ApiEndpoint
 
 TOKEN = "a token of the page"
 

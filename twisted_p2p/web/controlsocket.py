@@ -17,10 +17,10 @@ from twisted.logger import Logger
 from twisted_p2p.net.listening import limit_connections
 from twisted_p2p.store.permissions import is_public
 from twisted_p2p.system import disk
+from twisted_p2p.web.accesscontrol import GuardedResource, HttpGuard
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.guard import GuardedResource, HttpGuard
-from twisted_p2p.web.registry import (
+from twisted_p2p.web.localpeers import (
     HOST,
     SOCKET,
     folder_of,

@@ -11,7 +11,7 @@ from twisted.logger import formatEvent
 from tests.fakenode import THREAD_TIMEOUT, NetworkCase, threaded
 from twisted_p2p.errors import LogError, MessageTooBig, NotRunning
 from twisted_p2p.networks.asyncnetwork import AsyncNetwork
-from twisted_p2p.networks.publishing import UNACCEPTED_BYTES, UNACCEPTED_MAX
+from twisted_p2p.networks.broadcastqueue import UNACCEPTED_BYTES, UNACCEPTED_MAX
 
 
 class PublishingTests(NetworkCase):

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes.files.progress import parse_file_descriptor
 from twisted_p2p.nodes.messages import Message
-from twisted_p2p.web.announcements import AnnouncementIndex
+from twisted_p2p.web.fileversions import AnnouncementIndex
 
 
 def current(*announcements: tuple[str, float, str, str]) -> dict[str, str]:

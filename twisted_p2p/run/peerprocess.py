@@ -46,7 +46,7 @@ from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.control import ControlSocket
+from twisted_p2p.web.controlsocket import ControlSocket
 from twisted_p2p.web.monitor.findings import HealthMonitor
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.page import WebPage, read_token

@@ -19,7 +19,7 @@ def page_server(
         A function to call in the reactor thread. It starts serving the node's web UI, and returns the URL.
     """
     # Imported lazily: these modules are slow to load, and few programs need them.
-    from twisted_p2p.web.guard import read_origins
+    from twisted_p2p.web.accesscontrol import read_origins
     from twisted_p2p.web.page import serve_page
     from twisted_p2p.web.userpages import read_folder
 

@@ -19,7 +19,7 @@ from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, CannotListen, NotRunning
-from twisted_p2p.run.process import CannotStart, PeerProcess, makeService, notify_supervisor
+from twisted_p2p.run.peerprocess import CannotStart, PeerProcess, makeService, notify_supervisor
 from twisted_p2p.run.startupmessages import banner
 from twisted_p2p.system import machine
 

@@ -9,8 +9,8 @@ from hashlib import sha256
 import attrs
 
 from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.scenariohelpers import InvariantViolated
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import InvariantViolated
 from twisted_p2p.sim.world import START_TIME, World
 
 MAX_VIOLATIONS_SHOWN = 10

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from twisted_p2p.core.actions import Changed, Gap, Kind
-from twisted_p2p.nodes.backlog import EventBacklog
+from twisted_p2p.nodes.listenerqueue import EventBacklog
 from twisted_p2p.nodes.messages import Message
 
 A, B = "a" * 64, "b" * 64
