@@ -13,7 +13,7 @@ import contextlib
 import sys
 from pathlib import Path
 
-from twisted_p2p import AsyncNetwork, FileError, NoAnswer
+from twisted_p2p import AsyncNetwork, FileError, FolderIncomplete, NoAnswer
 
 
 async def publish(peer, root):
@@ -22,18 +22,24 @@ async def publish(peer, root):
     await asyncio.Event().wait()
 
 
+def report_conflicts(result):
+    for path, copy in result.conflicts.items():
+        print(f"Kept your edit of {path} as {copy}.")
+
+
 async def follow(peer, root):
     version = 0
     while True:
         try:
             result = await peer.fetch("files/", root, delete=True, newer_than=version)
         except (FileError, NoAnswer) as error:
+            if isinstance(error, FolderIncomplete):
+                report_conflicts(error.result)
             print(error, flush=True)
             await asyncio.sleep(5)
             continue
         version = result.version
-        for path, copy in result.conflicts.items():
-            print(f"Kept your edit of {path} as {copy}.")
+        report_conflicts(result)
         print(f"Updated: {result}", flush=True)
 
 

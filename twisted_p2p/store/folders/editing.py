@@ -18,6 +18,7 @@ from twisted_p2p.store.folders.localfiles import (
     FileStamp,
     HashedFile,
     Steps,
+    T,
     hash_path,
     is_data_directory,
     is_real_directory,
@@ -28,6 +29,8 @@ from twisted_p2p.system import disk
 
 _MAX_STEM_BYTES, _MAX_SUFFIX_LENGTH = 180, 12
 """Limits for the parts of the name of a conflict copy, which keep it within 255 bytes."""
+_ABSENT = errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG
+"""The errors for a path that does not exist, or cannot exist."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -54,9 +57,17 @@ class TargetEditor:
             self._real_directories.add(parent)
         return join(self.state.root, path)
 
-    def forget_directories(self) -> None:
-        """Make `locate` check each directory again, because the user may have replaced it with a link."""
-        self._real_directories.clear()
+    def run(self, steps: Steps[T]) -> Steps[T]:
+        """Run an operation. In each step, `locate` checks directories again, because they may have become links."""
+        with contextlib.closing(steps):
+            while True:
+                self._real_directories.clear()
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+                yield
 
     def track(self, entry: FolderEntry, hashes: bytes, is_written: bool) -> None:
         """Record that a file has the content of `entry`."""
@@ -71,6 +82,8 @@ class TargetEditor:
         try:
             disk.rename_new(staged, full)
         except FileExistsError:
+            _copy_permissions(full, staged)
+            set_metadata(staged, entry)
             if (yield from self.is_unedited(entry.path)):
                 disk.replace(staged, full)
             else:
@@ -90,39 +103,49 @@ class TargetEditor:
                 os.mkdir(full)
 
     def delete(self, path: str) -> Steps[None]:
-        """Delete a tracked file. If it was edited, it becomes a conflict copy."""
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
-            full = self.locate(path)
-            if (yield from self.is_unedited(path)):
+        """Delete a tracked file if a fetch wrote it. If it was edited since, it becomes a conflict copy."""
+        key = self.state.rules.key(path)
+        tracked = self.state.files[key]
+        try:
+            if (yield from self._has_content(path, tracked.written_ids)):
                 if not self.is_dry_run:
-                    os.unlink(full)
+                    os.unlink(self.locate(path))
                 self.result.deleted.append(path)
-            elif stat.S_ISREG(os.lstat(full).st_mode):
+            # Without `hashed`, the file was only announced, so it may always have been the user's own.
+            elif tracked.is_written and tracked.hashed and stat.S_ISREG(os.lstat(self.locate(path)).st_mode):
                 self.keep_as_conflict(path)
-        del self.state.files[self.state.rules.key(path)]
+        except OSError as error:
+            if error.errno not in _ABSENT:
+                raise
+        del self.state.files[key]
 
     def delete_directory(self, path: str) -> None:
         """Delete a directory that a fetch has created, if it is empty."""
         try:
             if not self.is_dry_run:
                 os.rmdir(self.locate(path))
-        except (FileNotFoundError, NotADirectoryError):
-            pass
-        except OSError:
-            return
+        except OSError as error:
+            if error.errno not in _ABSENT:
+                return
         self._real_directories.discard(path)
         del self.state.directories[self.state.rules.key(path)]
 
     def is_unedited(self, path: str) -> Steps[bool]:
-        """Return whether a path holds content that was published for it.
+        """Return whether a path holds content that was published for it."""
+        tracked = self.state.files.get(self.state.rules.key(path))
+        return tracked is not None and (yield from self._has_content(path, tracked.ids))
+
+    def _has_content(self, path: str, ids: Container[str]) -> Steps[bool]:
+        """Return whether a path is a regular file with one of these file ids.
 
         The file is always hashed: a stamp can miss an edit, and the caller is about to destroy the file.
         """
-        full, tracked = self.locate(path), self.state.files.get(self.state.rules.key(path))
-        if tracked is None or not stat.S_ISREG(os.lstat(full).st_mode):
+        full = self.locate(path)
+        if not stat.S_ISREG(os.lstat(full).st_mode):
             return False
         hashed = yield from hash_path(full)
-        return hashed is not None and hashed.file in tracked.ids and hashed.stamp == FileStamp.of(full, os.lstat(full))
+        self.locate(path)  # A directory may have become a link during the hashing.
+        return hashed is not None and hashed.file in ids and hashed.stamp == FileStamp.of(full, os.lstat(full))
 
     def keep_as_conflict(self, path: str) -> None:
         """Rename a file, link or directory to NAME.conflict-N.EXT."""
@@ -135,8 +158,9 @@ class TargetEditor:
             if self.state.rules.key(copy) not in self.reserved and not os.path.lexists(self.locate(copy)):
                 break
         if not self.is_dry_run:
+            self.state.announce_conflict(path, copy)
             (os.rename if is_directory else disk.rename_new)(full, self.locate(copy))
-            self.forget_directories()
+            self._real_directories.clear()
         # A record for that name is obsolete, and would let `delete` mistake the copy for a fetched file.
         self.state.files.pop(self.state.rules.key(copy), None)
         self.result.conflicts[path] = copy
@@ -152,6 +176,13 @@ def set_metadata(full: str, entry: FolderEntry) -> None:
     if found.st_mtime_ns != entry.modified:
         with contextlib.suppress(OSError, OverflowError):
             os.utime(full, ns=(found.st_atime_ns, entry.modified))
+
+
+def _copy_permissions(old: str, new: str) -> None:
+    """Give a file the permissions of the regular file that it replaces, so that a private file stays private."""
+    with contextlib.suppress(OSError):
+        if stat.S_ISREG(mode := os.lstat(old).st_mode):
+            os.chmod(new, mode & 0o777 | 0o600)
 
 
 def _conflict_path(path: str, number: int) -> str:

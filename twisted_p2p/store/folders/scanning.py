@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import fnmatch
 import os
 import re
@@ -57,6 +58,11 @@ class ExcludePatterns:
         )
 
 
+def _ancestry(path: str) -> list[str]:
+    """Return the directories that lead to a path, and the path itself, without the root."""
+    return [path[:at] for at, char in enumerate(f"{path}/") if char == "/" and at]
+
+
 @attrs.define(eq=False, repr=False)
 class FolderScan:
     """One scan of a source folder. Every method blocks on the disk.
@@ -95,6 +101,10 @@ class FolderScan:
             raise self._error(f"{error.strerror}. Check that its disk is mounted") from None
         while self._unread:
             yield from self._scan_directory(*self._unread.pop())
+        for path in {*self.previous_mounts} - {*self.mounts}:
+            # Automounters remove the mount point together with the disk.
+            if not any(self.exclude.match(each, is_directory=True) for each in _ancestry(path)):
+                raise self._unmounted(path)
         if not self._entries or (self.cache and not self.files):
             raise self._error("it contains no files. Check that its disk is mounted")
         try:
@@ -114,13 +124,11 @@ class FolderScan:
         if device != parent_device:
             self.mounts.append(path)
         elif path in self.previous_mounts:
-            raise self._error(
-                f"the disk at {join(self.root, path)} is no longer mounted. Mount it, or unshare the folder and "
-                "share it again"
-            )
+            raise self._unmounted(path)
         self._unread.append((path, device))
 
     def _scan_directory(self, directory: str, device: int) -> Steps[None]:
+        self._check_not_linked(directory)
         try:
             names = os.listdir(join(self.root, directory))
         except FileNotFoundError:
@@ -141,6 +149,14 @@ class FolderScan:
                 raise self._error(f"it has more than {limits.MAX_ENTRIES:,} files and directories. Share it in parts")
             if number % _ENTRIES_PER_STEP == 0:
                 yield
+        self._check_not_linked(directory)
+
+    def _check_not_linked(self, directory: str) -> None:
+        """Refuse a directory whose path leads through a link by now, because its entries may be outside the folder."""
+        for path in _ancestry(directory):
+            with contextlib.suppress(OSError):
+                if not is_real_directory(os.lstat(join(self.root, path))):
+                    raise self._error(f"{path} was replaced by a link or a file during the scan. Share it again")
 
     def _scan_entry(self, path: str, parent_device: int) -> Steps[None]:
         full = join(self.root, path)
@@ -183,6 +199,12 @@ class FolderScan:
                 return hashed
         # Keeping the previous entry prevents receivers from deleting their copy.
         return cached
+
+    def _unmounted(self, path: str) -> FileError:
+        return self._error(
+            f"the disk at {join(self.root, path)} is no longer mounted. Mount it, or unshare the folder and "
+            "share it again"
+        )
 
     def _unreadable(self, path: str, error: OSError) -> FileError:
         return self._error(f"cannot read {join(self.root, path)}: {error.strerror}. Make it readable, or exclude it")

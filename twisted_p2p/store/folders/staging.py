@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+import re
+from collections.abc import Container, Iterator
 
 import attrs
 
@@ -46,6 +47,13 @@ class StagingArea:
             return hashed
         os.unlink(path)
         return None
+
+    def keep_only(self, files: Container[str]) -> None:
+        """Delete the complete and partial content of all other file ids."""
+        for name in os.listdir(self.directory):
+            if (match := re.match(r"[0-9a-f]{64}", name)) and match[0] not in files:
+                with contextlib.suppress(OSError):
+                    os.unlink(self.path(name))
 
     @contextlib.contextmanager
     def _create(self, name: str) -> Iterator[int]:

@@ -24,6 +24,7 @@ from twisted_p2p.store.folders.localfiles import (
     hash_path,
     is_data_directory,
     is_real_directory,
+    join,
     manifest_of,
 )
 from twisted_p2p.store.folders.staging import StagingArea
@@ -83,6 +84,9 @@ class FolderUpdate:
 
     def prepare(self) -> Steps[None]:
         """Compare the target with the manifest, and make all changes that need no download."""
+        return self._editor.run(self._prepare())
+
+    def _prepare(self) -> Steps[None]:
         with file_errors(self.state.root):
             for index, entry in enumerate(self.manifest.entries):
                 with self._reporting(entry.path):
@@ -92,6 +96,8 @@ class FolderUpdate:
             if self.is_dry_run:
                 yield from self._predict()
                 return
+            # Otherwise each version that is never completed would leave its partial downloads behind.
+            self.staging.keep_only(self.missing)
             self._check_disk_space()
             # All copies are made before the first change, because two files may have swapped their names.
             staged = yield from self._stage_local_content()
@@ -108,6 +114,9 @@ class FolderUpdate:
 
     def store_batch(self, indexes: Sequence[int], data: bytes | bytearray) -> Steps[list[int]]:
         """Verify and place the concatenated content of small files. Return the indexes whose content was wrong."""
+        return self._editor.run(self._store_batch(indexes, data))
+
+    def _store_batch(self, indexes: Sequence[int], data: bytes | bytearray) -> Steps[list[int]]:
         view, wrong, verified = memoryview(data), list[int](), list[tuple[str, memoryview, list[FolderEntry]]]()
         for index in indexes:
             entry = self.manifest.entries[index]
@@ -116,7 +125,6 @@ class FolderUpdate:
                 wrong.append(index)
             elif entry.file in self.missing:
                 verified.append((entry.file, content, self._entries_with(entry.file)))
-        self._editor.forget_directories()
         with file_errors(self.state.root):
             self.state.announce(entry for _, _, entries in verified for entry in entries)
             for file, content, entries in verified:
@@ -129,10 +137,9 @@ class FolderUpdate:
     def store_staged(self, file: str, hashes: bytes) -> Steps[None]:
         """Place verified content that is staged under its file id. `hashes` is as in `HashedFile`."""
         entries = self._entries_with(file)
-        self._editor.forget_directories()
         with file_errors(self.state.root):
             self.state.announce(entries)
-            yield from self._place(entries, hashes)
+            yield from self._editor.run(self._place(entries, hashes))
 
     def finish(self, version: FolderVersion | None, reason: str) -> Steps[dict[str, HashedFile]]:
         """Delete obsolete files if all content has arrived, and save the state.
@@ -143,7 +150,9 @@ class FolderUpdate:
         Returns:
             The files that have the content of the manifest, by path.
         """
-        self._editor.forget_directories()
+        return self._editor.run(self._finish(version, reason))
+
+    def _finish(self, version: FolderVersion | None, reason: str) -> Steps[dict[str, HashedFile]]:
         for indexes in self.missing.values():
             self.result.failed.update({self.manifest.entries[index].path: reason for index in indexes})
         with file_errors(self.state.root):
@@ -151,6 +160,9 @@ class FolderUpdate:
                 if self.deletes:
                     yield from self._delete_obsolete(only_obstacles=False)
                 self.state.clear_staging()
+            for path, copy in self.state.unreported.items():
+                if os.path.lexists(join(self.state.root, copy)):
+                    self.result.conflicts.setdefault(path, copy)
             self.state.version = version or self.state.version
             self.state.save()
         return {
@@ -216,9 +228,9 @@ class FolderUpdate:
         has_metadata = (found.st_mtime_ns, bool(found.st_mode & stat.S_IXUSR)) == (entry.modified, entry.executable)
         is_recorded = tracked is not None and tracked.hashed is hashed and tracked.ids == (entry.file,)
         if not (has_metadata or self.is_dry_run):
-            set_metadata(full, entry)
+            set_metadata(self._editor.locate(entry.path), entry)
         if not (has_metadata and is_recorded):
-            is_written = tracked is not None and tracked.is_written and entry.file in tracked.ids
+            is_written = tracked is not None and entry.file in tracked.written_ids
             self._editor.track(entry, hashed.hashes, is_written)
         return True
 
@@ -316,7 +328,7 @@ class FolderUpdate:
             is_obsolete = key not in self._listed or not self._listed[key].file
             is_selected = not only_obstacles or key in self._listed or self._is_below_file(key)
             # An earlier round of this loop may have dropped the record, to use its name for a conflict copy.
-            if is_obsolete and tracked.is_written and is_selected and key in self.state.files:
+            if is_obsolete and tracked.written_ids and is_selected and key in self.state.files:
                 with self._reporting(tracked.path):
                     yield from self._editor.delete(tracked.path)
                 yield

@@ -1,7 +1,8 @@
 """Records in a target folder which content earlier fetches have put there, so that local edits can be recognised.
 
 A snapshot is written after each fetch. Before a fetch places a batch of files, it appends their paths and ids to a
-journal, so that it recognises them after a crash. Lost or damaged state is safe: unknown files count as local edits.
+journal, so that it recognises them after a crash. Conflict copies are journalled too, so that they are still reported.
+Lost or damaged state is safe: unknown files count as local edits.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.system import disk
 
 _DAMAGE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_decode_journal_line = msgspec.json.Decoder(list[tuple[str, str]] | dict[str, str]).decode
 
 
 class TrackedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -29,7 +31,7 @@ class TrackedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     Attributes:
         ids: The contents that are not a local edit: one, or several after an interrupted fetch.
-        is_written: Whether a fetch wrote the file, rather than found it with the right content.
+        is_written: Whether a fetch wrote the first of `ids`, rather than found the file with that content.
         hashed: The last known state of the file.
     """
 
@@ -37,6 +39,11 @@ class TrackedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ids: tuple[str, ...]
     is_written: bool
     hashed: HashedFile | None = None
+
+    @property
+    def written_ids(self) -> tuple[str, ...]:
+        """The contents that only a fetch has put at this path."""
+        return self.ids if self.is_written else self.ids[1:]
 
 
 class _TargetSnapshot(msgspec.Struct):
@@ -64,6 +71,7 @@ class TargetState:
         version: The named version that was last fetched.
         files: The tracked files, by `PathRules.key`.
         directories: The paths of the directories that fetches have created, by `PathRules.key`.
+        unreported: The conflict copies that interrupted fetches were about to make, by original path.
     """
 
     root: str
@@ -71,6 +79,7 @@ class TargetState:
     version: FolderVersion | None = None
     files: dict[str, TrackedFile] = attrs.field(factory=dict)
     directories: dict[str, str] = attrs.field(factory=dict)
+    unreported: dict[str, str] = attrs.field(factory=dict)
     _journal: int = -1
 
     @property
@@ -108,8 +117,11 @@ class TargetState:
             self.directories = {self.rules.key(path): path for path in snapshot.directories if self._is_safe(path)}
         for line in self._read("journal").splitlines():
             with contextlib.suppress(*_DAMAGE):
-                intents = msgspec.json.decode(line, type=list[tuple[str, str]])
-                self._apply((path, file) for path, file in intents if self._is_safe(path))
+                record = _decode_journal_line(line)
+                if isinstance(record, dict):
+                    self.unreported |= {path: copy for path, copy in record.items() if self._is_safe(copy)}
+                else:
+                    self._apply((path, file) for path, file in record if self._is_safe(path))
 
     def _read(self, name: str) -> bytes:
         try:
@@ -126,10 +138,17 @@ class TargetState:
         """Record that these files and directories are about to be created."""
         intents = [(entry.path, entry.file) for entry in entries]
         if intents:
-            os.lseek(self._journal, 0, os.SEEK_END)
-            # The line feed comes first, because a crash may have left an incomplete line.
-            write_all(self._journal, b"\n" + msgspec.json.encode(intents))
+            self._append(intents)
             self._apply(intents)
+
+    def announce_conflict(self, path: str, copy: str) -> None:
+        """Record that `path` is about to be renamed to a conflict copy."""
+        self._append({path: copy})
+
+    def _append(self, record: object) -> None:
+        os.lseek(self._journal, 0, os.SEEK_END)
+        # The line feed comes first, because a crash may have left an incomplete line.
+        write_all(self._journal, b"\n" + msgspec.json.encode(record))
 
     def _apply(self, intents: Iterable[tuple[str, str]]) -> None:
         for path, file in intents:
@@ -139,7 +158,8 @@ class TargetState:
             elif (old := self.files.get(key)) is None:
                 self.files[key] = TrackedFile(path, (file,), True)
             else:
-                self.files[key] = TrackedFile(path, old.ids if file in old.ids else (*old.ids, file), True, old.hashed)
+                ids = old.ids if file in old.written_ids else (*old.ids, file)
+                self.files[key] = TrackedFile(path, ids, old.is_written, old.hashed)
 
     def save(self) -> None:
         """Write the snapshot, and empty the journal."""
