@@ -82,7 +82,7 @@ class UpdateTests(InterferenceCase):
             yield from update.prepare()
             for index, *_ in [*update.missing.values()]:
                 yield from update.store_batch([index], tree[update.manifest.entries[index].path] or b"")
-            yield from update.finish(None, "unavailable")
+            yield from update.finish("unavailable")
 
     @contextlib.contextmanager
     def disk_full_at(self, content: bytes) -> Iterator[None]:

@@ -13,9 +13,9 @@ import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.files.peers import intercept
-from tests.nodes.folders.histories import play_history
+from tests.nodes.folders.histories import InjectedCrash, crashing, play_history
 from tests.nodes.folders.trees import manifest_for, metadata, read_files, read_tree, write_tree
-from twisted_p2p import FileAbsent, FileError, FolderIncomplete, FolderResult, Node, NotRunning, Progress
+from twisted_p2p import FileAbsent, FileError, FolderIncomplete, FolderResult, NoAnswer, Node, NotRunning, Progress
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
 from twisted_p2p.nodes.folders.names import FOLDER_TOPIC
 from twisted_p2p.testing import MemoryNetwork
@@ -192,6 +192,16 @@ class NameTests(FolderCase):
         self.assertRaisesRegex(FileError, "2 peers publish", self.fetch)
         self.fetch(f"project@{self.ann.peer[:16]}")
         self.assert_equal_trees()
+
+    def test_interrupted_first_fetch_binds_the_target_to_its_publisher(self) -> None:
+        self.share()
+        with crashing(12):
+            self.assertRaises(InjectedCrash, self.fetch)
+        self.assertTrue((self.target / "sub").is_dir())
+        self.network.result(self.ann.stopService())
+        write_tree(self.root / "other", {"a.txt": b"hostile"})
+        self.network.result(self.join().share(self.root / "other", "project"))
+        self.assertRaises((FileAbsent, NoAnswer), self.fetch, timeout=2)
 
     def test_forged_and_replayed_versions_are_ignored(self) -> None:
         old, carol = self.share(), self.join()

@@ -83,7 +83,7 @@ def apply_manifest(
         for file, indexes in [*update.missing.items()]:
             if file in by_id and len(by_id[file]) == manifest.entries[indexes[0]].size:
                 finish(update.store_batch(indexes[:1], by_id[file]))
-        finish(update.finish(None, "unavailable"))
+        finish(update.finish("unavailable"))
     finally:
         state.close()
     return result

@@ -87,13 +87,13 @@ class FolderFetch:
             result.name, result.publisher, result.version = version.name, version.publisher, version.version
         state = TargetState(self.root)
         try:
-            await disks.submit(queue, lambda: open_target(state, options.dry_run))
+            await disks.submit(queue, lambda: open_target(state, options.dry_run, version))
             update = FolderUpdate(state, manifest, result, options.delete, options.dry_run)
             await disks.submit_steps(queue, update.prepare())
             if options.dry_run:
                 return True
             transfer = FolderTransfer(self.files, self.offers, update, file, holders, options.timeout, self.progress)
-            present = await disks.submit_steps(queue, update.finish(version, await transfer.run()))
+            present = await disks.submit_steps(queue, update.finish(await transfer.run()))
         finally:
             # After a cancellation, this runs behind the operation in progress, and before the next fetch here.
             closed = disks.submit(queue, state.close).addErrback(lambda _: None)

@@ -35,12 +35,14 @@ _ENTRIES_PER_STEP = 100
 _EMPTY_FILE = manifest_of(b"").id
 
 
-def open_target(state: TargetState, is_dry_run: bool) -> None:
-    """Check a target, lock it unless this is a dry run, and load its state. Raises FileError."""
+def open_target(state: TargetState, is_dry_run: bool, version: FolderVersion | None = None) -> None:
+    """Check a target and load its state. Except in a dry run, lock it and record `version`. Raises FileError."""
     check_target(state.root)
     with file_errors(state.root):
         if not is_dry_run:
             state.lock()
+            if version is not None:
+                state.announce_version(version)
         state.load()
 
 
@@ -141,7 +143,7 @@ class FolderUpdate:
             self.state.announce(entries)
             yield from self._editor.run(self._place(entries, hashes))
 
-    def finish(self, version: FolderVersion | None, reason: str) -> Steps[dict[str, HashedFile]]:
+    def finish(self, reason: str) -> Steps[dict[str, HashedFile]]:
         """Delete obsolete files if all content has arrived, and save the state.
 
         Args:
@@ -150,9 +152,9 @@ class FolderUpdate:
         Returns:
             The files that have the content of the manifest, by path.
         """
-        return self._editor.run(self._finish(version, reason))
+        return self._editor.run(self._finish(reason))
 
-    def _finish(self, version: FolderVersion | None, reason: str) -> Steps[dict[str, HashedFile]]:
+    def _finish(self, reason: str) -> Steps[dict[str, HashedFile]]:
         for indexes in self.missing.values():
             self.result.failed.update({self.manifest.entries[index].path: reason for index in indexes})
         with file_errors(self.state.root):
@@ -163,7 +165,6 @@ class FolderUpdate:
             for path, copy in self.state.unreported.items():
                 if os.path.lexists(join(self.state.root, copy)):
                     self.result.conflicts.setdefault(path, copy)
-            self.state.version = version or self.state.version
             self.state.save()
         return {
             entry.path: tracked.hashed

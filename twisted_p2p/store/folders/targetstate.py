@@ -47,19 +47,14 @@ class TrackedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _TargetSnapshot(msgspec.Struct):
-    version: FolderVersion | None
     files: list[TrackedFile]
     directories: list[str]
 
 
-class _SnapshotVersion(msgspec.Struct):
-    version: FolderVersion | None
-
-
 def read_version(root: str) -> FolderVersion | None:
-    """Return the named version that was last fetched to a target, without locking the target."""
-    with contextlib.suppress(OSError, *_DAMAGE), open(os.path.join(root, STATE_DIRECTORY, "state"), "rb") as file:
-        return msgspec.json.decode(file.read(), type=_SnapshotVersion).version
+    """Return the named version that the last fetch to a target began to apply, without locking the target."""
+    with contextlib.suppress(OSError, *_DAMAGE), open(os.path.join(root, STATE_DIRECTORY, "version"), "rb") as file:
+        return msgspec.json.decode(file.read(), type=FolderVersion)
     return None
 
 
@@ -68,7 +63,6 @@ class TargetState:
     """The state of one target. Every method blocks on the disk, and may raise OSError.
 
     Attributes:
-        version: The named version that was last fetched.
         files: The tracked files, by `PathRules.key`.
         directories: The paths of the directories that fetches have created, by `PathRules.key`.
         unreported: The conflict copies that interrupted fetches were about to make, by original path.
@@ -76,7 +70,6 @@ class TargetState:
 
     root: str
     rules: PathRules = attrs.field(factory=PathRules)
-    version: FolderVersion | None = None
     files: dict[str, TrackedFile] = attrs.field(factory=dict)
     directories: dict[str, str] = attrs.field(factory=dict)
     unreported: dict[str, str] = attrs.field(factory=dict)
@@ -112,7 +105,6 @@ class TargetState:
         """Read the snapshot, and replay the journal."""
         with contextlib.suppress(*_DAMAGE):
             snapshot = msgspec.json.decode(self._read("state"), type=_TargetSnapshot)
-            self.version = snapshot.version
             self.files = {self.rules.key(each.path): each for each in snapshot.files if self._is_safe(each.path)}
             self.directories = {self.rules.key(path): path for path in snapshot.directories if self._is_safe(path)}
         for line in self._read("journal").splitlines():
@@ -133,6 +125,11 @@ class TargetState:
     def _is_safe(self, path: str) -> bool:
         """Validate a stored path, because the state may have arrived with a copy of the target."""
         return not path_problem(path) and self.rules.is_legal(path)
+
+    def announce_version(self, version: FolderVersion) -> None:
+        """Record the version before the first change, so that an interrupted fetch also fixes the publisher."""
+        if version != read_version(self.root):
+            replace_file(self._path("version"), msgspec.json.encode(version), is_durable=False)
 
     def announce(self, entries: Iterable[FolderEntry]) -> None:
         """Record that these files and directories are about to be created."""
@@ -163,7 +160,7 @@ class TargetState:
 
     def save(self) -> None:
         """Write the snapshot, and empty the journal."""
-        snapshot = _TargetSnapshot(self.version, [*self.files.values()], [*self.directories.values()])
+        snapshot = _TargetSnapshot([*self.files.values()], [*self.directories.values()])
         replace_file(self._path("state"), msgspec.json.encode(snapshot), is_durable=False)
         os.ftruncate(self._journal, 0)
 
