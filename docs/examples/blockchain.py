@@ -35,7 +35,7 @@ Number = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 # --- Stateless rules: every peer reaches the same verdict at any time.
 
 
-class Transaction(msgspec.Struct):
+class Transaction(msgspec.Struct, forbid_unknown_fields=True):
     sender: Hex
     nonce: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{16}\Z")]
     text: str
@@ -46,7 +46,7 @@ class Transaction(msgspec.Struct):
         return is_short and verify(self.sender, f"blockchain {self.nonce} {self.text}", self.signature)
 
 
-class Block(msgspec.Struct):
+class Block(msgspec.Struct, forbid_unknown_fields=True):
     height: Number
     previous: Hex
     miner: Hex
@@ -77,8 +77,7 @@ def proof(content_hash, work):
 def parse(kind, value):
     """Return the valid Transaction or Block in an untrusted JSON value, or None."""
     with suppress(msgspec.ValidationError):
-        parsed = msgspec.convert(value, kind)
-        return parsed if parsed.is_valid() else None
+        return parsed if (parsed := msgspec.convert(value, kind)).is_valid() else None
     return None
 
 
@@ -111,7 +110,8 @@ class Chain:
         return self.query("SELECT height FROM blocks WHERE hash = ?", block_hash)
 
     def add_pending(self, transaction):
-        if not self.query("SELECT 1 FROM confirmed WHERE signature = ?", transaction.signature):
+        is_confirmed = self.query("SELECT 1 FROM confirmed WHERE signature = ?", transaction.signature)
+        if not is_confirmed and transaction.is_valid():
             self.pending[transaction.signature] = transaction
 
     def adopt(self, branch):
@@ -146,7 +146,8 @@ class Chain:
 
     def blocks_after(self, request):
         """Stream the blocks that follow the newest block of the caller's locator that is in this chain."""
-        height = max(self.height_of(str(each)) or 0 for each in request.value[:64])
+        locator = request.value[:64] if isinstance(request.value, list) else []
+        height = max((self.height_of(str(each)) or 0 for each in locator), default=0)
         while block := self.block(height := height + 1):
             yield msgspec.to_builtins(block)
 
@@ -180,19 +181,21 @@ class Miner:
         block = msgspec.convert(message.value, Block)  # the validator has checked it
         async with self.syncing:
             if block.rank() > self.chain.tip.rank() and not self.chain.adopt([block]):
-                await self.sync([message.origin, *self.random_peers()])
+                await self.sync([message.origin, *self.random_peers()], goal=block)
 
     def random_peers(self):
         others = [each["peer"] for each in self.node.nodes_in_network if each["peer"] != self.node.peer]
         return random.sample(others, min(3, len(others)))
 
-    async def sync(self, peers):
-        """Download the missing blocks from the first of these peers that serves them."""
+    async def sync(self, peers, goal=None):
+        """Download from each peer in turn, because some may be behind. Stop once the chain is as good as `goal`."""
         for peer in peers:
+            if goal and self.chain.tip.rank() >= goal.rank():
+                return
             try:
-                return await self.download(peer)
+                await self.download(peer)
             except P2PError as error:
-                print(f"Cannot sync with {peer[:8]}: {error}", flush=True)
+                print(f"Cannot sync with {peer[:8]}: {str(error)!r}", flush=True)
 
     async def download(self, peer):
         branch, last = [], None
@@ -225,17 +228,19 @@ class Miner:
 
     async def restore_from_archive(self):
         """Rebuild the chain from all blocks that were ever broadcast, which may be in any order."""
-        reader, blocks = self.node.all_messages(topic="block"), {}
+        reader, blocks, attached = self.node.all_messages(topic="block"), [], {GENESIS.hash(): GENESIS}
         while batch := await reader.next_batch(timeout=0):
-            for item in batch:
-                if isinstance(item, Message) and (block := parse(Block, item.value)):
-                    blocks[block.hash()] = block
+            blocks += filter(None, (parse(Block, item.value) for item in batch if isinstance(item, Message)))
         reader.close()
-        branch = sorted(blocks.values(), key=Block.rank)[-1:]
-        while branch and (parent := blocks.get(branch[-1].previous)) and parent.height == branch[-1].height - 1:
-            branch.append(parent)
-        if branch:
-            self.chain.adopt(branch[::-1])
+        for block in sorted(blocks, key=Block.rank):
+            if (parent := attached.get(block.previous)) and parent.height == block.height - 1:
+                attached[block.hash()] = block
+        for tip in reversed(attached.values()):  # the best branch may repeat a transaction
+            branch = [tip]
+            while branch[-1].height > 1:
+                branch.append(attached[branch[-1].previous])
+            if self.chain.adopt(branch[::-1]):
+                return
 
     async def mine(self):
         # Reading the log from its start also restores the pending transactions after a restart.
@@ -245,7 +250,7 @@ class Miner:
             if len(pending) < PENDING_MAX:
                 for item in await reader.next_batch(timeout=0 if pending else 0.5):
                     if isinstance(item, Message):
-                        with suppress(msgspec.ValidationError):  # another program may have used this folder
+                        with suppress(msgspec.ValidationError):  # a peer without validators may have written the log
                             self.chain.add_pending(msgspec.convert(item.value, Transaction))
             if pending and not self.syncing.locked:
                 self.try_block([*islice(pending.values(), BLOCK_SIZE)])

@@ -47,6 +47,16 @@ class AsyncHandlerTests(TwoNodes):
         self.assertEqual(self.seen, ["wait", "fail", 3])
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
 
+    def test_base_exception_is_logged_and_delivery_continues(self) -> None:
+        async def exiting(message: Message) -> None:
+            self.seen.append(message.value)
+            raise SystemExit
+
+        self.bob.on_message(exiting)
+        self.send(1, 2)
+        self.assertEqual(self.seen, [1, 2])
+        self.assertTrue(self.flushLoggedErrors(SystemExit))
+
     def test_callback_added_before_the_start_gets_messages(self) -> None:
         carol = self.network.node(start=False)
         carol.on_message(self.handle)

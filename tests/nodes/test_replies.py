@@ -13,7 +13,7 @@ from tests.nodes import test_letters
 from twisted_p2p import LAN, AskError, Direct, MessageTooBig, NoAnswer, NotJSON, NotRunning, P2PError
 from twisted_p2p.nodes.messages import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.client import ReplyStream
-from twisted_p2p.nodes.replies.server import IDLE_TIMEOUT, MAX_STREAMS_PER_PEER
+from twisted_p2p.nodes.replies.server import IDLE_TIMEOUT, MAX_STREAMS, MAX_STREAMS_PER_PEER
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
 from twisted_p2p.testing import MemoryNetwork
 
@@ -78,8 +78,9 @@ class StreamedReplyTests(SynchronousTestCase):
         self.assertEqual(self.read(stream), [2])
 
     def test_plain_result_is_the_only_item(self) -> None:
-        self.alice.on_direct(lambda _: [1, 2])
-        self.assertEqual(self.read(self.open()), [[1, 2]])
+        self.alice.on_direct(lambda request: request.value)
+        for value in ([1, 2], {"a": 1, "b": 2}, "text", None):
+            self.assertEqual(self.read(self.open(value)), [value])
 
     def test_idle_consumer_pauses_the_iterator(self) -> None:
         stream = self.open("x" * 200_000)
@@ -183,6 +184,45 @@ class StreamedReplyTests(SynchronousTestCase):
         self.assertIn("too many open streams", str(self.assertRaises(AskError, self.next, streams.pop())))
         streams.pop().close()
         self.assertEqual(self.next(self.open()), 0)
+
+    def test_total_limit_applies_across_callers(self) -> None:
+        callers = [self.network.node() for _ in range(MAX_STREAMS // MAX_STREAMS_PER_PEER)]
+        self.network.settle()
+        streams = [each.ask_stream(self.alice.peer, None) for each in callers for _ in range(MAX_STREAMS_PER_PEER)]
+        self.network.advance(1)
+        self.assertIn("too many open streams", str(self.assertRaises(AskError, self.next, self.open())))
+        streams.pop().close()
+        self.network.advance(1)
+        self.assertEqual(self.next(self.open()), 0)
+
+    def test_closed_streams_whose_iterators_are_still_blocked_are_limited(self) -> None:
+        blocked: list[Deferred[None]] = []
+
+        async def slow_to_close(request: Direct) -> AsyncIterator[None]:
+            try:
+                while True:
+                    yield None
+            finally:
+                blocked.append(Deferred())
+                await blocked[-1]
+
+        self.alice.on_direct(slow_to_close)
+        for _ in range(2 * MAX_STREAMS_PER_PEER):
+            with self.open() as stream:
+                self.next(stream)
+        self.assertIn("too many open streams", str(self.assertRaises(AskError, self.next, self.open())))
+        blocked[0].callback(None)
+        self.assertIsNone(self.next(self.open()))
+
+    def test_streams_closed_before_the_handler_returns_free_their_slots(self) -> None:
+        for handler in (lambda _: Deferred(), lambda _: Deferred().addErrback(lambda _: iter([1]))):
+            self.alice.on_direct(handler)
+            for _ in range(2 * MAX_STREAMS_PER_PEER + 1):
+                self.assertRaises(NoAnswer, self.next, self.open(timeout=0.1))
+
+    def test_request_of_the_maximum_size_arrives(self) -> None:
+        self.alice.on_direct(lambda request: len(request.value))
+        self.assertEqual(self.read(self.open(LONGEST[:-2])), [len(LONGEST) - 2])
 
     def test_missing_handler_differs_from_a_peer_without_streams(self) -> None:
         self.assertIn("no handler", str(self.assertRaises(AskError, self.read, self.open(topic="p2p.map"))))

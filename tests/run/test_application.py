@@ -64,7 +64,18 @@ class HostedApplicationTests(SynchronousTestCase):
 
         for function in (failing, lambda node: {}["coin"]):
             error = self.assertRaises(ApplicationError, HostedApplication(function).start, NODE)
-            self.assertIn("KeyError: 'coin'", str(error))
+            self.assertIn("KeyError: 'coin'", str(error)[:80], "twistd shows only the start of a daemon's error")
+            self.assertIn("Traceback", str(error))
+
+    def test_generator_function_is_refused_because_its_body_would_never_run(self) -> None:
+        def generator(node: Any) -> Any:
+            yield node
+
+        async def async_generator(node: Any) -> Any:
+            yield node
+
+        for function in (generator, async_generator):
+            self.assertIn("await", str(self.assertRaises(ApplicationError, HostedApplication(function).start, NODE)))
 
     def test_later_failure_is_logged(self) -> None:
         waited: Deferred[None] = Deferred()

@@ -111,6 +111,14 @@ class ConfigFileTests(SynchronousTestCase):
         secret = "p2p:" + "abcdefghijklmnopqrstuvwxyz234567" * 2
         for key in ("port", "network", "profile", "app", "join", "lan"):
             self.assertNotIn("abcdefgh", self.error(f'{key} = "{secret}"'))
+        for line in ('"{}" = 1', '[protocol]\n"{}" = 1', '[protocol]\nlinger = "{}"', '[about]\ninvitation = "{}"'):
+            self.assertNotIn("abcdefgh", self.error(line.format(secret)))
+
+    def test_option_below_the_about_header_is_refused_instead_of_published(self) -> None:
+        for key, value in (("network-key-file", '"key"'), ("join", '"a:1"'), ("port", 1)):
+            message = self.error(f'[ about ]\r\nnick = "ann"\r\n{key} = {value}')
+            self.assertIn(f"Set {key} above the first table", message)
+        self.assertEqual(self.read('about.app = "coin"')["about"], {"app": "coin"})
 
     @posix_only("file modes")
     def test_invitation_that_other_users_can_read_causes_a_warning(self) -> None:

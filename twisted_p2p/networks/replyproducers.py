@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import threading
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 from twisted.python.failure import Failure
@@ -82,16 +81,18 @@ class LoopProducer(ItemProducer):
 
     def resume(self) -> None:
         """Continue, if the buffer was full."""
-        try:
-            self._loop.call_soon_threadsafe(self._woken.set)
-        except RuntimeError:
-            if self._buffer is not None:
-                self._buffer.finish(Failure(AskError(_LOOP_ENDED)))
+        self._call_in_loop(self._woken.set)
 
     def stop(self) -> None:
         """Cancel the task, which closes the iterator."""
-        with contextlib.suppress(RuntimeError):  # the loop is closed, so the task will never run again
-            self._loop.call_soon_threadsafe(lambda: self._task is None or self._task.cancel())
+        self._call_in_loop(lambda: self._task is None or self._task.cancel())
+
+    def _call_in_loop(self, function: Callable[[], object]) -> None:
+        try:
+            self._loop.call_soon_threadsafe(function)
+        except RuntimeError:  # the loop is closed, so the task will never run again
+            if self._buffer is not None:
+                self._buffer.finish(Failure(AskError(_LOOP_ENDED)))
 
     def _create_task(self, buffer: ReplyBuffer) -> None:
         self._task = self._loop.create_task(self._run(buffer))

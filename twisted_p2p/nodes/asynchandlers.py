@@ -74,7 +74,9 @@ class AsyncHandlers:
                     subscription.reported = {cursor for cursor in subscription.reported if cursor > item.cursor}
             except LogDamaged:
                 callback.log.failure("Cannot read a message for an application callback")
-            except Exception as error:  # noqa: BLE001  # the boundary to the application
+            except GeneratorExit:  # this coroutine is being garbage-collected
+                raise
+            except BaseException as error:  # noqa: BLE001  # as for synchronous callbacks, delivery must continue
                 if not (self._is_ended and isinstance(error, CancelledError | NotRunning)):
                     callback.log.failure("An application callback failed")
         self._subscriptions.remove(subscription)

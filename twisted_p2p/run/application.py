@@ -99,12 +99,16 @@ class HostedApplication:
         else:
             self._running.addErrback(self._log_failure)
         if failures:
-            raise ApplicationError(f"--app: the application failed to start:\n{failures[0].getTraceback()}")
+            # The cause comes first, because twistd prints only the first 100 characters of a daemon's error.
+            cause = f"{type(failures[0].value).__name__}: {failures[0].getErrorMessage()}"
+            raise ApplicationError(f"--app: the application failed to start: {cause}\n{failures[0].getTraceback()}")
 
     async def _run(self, node: Node) -> None:
         result = self._function(node)
         if inspect.isawaitable(result):
             result = await result
+        elif inspect.isgenerator(result) or inspect.isasyncgen(result):
+            raise TypeError("The function is a generator, which would never run. Use async def and await, not yield.")
         if IService.providedBy(result) and result is not node:
             self._service = IService(result)
             self._service.startService()

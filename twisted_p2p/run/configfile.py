@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import os
+import re
 import sys
 from collections.abc import Collection, Iterable
 from typing import Any
@@ -14,6 +15,7 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.invitation import is_invitation
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.optionhints import KnownOptions
+from twisted_p2p.run.redaction import has_secret, is_credential
 from twisted_p2p.store.permissions import permission_advice
 from twisted_p2p.store.textinput import decode_text
 
@@ -29,6 +31,7 @@ SETTING_OPTIONS = {"max_known": "max-known", "retention_bytes": "retention", "re
 _COMMAND_LINE_ONLY = ("config", "help", "version", "begin")
 _LIST_OPTIONS = ("join", "web-origin")
 _SETTINGS = tuple(attrs.fields_dict(Config))
+_ABOUT_HEADER = re.compile(r"""^[ \t]*\[[ \t"']*about[ \t"']*\]""", re.MULTILINE)
 
 
 @attrs.define(repr=False)
@@ -55,11 +58,14 @@ def read_config_file(path: str, known: KnownOptions, path_options: Collection[st
     Raises:
         ValueError: The file cannot be read, or has an unknown key or a value of the wrong type.
     """
-    table, advice = _load(path)
+    text, advice = _read_text(path)
+    table = _parse(text)
+    if _ABOUT_HEADER.search(text) and isinstance(table.get("about"), dict):
+        _reject_misplaced_options(table["about"], known)
     found = ConfigFile(protocol=_read_protocol(table.pop(PROTOCOL_TABLE, {}), known))
     for key, value in table.items():
         if key not in known.names or key in _COMMAND_LINE_ONLY:
-            raise ValueError(f"Unknown key {key!r}.{_suggest_option(key, known)}")
+            raise ValueError(f"Unknown key {_quote(key)}.{_suggest_option(key, known)}")
         if key in known.flags:
             if not isinstance(value, bool):
                 raise ValueError(f"{key} must be true or false, without quotes.")
@@ -73,8 +79,8 @@ def read_config_file(path: str, known: KnownOptions, path_options: Collection[st
     return found
 
 
-def _load(path: str) -> tuple[dict[str, Any], str]:
-    """Return the top-level table, and advice if other users can read the file."""
+def _read_text(path: str) -> tuple[str, str]:
+    """Return the text of the file, and advice if other users can read the file."""
     try:
         with open(path, "rb") as file:
             data, advice = file.read(MAX_FILE_BYTES + 1), permission_advice(file.fileno(), path)
@@ -82,14 +88,31 @@ def _load(path: str) -> tuple[dict[str, Any], str]:
         raise ValueError(f"Cannot read the configuration file: {error.strerror}.") from None
     if len(data) > MAX_FILE_BYTES:
         raise ValueError(f"The file is larger than {MAX_FILE_BYTES} bytes, so it is not a configuration file.")
+    return decode_text(data), advice
+
+
+def _parse(text: str) -> dict[str, Any]:
     try:
-        return tomllib.loads(decode_text(data)), advice
+        return tomllib.loads(text)
     except RecursionError:
         raise ValueError("Invalid TOML: the values are nested too deeply.") from None
     except tomllib.TOMLDecodeError as error:
         raise ValueError(
             f'Invalid TOML: {error}. Write text in quotes, as in retention = "16M", and Windows paths in single quotes.'
         ) from None
+
+
+def _quote(key: str) -> str:
+    return "(not shown, because it may be secret)" if has_secret(key) else repr(key)
+
+
+def _reject_misplaced_options(about: dict[str, Any], known: KnownOptions) -> None:
+    """Refuse an option that was appended below [about]. It would have no effect, and all peers would see its value."""
+    for key, value in about.items():
+        if key in known.names:
+            raise ValueError(f"[about] cannot contain {key}. Set {key} above the first table.")
+        if is_credential(f"{key} {value}"):
+            raise ValueError(f"[about] is visible to all peers, but {_quote(key)} contains an invitation or password.")
 
 
 def _read_words(key: str, value: object) -> list[str]:
@@ -116,14 +139,16 @@ def _from_folder_of(path: str, key: str, word: str) -> str:
 def _read_protocol(table: object, known: KnownOptions) -> dict[str, Any]:
     if not isinstance(table, dict):
         raise ValueError(f"{PROTOCOL_TABLE} must be a table: write [{PROTOCOL_TABLE}] above the protocol settings.")
-    for key in table:
+    for key, value in table.items():
         # In TOML, every key below a table's header belongs to that table.
         if (option := SETTING_OPTIONS.get(key, key)) in known.names:
             raise ValueError(f"[{PROTOCOL_TABLE}] cannot contain {key}. Set {option} above the first table.")
         if key not in _SETTINGS:
             near = _nearest(key.replace("-", "_"), _SETTINGS)
             advice = f"Did you mean {near}?" if near else "docs/reference/configuration.md lists the settings."
-            raise ValueError(f"Unknown key {key!r} in [{PROTOCOL_TABLE}]. {advice}")
+            raise ValueError(f"Unknown key {_quote(key)} in [{PROTOCOL_TABLE}]. {advice}")
+        if not isinstance(value, int | float):  # the error from `Config` would quote the value, which may be secret
+            raise ValueError(f"[{PROTOCOL_TABLE}] {key} must be a number, without quotes.")
     try:
         attrs.evolve(LAN, **table)
     except (TypeError, ValueError) as error:

@@ -27,6 +27,7 @@ class ReplyBuffer:
 
     Attributes:
         max_items: the number of items that fills a page.
+        finished: set once the iterator has ended or failed, and no longer runs.
     """
 
     def __init__(self, encode: Callable[[Any], bytes], message_max: int, notify: Callable[[], object]) -> None:
@@ -35,7 +36,8 @@ class ReplyBuffer:
         self._lock = threading.Lock()
         self._items: deque[bytes] = deque()
         self._bytes = 0
-        self._is_finished = self._is_awaited = False
+        self.finished = threading.Event()
+        self._is_awaited = False
         self._failure: Failure | None = None
 
     @property
@@ -62,8 +64,9 @@ class ReplyBuffer:
     def finish(self, failure: Failure | None = None) -> None:
         """Record that the iterator has ended, or has failed. Only the first call counts."""
         with self._lock:
-            if not self._is_finished:
-                self._is_finished, self._failure = True, failure
+            if not self.finished.is_set():
+                self._failure = failure
+                self.finished.set()
             is_awaited, self._is_awaited = self._is_awaited, False
         if is_awaited:
             self._notify()
@@ -76,8 +79,8 @@ class ReplyBuffer:
                 items.append(msgspec.Raw(self._items.popleft()))
                 size += len(items[-1]) + 1
             self._bytes -= size
-            is_done = self._is_finished and self._failure is None and not self._items
+            is_done = self.finished.is_set() and self._failure is None and not self._items
             if items or is_done:
                 return ReplyPage(items, is_done)
-            self._is_awaited = not self._is_finished
+            self._is_awaited = not self.finished.is_set()
             return self._failure

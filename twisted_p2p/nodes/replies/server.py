@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
@@ -19,6 +20,11 @@ from twisted_p2p.nodes.wireerrors import NO_HANDLER, STOPPING
 
 MAX_STREAMS_PER_PEER, MAX_STREAMS = 16, 128
 """The limits on open streams. Each holds at most two messages' worth of items, and with `Network` one thread."""
+MAX_RUNNING_PER_PEER = 2 * MAX_STREAMS_PER_PEER
+"""The limit on a caller's iterators, including those of closed streams: a blocked thread cannot be interrupted.
+
+These count towards MAX_STREAMS too. The margin lets a caller open a stream directly after closing another.
+"""
 IDLE_TIMEOUT = 300.0
 """Seconds for which a stream stays open while its caller requests no page."""
 PAGE_SECONDS = 2.0
@@ -63,7 +69,9 @@ class _ServedStream:
         if not isinstance(result, ItemProducer):
             iterator = result if isinstance(result, Iterator | AsyncIterator) else iter([result])
             result = ReactorProducer(iterator, self._clock)
-        if not self._is_closed:
+        if self._is_closed:
+            self._buffer.finish()
+        else:
             self._producer = result
             result.start(self._buffer)
 
@@ -138,6 +146,8 @@ class StreamServer:
         self._encode, self._message_max = encode, message_max
         self._streams: dict[tuple[str, str], _ServedStream] = {}
         """The streams by caller and stream id."""
+        self._closing: list[tuple[str, threading.Event]] = []
+        """The closed streams whose iterators may still be running: the caller, and the event that marks the end."""
         self._is_ended = False
 
     def __len__(self) -> int:
@@ -170,16 +180,29 @@ class StreamServer:
             raise AskError(_INVALID)
         if request.topic.startswith(RESERVED_PREFIX):
             raise AskError(_NO_TOPIC_HANDLER)
-        if len(self) >= MAX_STREAMS or len(self._streams_of(direct.origin)) >= MAX_STREAMS_PER_PEER:
+        if not self._has_room_for(direct.origin):
             raise AskError(_TOO_MANY)
         buffer = ReplyBuffer(self._encode, self._message_max, lambda: self._call_soon(stream.respond))
-        stream: _ServedStream = _ServedStream(self._clock, buffer, lambda: self._streams.pop(key))
+        stream: _ServedStream = _ServedStream(self._clock, buffer, lambda: self._on_closed(key, buffer))
         self._streams[key] = stream
         response = stream.pull()
         stream.start(
             maybeDeferred(self._handle, Direct(request.value, direct.origin, request.topic, direct.time, True))
         )
         return response
+
+    def _on_closed(self, key: tuple[str, str], buffer: ReplyBuffer) -> None:
+        del self._streams[key]
+        self._closing.append((key[0], buffer.finished))
+
+    def _has_room_for(self, peer: str) -> bool:
+        self._closing = [(caller, finished) for caller, finished in self._closing if not finished.is_set()]
+        opened, closing = len(self._streams_of(peer)), sum(caller == peer for caller, _ in self._closing)
+        return (
+            opened < MAX_STREAMS_PER_PEER
+            and opened + closing < MAX_RUNNING_PER_PEER
+            and len(self) + len(self._closing) < MAX_STREAMS
+        )
 
     def _streams_of(self, peer: str) -> list[_ServedStream]:
         return [stream for (caller, _), stream in self._streams.items() if caller == peer]
