@@ -57,7 +57,8 @@ def test_example_converges_across_joins_kills_and_archive_recovery(peers: Peers)
     first.say("ann pays bob 5")
     first.wait_output("ann pays bob 5\n")
     second, _ = start_chain_peer(peers, "second", "two", "0", address, blocks="1")
-    assert re.match("Block 1 by [0-9a-f]{8}: ann pays bob 5\n", second.stdout)
+    no_chain = "(Cannot sync with .* no handler .*\n)?"  # the archive, which is asked before or after the miner
+    assert re.match(f"{no_chain}Block 1 by [0-9a-f]{{8}}: ann pays bob 5\n{no_chain}You are", second.stdout)
     sent = ["ann pays bob 5"]
     for number in range(5):
         for each, who in ((first, "ann pays bob"), (second, "bob pays ann")):

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes import test_letters
+from tests.nodes import test_relayed
 from twisted_p2p import LAN, AskError, Direct, MessageTooBig, NoAnswer, NotJSON, NotRunning, P2PError
 from twisted_p2p.nodes.messages import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.client import ReplyStream
@@ -261,7 +261,7 @@ class RelayedStreamTests(SynchronousTestCase):
     """Both peers are behind symmetric NATs."""
 
     def test_full_pages_arrive_through_a_relay(self) -> None:
-        world = test_letters.RelayedRequestTests()
+        world = test_relayed.RelayedRequestTests()
         world.setUp()
         server, caller, _ = world.nat_peers
         items = [LONGEST, *range(100), LONGEST, LONGEST]
