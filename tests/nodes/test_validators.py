@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p import Gap, InvalidMessage, Message, Node, P2PError, verify
+from twisted_p2p import AskError, Gap, InvalidMessage, Message, Node, P2PError, verify
 from twisted_p2p.cli.formatting import TerminalColours, status_lines
 from twisted_p2p.net.boundedlog import MAX_LINES
 from twisted_p2p.testing import MemoryNetwork
@@ -66,6 +66,17 @@ class OwnBroadcastTests(PairCase):
         self.send((1, 2))
         self.assertEqual((seen[0][0], seen[1:]), ([1, 2], [seen[0]]))
 
+    def test_value_that_receivers_cannot_decode_raises_invalid_message(self) -> None:
+        self.bob.validate(lambda message: True)
+        self.assertRaises(InvalidMessage, self.bob.broadcast, -(10**4299))
+
+    def test_validator_that_changes_the_value_does_not_get_an_honest_sender_banned(self) -> None:
+        for node in (self.alice, self.bob):
+            node.validate(lambda message: message.value.pop("signature"))
+            node.validate(lambda message: "signature" in message.value)
+        self.send({"signature": "x"})
+        self.assertEqual((self.received, self.alice.bans), ([{"signature": "x"}], []))
+
     def test_validator_that_returns_an_awaitable_rejects(self) -> None:
         self.bob.validate(lambda message: succeed(False))
         self.assertIn("synchronous", str(self.assertRaises(InvalidMessage, self.bob.broadcast, 1)))
@@ -88,6 +99,29 @@ class ReceivedMessageTests(PairCase):
         theirs["bob"] = 1
         self.network.advance(1)
         self.assertEqual((dict(ours), self.alice.bans), ({"bob": 1}, []))
+
+    def test_validator_for_all_topics_checks_topics_that_begin_with_p2p(self) -> None:
+        self.alice.validate(is_positive)
+        self.send(-1, "p2p")
+        self.assertEqual((self.received, len(self.alice.bans)), ([], 1))
+
+    def send_raw(self, value: bytes, topic: str) -> None:
+        """Broadcast JSON text that the encoder would refuse."""
+        self.bob.broadcast_prepared([self.bob.prepare(0, topic)._replace(value=value)])
+        self.network.advance(1)
+
+    def test_undecodable_value_is_invalid_only_on_a_validated_topic(self) -> None:
+        self.alice.validate(lambda message: True, "tx")
+        self.send_raw(b"1e999", "chat")
+        self.assertEqual(self.alice.bans, [])
+        self.send_raw(b"1e999", "tx")
+        self.assertEqual(len(self.alice.bans), 1)
+
+    def test_value_nested_too_deeply_for_the_validator_is_rejected(self) -> None:
+        """Validators run on a deeper stack than callbacks, so a callback could receive what they cannot decode."""
+        self.alice.validate(lambda message: False, "tx")
+        self.send_raw(b"[" * 1_200 + b"]" * 1_200, "tx")
+        self.assertEqual((self.received, len(self.alice.bans)), ([], 1))
 
     def test_reserved_topic_and_coroutine_function_are_refused(self) -> None:
         async def later(message: Message) -> bool:
@@ -144,6 +178,26 @@ class BanTests(PairCase):
         self.send(3)
         self.network.settle()
         self.assertEqual((self.received, [(gap.first, gap.last) for gap in self.gaps]), ([3], [(1, 2)]))
+
+    def test_poll_of_a_banned_peer_reaches_other_peers_but_not_our_handler(self) -> None:
+        carol = self.network.node()
+        self.network.settle()
+        for node in (self.alice, carol):
+            node.on_direct(lambda request: "yes")
+        self.alice.ban(self.bob.peer)
+        self.network.advance(1)
+        self.assertEqual(self.network.result(self.bob.ask_all("?")), {carol.peer: "yes"})
+
+    def test_banned_peer_cannot_send_requests_on_a_link_that_we_opened(self) -> None:
+        for node in (self.alice, self.bob):
+            node.on_direct(lambda request: "yes")
+        self.alice.ban(self.bob.peer)
+        self.network.advance(1)
+        self.assertEqual(self.network.result(self.alice.ask(self.bob.peer, "?")), "yes")
+        self.assertRaises(AskError, self.network.result, self.bob.ask(self.alice.peer, "?"))
+
+    def test_duration_beyond_the_range_of_floats_raises_value_error(self) -> None:
+        self.assertRaises(ValueError, self.alice.ban, self.bob.peer, 10**400)
 
     def test_invalid_arguments_ban_nothing(self) -> None:
         bob = self.bob.peer

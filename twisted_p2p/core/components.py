@@ -141,7 +141,7 @@ class CoreComponents:
             turn, membership, links, positions, push, self.catchup, self.baseline, events
         )
         self.receipts = Receipts(turn, membership, push, log, events)
-        self.polls = Polls(turn, network, signer, verifier, self.receipts.waves)
+        self.polls = Polls(turn, network, signer, verifier, self.receipts.waves, self.penalties)
 
         # --- direct messaging
         self.send_queues = SendQueues(turn, links, events)

@@ -67,7 +67,7 @@ class NetworkBase(EventSubscriptions):
                 network's thread, or in the thread that calls `broadcast`, so it must be quick and synchronous. It must
                 give the same result on every peer and at any time, or honest senders get banned: use only the message's
                 `value`, `topic`, `origin`, `time` and `id`.
-            topic: one topic, a list of topics, or None for all. Topics that begin with "p2p" are never validated.
+            topic: one topic, a list of topics, or None for all. Dictionary updates are never validated.
 
         Raises:
             TypeError, ValueError: `check` is not a synchronous function, or a topic is invalid or reserved.

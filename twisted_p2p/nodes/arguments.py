@@ -38,9 +38,9 @@ def _read_number(name: str, value: object) -> float | None:
             number = float(value)
     if isinstance(number, bool) or not isinstance(number, int | float):
         raise TypeError(f"{name} must be a number of seconds or None, not {value!r}.")
-    if math.isnan(number):
+    if isinstance(number, float) and math.isnan(number):
         raise ValueError(f"{name} must be a number of seconds or None, not {value!r}.")
-    return min(float(number), threading.TIMEOUT_MAX)
+    return float(max(-threading.TIMEOUT_MAX, min(number, threading.TIMEOUT_MAX)))
 
 
 def read_poll_timeout(timeout: object) -> float:

@@ -11,11 +11,10 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.broadcast.validation import ValidationRule
-from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.errors import InvalidMessage
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.arguments import check_callback, read_topic_filter
-from twisted_p2p.nodes.messages import Message, Prepared, decode
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, Prepared, decode
 from twisted_p2p.nodes.topics import TopicFilter, Topics, matches_topic
 
 MessageCheck = Callable[[Message], object]
@@ -45,10 +44,10 @@ class Validators:
         check_callback("validate", check)
         topics = read_topic_filter(topic)
         for each in [topics] if isinstance(topics, str) else sorted(topics or ()):
-            if each.startswith(RESERVED_PREFIX):
+            if each.startswith(DICTIONARY_TOPIC_PREFIX):
                 raise ValueError(
-                    f"The topic {each!r} is reserved for the protocol, and cannot be validated. Choose a topic that "
-                    f"does not begin with {RESERVED_PREFIX!r}."
+                    f"The topic {each!r} is reserved for dictionaries, and cannot be validated. Choose a topic that "
+                    f"does not begin with {DICTIONARY_TOPIC_PREFIX!r}."
                 )
         with self._lock:
             self.checks += ((check, topics),)
@@ -65,17 +64,19 @@ class Validators:
         self._rule.check = self._accepts_bundle if self.checks else None
 
     def _checks_for(self, topic: str) -> list[MessageCheck]:
-        if topic.startswith(RESERVED_PREFIX):
+        if topic.startswith(DICTIONARY_TOPIC_PREFIX):
             return []
         return [check for check, wanted in self.checks if wanted is None or matches_topic(wanted, topic)]
 
     def check_own(self, prepared: Prepared, origin: str, topic: str) -> Prepared:
         """Return a message that this peer is about to broadcast. Raises InvalidMessage."""
         for check in self._checks_for(topic):
-            # Receivers see the decoded JSON, in which a tuple has become a list, for example.
-            message = Message(
-                msgspec.json.decode(prepared.value), prepared.time, origin, 0, 0, prepared.id, topic=topic
-            )
+            try:
+                # Receivers see the decoded JSON, in which a tuple has become a list, for example.
+                value = msgspec.json.decode(prepared.value)
+            except msgspec.DecodeError as error:
+                raise InvalidMessage(f"The message was not sent, because no peer could decode it: {error}.") from None
+            message = Message(value, prepared.time, origin, 0, 0, prepared.id, topic=topic)
             try:
                 is_valid = _passes(check, message)
             except Exception as error:
@@ -86,10 +87,24 @@ class Validators:
 
     def _accepts_bundle(self, bundle: Bundle) -> bool:
         try:
-            return all(_passes(check, each) for each in decode(bundle) for check in self._checks_for(each.topic))
+            return self._is_valid(bundle)
         except BaseException:  # noqa: BLE001  # as for other callbacks: an exception would stop the protocol
             self._log.failure("A validator failed, so a message from {peer} was rejected", peer=bundle.origin)
             return False
+
+    def _is_valid(self, bundle: Bundle) -> bool:
+        skipped = set[str | None]()
+        messages = decode(bundle, skipped=skipped)
+        checks = {topic: self._checks_for(topic) for topic in {each.topic for each in messages}}
+        for index in range(max(map(len, checks.values()), default=0)):
+            if index:
+                # A validator may change the value, so each gets its own copy, as it does on the sender.
+                messages = decode(bundle, skipped=skipped)
+            due = {topic: found[index] for topic, found in checks.items() if index < len(found)}
+            if not all(_passes(due[each.topic], each) for each in messages if each.topic in due):
+                return False
+        # The nesting limit depends on the stack, so a callback might receive a message that could not be checked here.
+        return not any(topic is None or self._checks_for(topic) for topic in skipped)
 
 
 def _passes(check: MessageCheck, message: Message) -> bool:

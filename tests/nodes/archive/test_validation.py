@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.nodes.archive.stage import ArchiveCase
 from tests.nodes.archive.test_several import Archive
 from twisted_p2p import Message
+from twisted_p2p.nodes.archive.backfill import PERIOD
 
 
 def is_not_seven(message: Message) -> bool:
@@ -34,3 +35,13 @@ class ArchiveValidationTests(ArchiveCase):
         self.network.advance(100)
         self.assertEqual(archive.numbers(), [*range(7), *range(8, 20)])
         self.assertGreater(node.shell.core.validation.rejected, 1)
+
+    def test_rejected_bundle_is_not_requested_again_in_later_comparisons(self) -> None:
+        self.mock()
+        node = self.archive_node()
+        node.validate(is_not_seven)
+        Archive(self.network, node, self.mktemp(), self.addCleanup)
+        self.network.advance(100)
+        rejected = node.shell.core.validation.rejected
+        self.network.advance(PERIOD + 10)
+        self.assertEqual(node.shell.core.validation.rejected, rejected)

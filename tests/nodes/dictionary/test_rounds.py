@@ -149,7 +149,7 @@ class RoundTests(SynchronousTestCase):
             DICTIONARY_BUSY,
             requestserver.BUSY,
             requestserver._RESPONSE_LOST,
-            relayed._NOT_ADMITTED,
+            requestserver.NOT_ADMITTED_ERROR,
             relayed.RESTARTED_ERROR,
             HANDLER_FAILED,
         ):

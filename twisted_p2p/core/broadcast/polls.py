@@ -19,6 +19,7 @@ from twisted_p2p.core.broadcast.events import CarriedRequest
 from twisted_p2p.core.broadcast.waves import Waves
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.interfaces import ISigner, IVerifier
+from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 
@@ -92,6 +93,7 @@ class Polls:
     signer: ISigner
     verifier: IVerifier
     waves: Waves
+    penalties: PenaltyTracker
     _polls: dict[str, _OutgoingPoll] = attrs.field(factory=dict)
     """Our polls by name."""
     _queue: dict[str, None] = attrs.field(factory=dict)
@@ -241,8 +243,9 @@ class Polls:
             return False
         put_bounded(self._seen, name, None, MAX_SEEN_POLLS, refresh=False)
         incoming = self._incoming[name] = _IncomingPoll(inquiry.peer, inquiry.sig, {wave: None})
-        if name in self.waves.delivered or request.age > self.turn.now - self._started_at:
-            # The request predates our restart, so the application may have responded already.
+        # If the request predates our restart, the application may have responded already.
+        is_stale = name in self.waves.delivered or request.age > self.turn.now - self._started_at
+        if is_stale or self.penalties.is_banned(inquiry.peer):
             incoming.is_answered = True
             self._reply_soon(incoming, wave)
         else:

@@ -17,6 +17,7 @@ from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
+from twisted_p2p.core.direct.requestserver import NOT_ADMITTED_ERROR
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
@@ -33,9 +34,6 @@ own limits.
 """
 _MAX_CORRESPONDENTS = 100
 """The number of correspondent links that a relay remembers for each link, in order to notify them when it closes."""
-
-_NOT_ADMITTED = "It does not admit this peer."
-"""Wire format: peers compare this error text (see `nodes.wireerrors`), so it must never be reworded."""
 
 
 @attrs.define(eq=False)
@@ -169,7 +167,7 @@ class RelayedMessaging:
                 return
         route = self._get_route(message.origin, relay, theirs).link
         if isinstance(frame, Ask) and not self._admits(message.origin):
-            self.send_queues.send(route, Answer(frame.n, error=_NOT_ADMITTED))
+            self.send_queues.send(route, Answer(frame.n, error=NOT_ADMITTED_ERROR))
         elif isinstance(frame, Ask) and is_late:
             # The request predates our restart. Reply with an error, because the sender may have no timeout.
             self.send_queues.send(route, Answer(frame.n, error=RESTARTED_ERROR))

@@ -31,6 +31,7 @@ _MAX_RUNS_PER_REQUESTER = 16
 """The number of runs per peer whose highest numbers are kept."""
 
 BUSY = "It has too many questions at the moment."
+NOT_ADMITTED_ERROR = "It does not admit this peer."
 _RESPONSE_LOST = "It has answered, but the answer is lost."
 """Wire format, like `BUSY`: peers compare these error texts, so they must never be reworded."""
 
@@ -105,7 +106,10 @@ class RequestServer:
         """Handle a request. For a duplicate, only redirect the response to this link."""
         peer, number, size = link.peer, frame.n, len(frame.value)
         peer_requests = self.open.get(peer, {})
-        if number in peer_requests:
+        if self.links.penalties.is_banned(peer):
+            # A banned peer cannot connect, but it can use a link that we have opened.
+            self.send_queues.send(link, Answer(number, error=NOT_ADMITTED_ERROR))
+        elif number in peer_requests:
             self._redirect(peer, peer_requests[number], link)
         elif (peer, number) in self._cache:
             self._resend_response(peer, number, link)

@@ -12,9 +12,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.core import queries
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
+from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, position_of, size_of
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
+from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange, are_within, without
 from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
@@ -35,6 +37,8 @@ IDLE_FACTOR = 20
 databases."""
 PARALLEL_MAX = 8
 """The maximum number of concurrent comparisons."""
+REJECTED_MAX = 10_000
+"""The number of invalid bundles that are remembered, so that later comparisons do not request them again."""
 
 _log = Logger(namespace="p2p")
 
@@ -54,6 +58,7 @@ class ArchiveBackfill:
     _due: dict[str, float] = attrs.field(factory=dict, init=False)
     """When each archive is compared next. An archive that is not listed is due."""
     _running: dict[str, Deferred[Any]] = attrs.field(factory=dict, init=False)
+    _rejected: dict[BundlePosition, None] = attrs.field(factory=dict, init=False)
     _timer: IDelayedCall | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -117,16 +122,14 @@ class ArchiveBackfill:
         """Store the bundles that the source has and this archive lacks, and return their number."""
         count = 0
         async for held in self._asker.inventory(source):
-            left = await self.call(partial(self.database.lacking, held))
+            left = self._without_rejected(await self.call(partial(self.database.lacking, held)))
             if left != held:
                 # The inventory advances through bundles that are stored here, so this kind of progress is finite.
                 source.progress(RANGE_BYTES)
             is_there = not left
             while left:
                 found, left = await self._asker.part(source, left)
-                valid = [
-                    _as_line(each) for each in found if queries.validation_of(self.node.shell.core).accepts(each[1])
-                ]
+                valid = [_as_line(each) for each in found if self._accepts(each)]
                 count += await self.call(partial(self.database.add, valid))
                 source.progress(size_of(found))
                 is_there = is_there or bool(found)
@@ -134,6 +137,17 @@ class ArchiveBackfill:
                 # Otherwise an invented inventory could prolong the comparison forever.
                 raise BadReply("it sent none of the bundles that its inventory lists")
         return count
+
+    def _accepts(self, signed: SignedBundle) -> bool:
+        is_valid = queries.validation_of(self.node.shell.core).accepts(signed[1])
+        if not is_valid:
+            put_bounded(self._rejected, position_of(signed), None, REJECTED_MAX)
+        return is_valid
+
+    def _without_rejected(self, ranges: list[BundleRange]) -> list[BundleRange]:
+        if not ranges:
+            return ranges
+        return [*without(ranges, sorted(each for each in self._rejected if are_within([each], ranges)))]
 
 
 def _job_for(archive: str) -> PullJob:
