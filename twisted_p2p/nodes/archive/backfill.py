@@ -16,8 +16,8 @@ from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, position_of, size_of
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
+from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange, are_within, without
-from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply
