@@ -30,8 +30,7 @@ LITERALS = {
     "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
     "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
     # Errors that the core sends itself.
-    "core/direct/requestserver.py": ['"It has answered, but the answer is lost."'],
-    "core/direct/relayed.py": ['"It does not admit this peer."'],
+    "core/direct/requestserver.py": ['"It has answered, but the answer is lost."', '"It does not admit this peer."'],
     "core/direct/requestclient.py": ['"It was restarted before this arrived. Try again in a moment."'],
     # Keys in a peer's signed record.
     "core/directory/reachabilityformat.py": ['"p2p-doors"', '"p2p-at"'],
