@@ -97,3 +97,7 @@ class SeedTests(SynchronousTestCase):
     def test_messages_expire_before_a_new_genesis_has_a_neighbour(self) -> None:
         """The guarantee exempts these messages, and the checker demands all later ones."""
         self.check(34000210)
+
+    def test_forgotten_peer_restarts_again_before_its_next_delivery(self) -> None:
+        """Its application does not read the log entries from before the rejoin a second time."""
+        self.check(34000507)

@@ -211,6 +211,8 @@ class SimPeer:
         self.member_since: float | None = None
         """The virtual time at which the peer became a member of the network."""
         self._since: float | None = None
+        self._forgotten_until = 0
+        """The number of the last log entry that the application received before `forget`."""
         self.first_offered: dict[Stream, int] | None = None
         """For a genesis without a log: the oldest seq of each stream that its first neighbour still retained."""
         self.backlog = ReadBacklog(self)
@@ -446,18 +448,19 @@ class SimPeer:
         self.request_counts = snapshot.request_counts | Counter(
             {question: n for question, n in self.request_counts.items() if n > 1}
         )
-        self.is_old_copy = True
+        self.is_old_copy, self._forgotten_until = True, 0
         self.maybe_lost.update(dict.fromkeys(message for at, message in self.sent if at >= snapshot.at))
 
     def forget(self) -> None:
         """Reset the application to that of a newcomer. Its earlier broadcasts may not reach other peers."""
+        self._forgotten_until = self._number()
         self.received, self.gaps, self._returns = [], [], False
         self.member_since = None if self.core.member_since is None else self.world.now
         self.maybe_lost.update(dict.fromkeys(message for _, message in self.sent))
 
     def _number(self) -> int:
         """Return the number of the last log entry that the application has received."""
-        return max([each[-1].number for each in (self.received, self.gaps) if each], default=0)
+        return max([each[-1].number for each in (self.received, self.gaps) if each], default=self._forgotten_until)
 
     def _read(self, entry: LogEntry) -> None:
         """Deliver a log entry to the application."""
@@ -522,12 +525,14 @@ class SimPeer:
             self._since = self.core.member_since
             if not self._returns or self.member_since is None:
                 self.member_since = None if self._since is None else self.world.now
-        if self._genesis and not self._returns and self.first_offered is None and self.core.has_company:
+        if self._genesis and not self._returns and self.first_offered is None and self.core.overlay.active:
             self._note_first_neighbour()
         self._set_timer()
         return is_stored
 
     def _note_first_neighbour(self) -> None:
+        if not getattr(self.core, "has_company", True):  # The cores of early releases lack this property.
+            return
         first = next(iter(self.core.overlay.active))
         self.first_offered = {
             stream: peer.log.floor(stream)
