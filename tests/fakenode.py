@@ -74,6 +74,9 @@ class FakeNode:
         self.log.append(("b" * 64, 7), seq, line, 0.0)
         self.waiters.wake()
 
+    def use_validators(self, validators: Any) -> None:
+        self.validators = validators
+
     def set_handler(self, respond: Any) -> None:
         """Ignore the handler, because a fake node receives no requests."""
 

@@ -136,7 +136,7 @@ class AddressTests(SynchronousTestCase):
             self.assertIn("HOST:PORT", str(error))
         for text in ("[host]:1", "[]:1", "a b:1", "a/b:1", "user@host:1", "a\n:1", "[[::1]]:1", "010.0.0.1:1"):
             error = self.assertRaises(BadAddress, read_address, text)
-            self.assertIn(f"{text!r} is not a valid address: ", str(error))
+            self.assertIn(f"{text!r} is not a valid address", str(error))
 
     def test_optional_port_may_be_omitted(self) -> None:
         for text, address in (

@@ -86,7 +86,7 @@ class ApiDocumentationTests(ApiCase):
     def test_documented_routes_match_the_implemented_routes(self) -> None:
         docs = Path(__file__).resolve().parents[2] / "docs"
         text = (docs / "reference/http-api.md").read_text() + (docs / "guides/web-ui.md").read_text()
-        named = set(re.findall(r"^\| `(?:GET|POST|DELETE) /api/(\w+)", text, re.MULTILINE))
+        named = set(re.findall(r"^\| `(?:GET|POST|DELETE) /api/([\w-]+)", text, re.MULTILINE))
         self.assertEqual(named, {name.decode() for name in make_api(self.overview, self.owner).listNames()})
 
 

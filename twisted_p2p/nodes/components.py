@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -68,7 +67,7 @@ class NodeComponents:
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode, self.date, own)
         # A simulated reactor has no threads.
-        call_soon = getattr(reactor, "callFromThread", None) or partial(shell.clock.callLater, 0)
+        call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
         self.stream_client = StreamClient(self.directs, self.encoder, shell.clock, self.check_running, call_soon)
         self.stream_server = StreamServer(
             shell.clock, self.directs.call_handler, self.encoder.encode, shell.core.config.message_max, call_soon

@@ -235,7 +235,7 @@ class HolePunchTests(PunchingCase):
         self.assertEqual(len(self.told(OpenTunnel)), 1)
 
     def test_peer_with_enough_direct_links_declines_immediately(self) -> None:
-        self.stage.core.punching.wants = lambda peer: False
+        self.patch(type(self.stage.core.direct_links), "wants", lambda links, peer: False)
         self.to_relay.take_all()
         self.to_relay.send(Punch(N, self.bob.peer, neighbour=True))
         self.assertEqual(self.to_relay.take_kind(Punch), [Punch(N, self.bob.peer)])
