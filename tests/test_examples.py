@@ -10,6 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 EXAMPLES = Path(__file__).resolve().parents[1] / "docs" / "examples"
 
 
+def name_on_a_lan(value: ast.expr) -> str:
+    """Return the network name that an example's `network=` argument selects with `--lan`."""
+    is_choice = isinstance(value, ast.IfExp) and ast.unparse(value.test) == "is_lan"
+    return ast.literal_eval(value.body if is_choice else value)
+
+
 class NetworkNameTests(SynchronousTestCase):
     """Peers with the same network name on one LAN merge."""
 
@@ -19,7 +25,7 @@ class NetworkNameTests(SynchronousTestCase):
         for path in sorted(EXAMPLES.glob("*.py")):
             for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
                 if isinstance(node, ast.Call) and ast.unparse(node.func) in ("Network", "AsyncNetwork", "Node"):
-                    given = [ast.literal_eval(keyword.value) for keyword in node.keywords if keyword.arg == "network"]
+                    given = [name_on_a_lan(keyword.value) for keyword in node.keywords if keyword.arg == "network"]
                     names += given or ["p2p"]
         self.assertIn("chat", names)
         self.assertNotIn("p2p", names)

@@ -47,7 +47,9 @@ async def main(folder, address=None):
     is_lan, root = address == "--lan", Path(folder).resolve()
     is_copy = (root / ".p2p-sync").exists() or not any(root.glob("*"))
     # Copies accept new versions only from the same publisher, so the publisher's key must survive a restart.
-    async with AsyncNetwork(network="files", lan=is_lan, data_dir=None if is_copy else f"{root}.peer") as peer:
+    data_dir = None if is_copy else f"{root}.peer"
+    # On a LAN, a name of its own keeps this network apart from others. Otherwise it can join any `p2p run` peer.
+    async with AsyncNetwork(network="files" if is_lan else "p2p", lan=is_lan, data_dir=data_dir) as peer:
         await peer.join_network(None if is_lan else address)
         print("Other peers find this one." if is_lan else f"Other peers can join at 127.0.0.1:{peer.port}.", flush=True)
         await (follow if is_copy else publish)(peer, root)
