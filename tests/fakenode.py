@@ -15,8 +15,8 @@ from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import MessageTooBig, P2PError
 from twisted_p2p.networks.network import Network
 from twisted_p2p.networks.nodethread import NodeThread
-from twisted_p2p.networks.threadedpeer import ThreadedPeer
-from twisted_p2p.nodes.messages import Message, MessageEncoder, Prepared
+from twisted_p2p.networks.peerlifecycle import ThreadedPeer
+from twisted_p2p.nodes.messagecodec import Message, MessageEncoder, Prepared
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.store.log.memorylog import MemoryLog
 

@@ -12,11 +12,11 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.entry import claim_order
-from twisted_p2p.core.health import LocalHealth
+from twisted_p2p.core.localhealth import LocalHealth
 from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.timers import TimerHeap
 from twisted_p2p.errors import BadNetworkName, P2PError
-from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build

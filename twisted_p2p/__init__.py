@@ -58,7 +58,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.direct import Direct
     from twisted_p2p.nodes.files.progress import FileAbsent, Progress
     from twisted_p2p.nodes.folders.incomplete import FolderIncomplete
-    from twisted_p2p.nodes.messages import Message
+    from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
     from twisted_p2p.nodes.replies.client import ReplyStream
@@ -149,7 +149,7 @@ _DEFINING_MODULES = {
     "Progress": "nodes.files.progress",
     "FolderIncomplete": "nodes.folders.incomplete",
     "FolderResult": "store.folders.changes",
-    "Message": "nodes.messages",
+    "Message": "nodes.messagecodec",
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",
     "ReplyStream": "nodes.replies.client",

@@ -126,7 +126,7 @@ class _MemberAlias:
 MOVED_MODULES: dict[str, str] = {
     "accessfiles": "store.accessfiles",
     "aio": "networks.asyncnetwork",
-    "answerers": "networks.threadcaller",
+    "answerers": "networks.threadcallbacks",
     "archive": "nodes.archive",
     "arguments": "nodes.arguments",
     "athome": "run.natstatus",
@@ -136,6 +136,7 @@ MOVED_MODULES: dict[str, str] = {
     "blocking": "networks.network",
     "catchingup": "nodes.catchingup",
     "children": "net.afterfork",
+    "cli.foldersync": "cli.topicfetch",
     "cli.screen": "cli.stdio",
     "cli.show": "cli.formatting",
     "cli.streams": "cli.stdout",
@@ -152,11 +153,15 @@ MOVED_MODULES: dict[str, str] = {
     "core.broadcast.bundleevents": "core.broadcast.events",
     "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
     "core.broadcast.early": "core.broadcast.reorderbuffer",
+    "core.broadcast.flow": "core.broadcast.bundlesender",
     "core.broadcast.lateness": "core.broadcast.grafttimeout",
-    "core.broadcast.sent": "core.broadcast.sentindex",
+    "core.broadcast.refusals": "core.broadcast.refusedbundles",
+    "core.broadcast.sent": "core.broadcast.ownmessageindex",
+    "core.broadcast.sentindex": "core.broadcast.ownmessageindex",
     "core.broadcast.serving": "core.broadcast.graftserver",
     "core.broadcast.sources": "core.broadcast.deliveringlinks",
-    "core.broadcast.speakers": "core.broadcast.streamlimits",
+    "core.broadcast.speakers": "core.broadcast.newstreamlimits",
+    "core.broadcast.streamlimits": "core.broadcast.newstreamlimits",
     "core.buckets": "core.tokenbuckets",
     "core.catchup": "core.broadcast.catchup",
     "core.conduct": "core.links.penalties",
@@ -167,10 +172,15 @@ MOVED_MODULES: dict[str, str] = {
     "core.direct.asking": "core.direct.requestclient",
     "core.direct.letters": "core.direct.relayed",
     "core.direct.outlets": "core.direct.sendqueues",
+    "core.direct.throttle": "core.direct.relaythrottle",
+    "core.direct.transfers": "core.direct.piecelinksetup",
     "core.directory.draw": "core.directory.samplingset",
     "core.directory.facts": "core.directory.metadata",
     "core.directory.introduction": "core.directory.ownmetadata",
-    "core.directory.rations": "core.directory.ratelimits",
+    "core.directory.presence": "core.directory.membershiphistory",
+    "core.directory.ranges": "core.directory.addressranges",
+    "core.directory.ratelimits": "core.directory.updateratelimits",
+    "core.directory.rations": "core.directory.updateratelimits",
     "core.directory.reachability": "core.directory.reachabilityformat",
     "core.directory.standing": "core.directory.reachabilityformat",
     "core.directory.whereabouts": "core.directory.livepeers",
@@ -179,6 +189,8 @@ MOVED_MODULES: dict[str, str] = {
     "core.files.swarm": "core.files.pieceselector",
     "core.flood": "core.overlay.flood",
     "core.groups": "core.addressgroups",
+    "core.health": "core.localhealth",
+    "core.hosts": "core.addressparsing",
     "core.join": "core.overlay.join",
     "core.link": "core.links.link",
     "core.linkevents": "core.eventrouter",
@@ -199,18 +211,18 @@ MOVED_MODULES: dict[str, str] = {
     "core.pace": "core.links.throttle",
     "core.positions": "core.broadcast.positions",
     "core.promises": "core.broadcast.promises",
-    "core.ranges": "core.directory.ranges",
+    "core.ranges": "core.directory.addressranges",
     "core.routes": "core.dispatch",
     "core.runs": "store.log.gapranges",
     "core.serving": "core.broadcast.graftserver",
     "core.shares": "store.log.quotas",
     "core.shuffle": "core.overlay.shuffle",
-    "core.speakers": "core.broadcast.streamlimits",
+    "core.speakers": "core.broadcast.newstreamlimits",
     "core.state": "core.snapshot",
     "core.streamlog": "store.log.memorylog",
     "core.tree": "core.broadcast.tree",
-    "courier": "networks.loopcaller",
-    "descriptors": "store.descriptors",
+    "courier": "networks.asynciocallbacks",
+    "descriptors": "store.openfiles",
     "direct": "nodes.direct",
     "ending": "networks.exithooks",
     "events": "run.eventswriter",
@@ -223,9 +235,10 @@ MOVED_MODULES: dict[str, str] = {
     "joining": "networks.joining",
     "jsonvalues": "nodes.jsonvalues",
     "listeners": "nodes.messagedelivery",
-    "messages": "nodes.messages",
+    "messages": "nodes.messagecodec",
     "net.buffer": "net.buffersize",
     "net.children": "net.afterfork",
+    "net.interfaces": "net.netinterfaces",
     "net.kept": "net.storage",
     "net.lans": "net.lanidentity",
     "net.misses": "net.dialerrors",
@@ -236,6 +249,7 @@ MOVED_MODULES: dict[str, str] = {
     "net.refusals": "net.refusallog",
     "net.retries": "net.retrylog",
     "net.routers": "net.gateway",
+    "net.sharedports": "net.holepunchports",
     "net.stranger": "net.wrongprotocol",
     "net.surroundings": "net.discovery",
     "net.turns": "net.turnrunner",
@@ -244,10 +258,16 @@ MOVED_MODULES: dict[str, str] = {
     "networks.base": "networks.networkbase",
     "networks.commands": "networks.controlsocket",
     "networks.control": "networks.controlsocket",
+    "networks.dispatcher": "networks.callbackdispatcher",
     "networks.ending": "networks.exithooks",
+    "networks.interruptible": "networks.interruptiblewaits",
+    "networks.iterators": "networks.logiterators",
+    "networks.loopcaller": "networks.asynciocallbacks",
     "networks.page": "networks.webui",
     "networks.publishing": "networks.broadcastqueue",
-    "networks.reading": "networks.iterators",
+    "networks.reading": "networks.logiterators",
+    "networks.threadcaller": "networks.threadcallbacks",
+    "networks.threadedpeer": "networks.peerlifecycle",
     "networks.waiting": "networks.blockingbridge",
     "node": "nodes.node",
     "nodes.archive.asking": "nodes.archive.client",
@@ -271,18 +291,24 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.files.disks": "nodes.files.diskthreads",
     "nodes.files.holders": "nodes.files.partreaders",
     "nodes.files.index": "nodes.files.indexhints",
+    "nodes.files.polling": "nodes.files.lookupbatches",
     "nodes.files.seeking": "nodes.files.lookup",
     "nodes.files.taking": "nodes.files.piecerequests",
     "nodes.files.waiting": "nodes.timedwaits",
     "nodes.files.words": "nodes.files.progress",
+    "nodes.folders.tasks": "nodes.folders.concurrency",
     "nodes.inquiries": "nodes.pendingqueries",
     "nodes.listeners": "nodes.messagedelivery",
+    "nodes.messages": "nodes.messagecodec",
     "nodes.names": "nodes.peernames",
     "nodes.outline": "nodes.topology",
     "nodes.parts": "nodes.components",
+    "nodes.pull.replies": "nodes.pull.replydecoding",
     "nodes.pull.run": "nodes.pull.sourcerunner",
+    "nodes.pull.sources": "nodes.pull.sourceranking",
     "nodes.search": "nodes.bootstrap",
     "nodes.summaries": "nodes.summaryrequests",
+    "nodes.topics": "nodes.topicfilters",
     "nodes.wording": "nodes.usertext",
     "nodethread": "networks.nodethread",
     "operate": "web",
@@ -297,10 +323,10 @@ MOVED_MODULES: dict[str, str] = {
     "operate.doctor": "web.monitor.doctor",
     "operate.figures": "web.monitor.timeseries",
     "operate.files": "web.files",
-    "operate.findings": "web.monitor.findings",
+    "operate.findings": "web.monitor.warnings",
     "operate.guard": "web.accesscontrol",
-    "operate.interrupts": "run.interrupts",
-    "operate.letterbox": "web.monitor.inbox",
+    "operate.interrupts": "run.startupsignals",
+    "operate.letterbox": "web.monitor.directinbox",
     "operate.map": "web.monitor.map",
     "operate.metrics": "web.metrics",
     "operate.names": "nodes.peernames",
@@ -327,6 +353,7 @@ MOVED_MODULES: dict[str, str] = {
     "reader": "nodes.reader",
     "run.athome": "run.natstatus",
     "run.greetings": "run.startupmessages",
+    "run.interrupts": "run.startupsignals",
     "run.pasting": "run.invitationinput",
     "run.process": "run.peerprocess",
     "shell": "core.shell",
@@ -339,6 +366,7 @@ MOVED_MODULES: dict[str, str] = {
     "sim.outcome": "sim.scenariorunner",
     "sim.plan": "sim.faultplan",
     "sim.process": "sim.nodeshell",
+    "sim.routers": "sim.natrouters",
     "sim.stage": "sim.scenariohelpers",
     "sim.streams": "sim.streamindex",
     "sim.swarm": "sim.sybil",
@@ -346,6 +374,8 @@ MOVED_MODULES: dict[str, str] = {
     "stdin": "run.stdin",
     "store.checkpoints": "store.log.checkpoints",
     "store.database": "store.log.database",
+    "store.descriptors": "store.openfiles",
+    "store.entryrows": "store.dictionaryformat",
     "store.expiry": "store.log.expiry",
     "store.here": "store.localpeers",
     "store.holder": "store.dirlock",
@@ -360,6 +390,7 @@ MOVED_MODULES: dict[str, str] = {
     "store.log.forgotten": "store.log.streampurge",
     "store.log.holdings": "store.log.streamsummary",
     "store.log.holes": "store.log.numberholes",
+    "store.log.index": "store.log.metadatatables",
     "store.log.jumps": "store.log.numberjumps",
     "store.log.late": "store.log.unindexed",
     "store.log.life": "store.log.cleanshutdown",
@@ -391,12 +422,15 @@ MOVED_MODULES: dict[str, str] = {
     "waiters": "nodes.waiters",
     "web.announcements": "web.fileversions",
     "web.answers": "web.apibase",
+    "web.connections": "web.connectionlimit",
     "web.control": "web.controlsocket",
     "web.endpoints": "web.apibase",
     "web.folder": "web.userpages",
     "web.guard": "web.accesscontrol",
     "web.monitor.figures": "web.monitor.timeseries",
-    "web.monitor.letterbox": "web.monitor.inbox",
+    "web.monitor.findings": "web.monitor.warnings",
+    "web.monitor.inbox": "web.monitor.directinbox",
+    "web.monitor.letterbox": "web.monitor.directinbox",
     "web.newest": "web.recentmessages",
     "web.owner": "web.admin",
     "web.registry": "web.localpeers",
@@ -440,6 +474,7 @@ RENAMED: dict[str, str] = {
         "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
         "is_nobodys=is_unusable_address in_zone=with_zone"
     ),
+    "core.addressparsing": "plain_subject=canonical_ban_subject",
     "core.broadcast": "Flow=core.broadcast.linkflow:LinkFlow",
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
@@ -451,6 +486,14 @@ RENAMED: dict[str, str] = {
         "Baseline.is_there=is_ready Baseline.be_alone=start_alone Baseline.be_equal=start_as_founder "
         "Baseline.met=mark_shared Baseline.give_up=discard Baseline.lost=on_link_lost Baseline.ask=request_from "
         "Baseline.take_page=apply_page"
+    ),
+    "core.broadcast.bundlesender": (
+        "Flow=LinkFlow Sender=BundleSender LinkFlow.moved=unannounced LinkFlow.grafts_heard=grafts_received "
+        "LinkFlow.level=mark_level LinkFlow.level_on_all=mark_all_level LinkFlow.brought=on_bundle_received "
+        "LinkFlow.ahead=mark_ahead LinkFlow.grafted=on_graft LinkFlow.rest=make_lazy "
+        "LinkFlow.tell_of=queue_announcement LinkFlow.take_moved=take_unannounced BundleSender.drained=on_drained "
+        "BundleSender.as_far=mark_caught_up BundleSender.level_on_all=mark_all_level "
+        "BundleSender.skipped_to=on_skipped"
     ),
     "core.broadcast.catchup": (
         "Want=WantedStream CatchUp.spread=push CatchUp.lateness=graft_timeout CatchUp.bringers=sources "
@@ -468,14 +511,6 @@ RENAMED: dict[str, str] = {
         "BundleEvents.not_pushed=on_not_pushed BundleEvents.forgotten=on_stream_forgotten "
         "BundleEvents.nobody_has=on_unavailable"
     ),
-    "core.broadcast.flow": (
-        "Flow=LinkFlow Sender=BundleSender LinkFlow.moved=unannounced LinkFlow.grafts_heard=grafts_received "
-        "LinkFlow.level=mark_level LinkFlow.level_on_all=mark_all_level LinkFlow.brought=on_bundle_received "
-        "LinkFlow.ahead=mark_ahead LinkFlow.grafted=on_graft LinkFlow.rest=make_lazy "
-        "LinkFlow.tell_of=queue_announcement LinkFlow.take_moved=take_unannounced BundleSender.drained=on_drained "
-        "BundleSender.as_far=mark_caught_up BundleSender.level_on_all=mark_all_level "
-        "BundleSender.skipped_to=on_skipped"
-    ),
     "core.broadcast.grafts": (
         "Grafts=GraftBatcher GraftBatcher.spread=push GraftBatcher.lateness=graft_timeout GraftBatcher.asks=requests "
         "GraftBatcher.ask=request GraftBatcher.tell_level=notify_level GraftBatcher.stay_eager=request_eager"
@@ -486,6 +521,10 @@ RENAMED: dict[str, str] = {
         "GraftTimeout.made_eager=on_made_eager GraftTimeout.asked=on_request GraftTimeout.came_again=on_duplicate "
         "GraftTimeout.lost=on_link_lost"
     ),
+    "core.broadcast.newstreamlimits": (
+        "NewStreamLimit.displaced=evicted_epoch NewStreamLimit.begins=on_stream_started"
+    ),
+    "core.broadcast.ownmessageindex": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
     "core.broadcast.polls": (
         "WAVES=POLL_NUMBER_OFFSET AT_ONCE=POLL_BURST PAUSE=POLL_INTERVAL BORNE=FORWARDED_POLL_BURST "
         "REMEMBERED=MAX_SEEN_POLLS REPEATS=MAX_WAVES_PER_POLL"
@@ -507,13 +546,11 @@ RENAMED: dict[str, str] = {
         "AGAIN=FIRST_RETRY_DELAY LONGEST=MAX_RETRY_DELAY BELIEVED=LOSS_CONFIRMATIONS Receipts.spread=push "
         "Receipts.published=on_published Receipts.opened=on_link_opened"
     ),
-    "core.broadcast.refusals": (
+    "core.broadcast.refusedbundles": (
         "Refusals=RefusedBundles RefusedBundles.concern=has_origin RefusedBundles.stops=blocks "
         "RefusedBundles.take_news=take_recent"
     ),
     "core.broadcast.reorderbuffer": "Held=BufferedBundle Early=ReorderBuffer",
-    "core.broadcast.sentindex": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
-    "core.broadcast.streamlimits": "NewStreamLimit.displaced=evicted_epoch NewStreamLimit.begins=on_stream_started",
     "core.broadcast.tree": (
         "Tree=BroadcastTree BroadcastTree.spread=push BroadcastTree.accepted=on_accepted "
         "BroadcastTree.duplicate=on_duplicate BroadcastTree.give_back=undo_graft BroadcastTree.congested=on_congested "
@@ -524,11 +561,17 @@ RENAMED: dict[str, str] = {
         "HELD=MAX_BUFFERED_BYTES ANSWERS=MAX_RESPONSE_BYTES SPARE=SPARE_SHORT_IDS short=short_id "
         "Carried=CarriedRequest Waves.spread=push Waves.gone=on_link_lost"
     ),
+    "core.direct.piecelinksetup": (
+        "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
+        "TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened TransferLinks.lost=on_link_lost "
+        "TransferLinks.failed=on_dial_failed"
+    ),
     "core.direct.relayed": (
         "Letters=RelayedMessaging RelayedMessaging.outlets=send_queues "
         "RelayedMessaging.refuse_old_questions=refuse_old_requests RelayedMessaging.way_to=relayed_link_to "
         "RelayedMessaging.lost=on_link_lost RelayedMessaging.put=seal"
     ),
+    "core.direct.relaythrottle": "SHORT_LETTER=SHORT_MESSAGE_BYTES LetterThrottle=RelayedMessageThrottle",
     "core.direct.requestclient": (
         "UNDER_WAY=MAX_IN_FLIGHT Question=OutgoingRequest Talk=RequestChannel Asking=RequestClient "
         "OutgoingRequest.again_at=resend_at RequestChannel.door=relay RequestChannel.vain=failed_relays "
@@ -545,11 +588,9 @@ RENAMED: dict[str, str] = {
         "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel SendQueues.say=send "
         "SendQueues.pass_on=forward SendQueues.drained=flush SendQueues.lost=on_link_lost"
     ),
-    "core.direct.throttle": "SHORT_LETTER=SHORT_MESSAGE_BYTES LetterThrottle=RelayedMessageThrottle",
-    "core.direct.transfers": (
-        "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
-        "TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened TransferLinks.lost=on_link_lost "
-        "TransferLinks.failed=on_dial_failed"
+    "core.directory.addressranges": (
+        "Ranges=RangeIndex Ladder=SizeRanking SizeRanking.move=resize RangeIndex.most=largest_size "
+        "RangeIndex.beside=count_in_wide_group RangeIndex.crowd=oversized_group"
     ),
     "core.directory.entry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
     "core.directory.livepeers": (
@@ -566,24 +607,20 @@ RENAMED: dict[str, str] = {
         "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates "
         "Fact=MembershipUpdate"
     ),
-    "core.directory.metadata": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
-    "core.directory.ownmetadata": "Introduction=MetadataPublisher",
-    "core.directory.presence": (
+    "core.directory.membershiphistory": (
         "Presence=PresenceHistory PresenceHistory.said=bundle_count PresenceHistory.came=record_arrival "
         "PresenceHistory.went=record_departure PresenceHistory.is_there=is_present"
     ),
-    "core.directory.ranges": (
-        "Ranges=RangeIndex Ladder=SizeRanking SizeRanking.move=resize RangeIndex.most=largest_size "
-        "RangeIndex.beside=count_in_wide_group RangeIndex.crowd=oversized_group"
-    ),
-    "core.directory.ratelimits": (
-        "Rations=DirectoryRateLimits DirectoryRateLimits.of=bucket_for DirectoryRateLimits.accused=charge_claim "
-        "DirectoryRateLimits.may_answer_twin=may_refute_duplicate"
-    ),
+    "core.directory.metadata": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
+    "core.directory.ownmetadata": "Introduction=MetadataPublisher",
     "core.directory.reachabilityformat": (
         "Standing=Reachability PROTOCOL_ROOM=PROTOCOL_FIELDS_LENGTH DOORS=MAX_NAMED_RELAYS TALKS=DIRECT_LEVEL "
         "PUNCHES=PUNCH_LEVEL OPEN=REACHABLE door_name=relay_name hidden=behind_nat standing_of=parse_reachability "
         "more_of=encode_reachability Reachability.doors=relays Reachability.at=public_ip Reachability.names=has_relay"
+    ),
+    "core.directory.updateratelimits": (
+        "Rations=DirectoryRateLimits DirectoryRateLimits.of=bucket_for DirectoryRateLimits.accused=charge_claim "
+        "DirectoryRateLimits.may_answer_twin=may_refute_duplicate"
     ),
     "core.dispatch": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line",
     "core.downtime": (
@@ -609,12 +646,6 @@ RENAMED: dict[str, str] = {
         "PieceSelector.is_liar=is_rejected PieceSelector.has=set_holder PieceSelector.gone=remove_holder "
         "PieceSelector.came=on_piece"
     ),
-    "core.health": (
-        "Health=LocalHealth LocalHealth.most=max_score LocalHealth.woke=record_lag LocalHealth.worse=degrade "
-        "LocalHealth.better=improve LocalHealth.stood_still=record_stall "
-        "LocalHealth.stood_still_since=has_stalled_since"
-    ),
-    "core.hosts": "plain_subject=canonical_ban_subject",
     "core.interfaces": "Saved=SavedState",
     "core.invitation": "Invitation.check_day=check_expiry",
     "core.joinstate": (
@@ -669,6 +700,11 @@ RENAMED: dict[str, str] = {
     "core.links.throttle": (
         "Pace=LinkThrottle LinkThrottle.read=count_lines LinkThrottle.control=count_control "
         "LinkThrottle.talk=count_direct"
+    ),
+    "core.localhealth": (
+        "Health=LocalHealth LocalHealth.most=max_score LocalHealth.woke=record_lag LocalHealth.worse=degrade "
+        "LocalHealth.better=improve LocalHealth.stood_still=record_stall "
+        "LocalHealth.stood_still_since=has_stalled_since"
     ),
     "core.overlay": "Overlay=core.overlay.overlay:Overlay",
     "core.overlay.dialback": (
@@ -802,7 +838,7 @@ RENAMED: dict[str, str] = {
     ),
     "net.gateway": (
         "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway "
-        "address_towards=net.interfaces:source_address"
+        "address_towards=net.netinterfaces:source_address"
     ),
     "net.landiscovery": (
         "PAUSE=POLL_INTERVAL TIMES=MAX_POLLS AGAIN=RESEND_AT_POLL MOST=MAX_REPLIES LONGEST=MAX_DATAGRAM_BYTES "
@@ -879,16 +915,16 @@ RENAMED: dict[str, str] = {
         "AGAIN=REPEAT_INTERVAL what_it_spoke=detect_protocol StrangerLog=WrongProtocolLog WrongProtocolLog.met=record"
     ),
     "networks.asynciobridge": "Begun=PendingCall",
+    "networks.asynciocallbacks": "LOOK=LOOP_CHECK_INTERVAL PAUSE=RESUME_DELAY LoopCaller.move=adopt_current_loop",
     "networks.broadcastqueue": "Publishing=BroadcastQueue",
     "networks.controlsocket": "take_commands=open_control_socket",
     "networks.dictionaries": "Face=DictionaryT",
     "networks.exithooks": "at_end=call_at_exit",
-    "networks.interruptible": "SLICE=SIGNAL_CHECK_INTERVAL",
-    "networks.iterators": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
+    "networks.interruptiblewaits": "SLICE=SIGNAL_CHECK_INTERVAL",
     "networks.joining": (
         "Joining=PendingJoin Joins=JoinTracker PendingJoin.finds=uses_discovery JoinTracker.changed=on_change"
     ),
-    "networks.loopcaller": "LOOK=LOOP_CHECK_INTERVAL PAUSE=RESUME_DELAY LoopCaller.move=adopt_current_loop",
+    "networks.logiterators": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
     "networks.network": (
         "DELIVER_TIMEOUT=networks.nodethread:DELIVER_TIMEOUT STOP_TIMEOUT=networks.nodethread:STOP_TIMEOUT "
         "UNACCEPTED_BYTES=networks.broadcastqueue:UNACCEPTED_BYTES "
@@ -899,13 +935,13 @@ RENAMED: dict[str, str] = {
         "NodeThread.take_commands=open_control_socket NodeThread.ask=call_async NodeThread.do=call_sync "
         "NodeThread.call_back=call_after_callbacks"
     ),
+    "networks.peerlifecycle": "ThreadedPeer.life=node_thread ThreadedPeer.face=facade",
     "networks.reactorthread": (
         "Begun=PendingCall ReactorThread.over=make_stopped_error ReactorThread.is_own=is_current "
         "ReactorThread.do=call_sync ReactorThread.ask=call_cancellable ReactorThread.forsake=close_after_fork"
     ),
     "networks.standardlog": "NAME=LOGGER_NAME",
-    "networks.threadcaller": "THREADS=MAX_HANDLER_THREADS FOR_EACH=MAX_THREADS_PER_PEER AGAIN=THREAD_RETRY_DELAY",
-    "networks.threadedpeer": "ThreadedPeer.life=node_thread ThreadedPeer.face=facade",
+    "networks.threadcallbacks": "THREADS=MAX_HANDLER_THREADS FOR_EACH=MAX_THREADS_PER_PEER AGAIN=THREAD_RETRY_DELAY",
     "nodes.archive.backfill": "Mender=ArchiveBackfill",
     "nodes.archive.client": (
         "BadArchive=nodes.archive.archiveselection:BadArchive Asker=ArchiveClient Signed=SignedBundle "
@@ -1046,10 +1082,10 @@ RENAMED: dict[str, str] = {
         "Backlog=EventBacklog Place=CursorCheckpoint Mark=QueueBarrier EventBacklog.messages=put_messages "
         "EventBacklog.direct=put_direct EventBacklog.mark=put_barrier"
     ),
+    "nodes.messagecodec": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
     "nodes.messagedelivery": (
         "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
     ),
-    "nodes.messages": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
     "nodes.neighbourwait": "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT",
     "nodes.node": "DAYS_MAX=nodes.arguments:DAYS_MAX",
     "nodes.outbox": "WINDOW=SEND_WINDOW TURN=MAX_BYTES_PER_TURN PAUSE=BACKPRESSURE_DELAY",
@@ -1091,7 +1127,6 @@ RENAMED: dict[str, str] = {
     "run.exitcodes": (
         "DONE=EXIT_SUCCESS NO=EXIT_FAILURE WRONG_USE=EXIT_USAGE NO_PEER=EXIT_NO_PEER INTERRUPTED=EXIT_INTERRUPTED"
     ),
-    "run.interrupts": "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt INTERRUPTED=EXIT_INTERRUPTED",
     "run.invitationinput": "LONGEST=MAX_PASTE_SIZE",
     "run.natstatus": (
         "AtHome=NatStatusReporter interface_at_home=interface_for_port_mapping NatStatusReporter.change=on_change"
@@ -1100,6 +1135,9 @@ RENAMED: dict[str, str] = {
     "run.options": "ACCESS=ACCESS_OPTIONS ONCE=SINGLE_USE_OPTIONS",
     "run.peerprocess": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
     "run.signals": "Signals=SignalHandlers SignalHandlers.end_once=install_shutdown_guard",
+    "run.startupsignals": (
+        "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt INTERRUPTED=EXIT_INTERRUPTED"
+    ),
     "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
     "settings": "ALL=ALL_INTERFACES",
     "store.accessfiles": "KEY_BYTES=store.networkkeys:MIN_KEY_BYTES",
@@ -1144,9 +1182,9 @@ RENAMED: dict[str, str] = {
         "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
         "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
     ),
-    "store.log.index": "some_peers=read_recent_peers",
     "store.log.linecache": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
     "store.log.memorylog": "ROOM=EVICTION_DIVISOR",
+    "store.log.metadatatables": "some_peers=read_recent_peers",
     "store.log.opening": "catch_up=_catch_up",
     "store.log.quotas": (
         "Part=OriginUsage Shares=OriginShares OriginShares.enter=add_stream OriginShares.leave=remove_stream "
@@ -1233,7 +1271,7 @@ RENAMED: dict[str, str] = {
         "NOTHING=NOT_FOUND Answers=ApiEndpoint begin_events=start_event_stream argument=query_parameter "
         "flag=query_flag"
     ),
-    "web.connections": "Bounded=HttpConnectionLimiter",
+    "web.connectionlimit": "Bounded=HttpConnectionLimiter",
     "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
     "web.eventstream": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
     "web.files": (
@@ -1247,12 +1285,8 @@ RENAMED: dict[str, str] = {
         "PATIENCE=DEFAULT_RECEIPT_TIMEOUT Said=MessagesRequestBody Asked=QuestionRequestBody say=send_messages"
     ),
     "web.metrics": "answer=serve_metrics page=render_metrics",
+    "web.monitor.directinbox": "Taker=DirectConsumer Letterbox=DirectInbox",
     "web.monitor.doctor": "examine=run_checks",
-    "web.monitor.findings": (
-        "CODES=WARNING_DELAYS REMEMBERED=EVENT_WARNING_DURATION Found=Finding Findings=HealthMonitor "
-        "HealthMonitor.others=extra_checks HealthMonitor.was_level=has_caught_up HealthMonitor.look=check"
-    ),
-    "web.monitor.inbox": "Taker=DirectConsumer Letterbox=DirectInbox",
     "web.monitor.map": (
         "EVERY=MIN_POLL_INTERVAL PACE=MAX_RESPONSE_RATE PATIENCE=POLL_TIMEOUT Outlined=TopologyResponse Line=MapLink "
         "Way=PeerPath Picture=TopologySnapshot find_ways=find_paths join_links=merge_links Map=TopologyMap "
@@ -1274,8 +1308,12 @@ RENAMED: dict[str, str] = {
         "PeerVitals.heard=receive_rate PeerVitals.said=send_rate PeerVitals.look=measure "
         "PeerVitals.ahead=clock_offset PeerVitals.facts=to_json"
     ),
+    "web.monitor.warnings": (
+        "CODES=WARNING_DELAYS REMEMBERED=EVENT_WARNING_DURATION Found=Finding Findings=HealthMonitor "
+        "HealthMonitor.others=extra_checks HealthMonitor.was_level=has_caught_up HealthMonitor.look=check"
+    ),
     "web.page": (
-        "CONNECTIONS_MAX=web.connections:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
+        "CONNECTIONS_MAX=web.connectionlimit:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
         "File=StaticFile WebPage.key=token_fragment Bounded=HttpConnectionLimiter"
     ),
     "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",

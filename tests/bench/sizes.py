@@ -48,7 +48,7 @@ from twisted_p2p.core.wire import Record, record_bytes
 from twisted_p2p.errors import MessageTooBig
 from twisted_p2p.net.link import LinkProtocol
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.nodes.messages import GROUP_OVERHEAD, Prepared
+from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD, Prepared
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Signer

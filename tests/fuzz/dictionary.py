@@ -20,7 +20,7 @@ from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 from twisted_p2p.nodes.dictionary.pages import unpack
 from twisted_p2p.nodes.dictionary.replica import row_of
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.testing import MemoryNetwork
 
 PEER = "a" * 64

@@ -19,7 +19,7 @@ from tests.fuzz.watch import FuzzRunner
 from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.wire import codec
-from twisted_p2p.nodes import messages
+from twisted_p2p.nodes import messagecodec
 
 RUNS = {
     "log-file": sized(20, 100),
@@ -66,12 +66,12 @@ class CorpusTests(SynchronousTestCase):
 
     def test_bodies(self) -> None:
         """Any signed body is rendered without terminal control characters."""
-        self.patch(messages, "_log", messages.Logger(observer=LogPublisher()))
+        self.patch(messagecodec, "_log", messagecodec.Logger(observer=LogPublisher()))
         self.run_target("bodies")
 
     def test_messages(self) -> None:
         """Messages that contain terminal control sequences are rendered harmlessly."""
-        self.patch(messages, "_log", messages.Logger(observer=LogPublisher()))
+        self.patch(messagecodec, "_log", messagecodec.Logger(observer=LogPublisher()))
         self.run_target("messages")
 
     def test_core(self) -> None:

@@ -225,5 +225,5 @@ def test_chat_blockchain_and_files_examples_connect_with_the_lan_option(
     for place in range(2):
         (tmp_path / f"files{place}").mkdir()
     (tmp_path / "files0" / "film.mkv").write_text("a film")
-    pair("files", "Others find you", str(tmp_path / "files{}"))[1].wait_output("film.mkv\n")
+    pair("files", "Other peers find", str(tmp_path / "files{}"))[1].wait_output("Updated: 1 written")
     assert (tmp_path / "files1" / "film.mkv").read_text() == "a film"

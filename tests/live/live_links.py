@@ -25,7 +25,7 @@ from tests.live.siege import effort
 from tests.scale import sized
 from twisted_p2p import LAN, TEST, Changed, Config, Kind, Node
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.hosts import read_contact
+from twisted_p2p.core.addressparsing import read_contact
 from twisted_p2p.net.resolver import addresses_of
 from twisted_p2p.sim.checks import violations
 from twisted_p2p.sim.peer import SimPeer

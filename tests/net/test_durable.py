@@ -31,7 +31,7 @@ from twisted_p2p.core.actions import (
     RequestOutcome,
     RequestReceived,
 )
-from twisted_p2p.core.broadcast.flow import BundleSender
+from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.peer import PeerCore

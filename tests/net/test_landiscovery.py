@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.hosts import PORT
+from twisted_p2p.core.addressparsing import PORT
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.landiscovery import (
     MAX_DATAGRAM_BYTES,

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import HandOver
-from twisted_p2p.core.direct.transfers import MAX_INBOUND_TRANSFERS
+from twisted_p2p.core.direct.piecelinksetup import MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.pieceformat import ServedPart

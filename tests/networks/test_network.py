@@ -15,7 +15,7 @@ from twisted_p2p.core.actions import Fork, Gap
 from twisted_p2p.core.config import WAN
 from twisted_p2p.errors import BadAddress, CannotListen, NotRunning, P2PError
 from twisted_p2p.networks.network import Network
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 
 
 class NetworkTests(NetworkCase):

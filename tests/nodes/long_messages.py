@@ -4,9 +4,9 @@ import tracemalloc
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.test_messages import bundle, part
+from tests.nodes.test_messagecodec import bundle, part
 from twisted_p2p.core.wire import MESSAGES_MAX
-from twisted_p2p.nodes.messages import decode
+from twisted_p2p.nodes.messagecodec import decode
 
 
 class DecodeTests(SynchronousTestCase):

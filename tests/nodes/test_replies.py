@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes import test_relayed
 from twisted_p2p import LAN, AskError, Direct, MessageTooBig, NoAnswer, NotJSON, NotRunning, P2PError
-from twisted_p2p.nodes.messages import GROUP_OVERHEAD
+from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.client import ReplyStream
 from twisted_p2p.nodes.replies.server import IDLE_TIMEOUT, MAX_STREAMS, MAX_STREAMS_PER_PEER
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC

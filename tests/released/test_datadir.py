@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.net.memory import Net
 from tests.released import RELEASES, unpack
 from twisted_p2p.core.actions import Gap
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.run.eventsfile import last_cursor
 

@@ -8,8 +8,8 @@ from tests.sim.test_nat_traversal import RelayCase
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.wire import Punch
+from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.routers import NatPortPolicy
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 
 

@@ -17,9 +17,9 @@ from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET, MAX_DIRECT
 from twisted_p2p.core.overlay.relayserver import PUNCH_TIMEOUT
 from twisted_p2p.core.overlay.scheduledpunch import SLOT_SECONDS
 from twisted_p2p.core.wire import Frame, Punch
+from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.natscenarios import broadcast_and_check, build
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.routers import NatPortPolicy
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World
 

@@ -11,9 +11,9 @@ from tests.scale import sized
 from twisted_p2p.core.actions import RequestReceived
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.direct.sendqueues import SendQueues
+from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.resultchecks import requests_completed
-from twisted_p2p.sim.routers import NatPortPolicy
 from twisted_p2p.sim.world import World
 
 

@@ -18,7 +18,7 @@ from twisted.internet.task import LoopingCall
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.core.wire import bundle_line
-from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.monitor.map import TopologyResponse

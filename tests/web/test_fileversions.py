@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes.files.progress import parse_file_descriptor
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.web.fileversions import AnnouncementIndex
 
 

@@ -21,7 +21,7 @@ from twisted_p2p.store.permissions import permission_advice
 from twisted_p2p.system import machine
 from twisted_p2p.web import page as web
 from twisted_p2p.web import recentmessages
-from twisted_p2p.web.connections import CONNECTIONS_MAX
+from twisted_p2p.web.connectionlimit import CONNECTIONS_MAX
 from twisted_p2p.web.page import WebPage, read_token
 
 STATIC = Path(web.__file__).parent / "static"

@@ -8,7 +8,7 @@ class PeerMaker(ServiceMaker):
 
     @property
     def options(self):
-        from twisted_p2p.run.interrupts import exit_on_interrupt, hold_signals
+        from twisted_p2p.run.startupsignals import exit_on_interrupt, hold_signals
 
         hold_signals()
         exit_on_interrupt()

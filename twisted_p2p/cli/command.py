@@ -31,8 +31,8 @@ from twisted_p2p.cli.client import PeerUnavailable, RequestRejected, find_peer
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
-from twisted_p2p.run.interrupts import exit_on_interrupt
 from twisted_p2p.run.redaction import redact
+from twisted_p2p.run.startupsignals import exit_on_interrupt
 from twisted_p2p.system import machine
 
 _COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir")

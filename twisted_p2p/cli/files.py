@@ -201,7 +201,7 @@ def _unknown_file_message(word: str) -> str:
 
 def _fetch_all(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Fetch the newest version of each file name on a topic, unless the folder already has that version."""
-    from twisted_p2p.cli.foldersync import file_id, is_own_later_edit, target_path  # lazy, for start-up time
+    from twisted_p2p.cli.topicfetch import file_id, is_own_later_edit, target_path  # lazy, for start-up time
 
     if options.path is not None:
         raise CommandLineError("with --topic, give only the destination folder")

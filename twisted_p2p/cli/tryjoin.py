@@ -12,7 +12,7 @@ from typing import Any
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.addressgroups import is_this_machine
-from twisted_p2p.core.hosts import address_text, read_contact
+from twisted_p2p.core.addressparsing import address_text, read_contact
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.errors import JoinError, NotRunning

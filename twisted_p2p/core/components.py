@@ -13,28 +13,28 @@ from typing import Protocol
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.antientropy import GossipAntiEntropy
 from twisted_p2p.core.broadcast.baseline import Baseline
+from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
-from twisted_p2p.core.broadcast.flow import BundleSender
 from twisted_p2p.core.broadcast.graftserver import GraftServer
+from twisted_p2p.core.broadcast.newstreamlimits import NewStreamLimit
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.broadcast.polls import Polls
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.broadcast.receipts import Receipts
-from twisted_p2p.core.broadcast.refusals import RefusedBundles
-from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
+from twisted_p2p.core.broadcast.refusedbundles import RefusedBundles
 from twisted_p2p.core.broadcast.tree import BroadcastTree
 from twisted_p2p.core.broadcast.validation import BundleFilter, ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.events import MessagingEvents
+from twisted_p2p.core.direct.piecelinksetup import TransferLinks
 from twisted_p2p.core.direct.relayed import RelayedMessaging
+from twisted_p2p.core.direct.relaythrottle import RelayedMessageThrottle, RelayRateLimit
 from twisted_p2p.core.direct.requestclient import RequestClient
 from twisted_p2p.core.direct.requestserver import RequestServer
 from twisted_p2p.core.direct.sendqueues import SendQueues
-from twisted_p2p.core.direct.throttle import RelayedMessageThrottle, RelayRateLimit
-from twisted_p2p.core.direct.transfers import TransferLinks
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ownmetadata import MetadataPublisher

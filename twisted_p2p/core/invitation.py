@@ -17,7 +17,7 @@ from itertools import accumulate, islice
 
 import attrs
 
-from twisted_p2p.core.hosts import read_host, read_port
+from twisted_p2p.core.addressparsing import read_host, read_port
 from twisted_p2p.errors import BadAddress
 
 MARK = "p2p:"

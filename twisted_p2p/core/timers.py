@@ -8,7 +8,7 @@ from itertools import count
 
 import attrs
 
-from twisted_p2p.core.health import LocalHealth
+from twisted_p2p.core.localhealth import LocalHealth
 
 _ROUNDING = 1e-6
 """The rounding error of applying the offset, in seconds. A float of seconds since 1970 is no more precise."""

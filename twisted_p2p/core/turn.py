@@ -19,7 +19,7 @@ from twisted_p2p.core.actions import (
     WriteLines,
 )
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.health import LocalHealth
+from twisted_p2p.core.localhealth import LocalHealth
 from twisted_p2p.core.timers import Timer, TimerHeap
 
 

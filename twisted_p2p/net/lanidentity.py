@@ -10,7 +10,7 @@ from ipaddress import IPv4Address
 
 import attrs
 
-from twisted_p2p.net.interfaces import DISCARD_PORT, InterfaceAddress, InterfaceKind, interface_addresses
+from twisted_p2p.net.netinterfaces import DISCARD_PORT, InterfaceAddress, InterfaceKind, interface_addresses
 from twisted_p2p.system.nettables import ArpTable, Route, read_arp_table, read_routes
 
 ARP_WAITS = (0.005, 0.03, 0.115)

@@ -13,7 +13,7 @@ from typing import Any
 from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.addressgroups import is_this_machine
-from twisted_p2p.net.interfaces import DISCARD_PORT, interface_addresses, source_address
+from twisted_p2p.net.netinterfaces import DISCARD_PORT, interface_addresses, source_address
 
 OFFLINE_ADDRESS = "127.0.0.1"
 """The address used while the machine has no network."""

@@ -43,12 +43,12 @@ from twisted_p2p.net.banlist import BanList
 from twisted_p2p.net.clocks import PeerClock
 from twisted_p2p.net.connections import ConnectionManager
 from twisted_p2p.net.discovery import PeerDiscovery
+from twisted_p2p.net.holepunchports import can_share
 from twisted_p2p.net.listenaddress import ListenAddress
 from twisted_p2p.net.logrecovery import LogRecovery
 from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.refusallog import RefusalLog
 from twisted_p2p.net.relay import CircuitRateLimiter
-from twisted_p2p.net.sharedports import can_share
 from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.net.tls import TLSCredentials
 from twisted_p2p.net.turnrunner import TurnRunner

@@ -11,13 +11,13 @@ import attrs
 
 from twisted_p2p.errors import LogError
 from twisted_p2p.networks.asynciobridge import follow, in_loop, in_thread, outcome
-from twisted_p2p.networks.iterators import AsyncMessages, ThreadSafeReader
-from twisted_p2p.networks.loopcaller import AT_ONCE as AT_ONCE  # re-exported for compatibility
-from twisted_p2p.networks.loopcaller import LoopCaller
+from twisted_p2p.networks.asynciocallbacks import AT_ONCE as AT_ONCE  # re-exported for compatibility
+from twisted_p2p.networks.asynciocallbacks import LoopCaller
+from twisted_p2p.networks.logiterators import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.networkbase import NetworkBase
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
+from twisted_p2p.networks.peerlifecycle import ThreadedPeer
 from twisted_p2p.networks.replystreams import AsyncReplyStream
-from twisted_p2p.networks.threadedpeer import ThreadedPeer
 from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.arguments import (
     check_callback,
@@ -27,7 +27,7 @@ from twisted_p2p.nodes.arguments import (
     read_topic_filter,
 )
 from twisted_p2p.nodes.files.progress import parse_receipt_id
-from twisted_p2p.nodes.topics import Topics
+from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from math import inf
 from typing import Any, TypeVar
 
-from twisted_p2p.networks import interruptible
+from twisted_p2p.networks import interruptiblewaits
 from twisted_p2p.networks.reactorthread import PendingCall
 from twisted_p2p.system import machine
 
@@ -58,7 +58,7 @@ def follow(begin: Callable[[Callable[[P], object]], PendingCall[T]], progress: C
     future, cancel = begin(reports.put)
     future.add_done_callback(lambda _: reports.put(None))
     try:
-        while (report := interruptible.next_of(reports)) is not None:
+        while (report := interruptiblewaits.next_of(reports)) is not None:
             if progress is not None:
                 progress(report)
     except BaseException:

@@ -13,9 +13,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import LogError
-from twisted_p2p.networks import interruptible
+from twisted_p2p.networks import interruptiblewaits
 from twisted_p2p.networks.reactorthread import PendingCall, ReactorThread
-from twisted_p2p.nodes.messages import Prepared
+from twisted_p2p.nodes.messagecodec import Prepared
 from twisted_p2p.nodes.node import Node
 
 UNACCEPTED_MAX, UNACCEPTED_BYTES = 1_000, 8 * 1024 * 1024
@@ -76,7 +76,7 @@ class BroadcastQueue:
         call = _BlockedBroadcast(message, gate.release)
         try:
             self._wait(call)
-            interruptible.acquire(gate)
+            interruptiblewaits.acquire(gate)
         except BaseException:
             self._cancel(call)
             raise

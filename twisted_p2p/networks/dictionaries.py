@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.reactorthread import PendingCall
     from twisted_p2p.nodes.dictionary.changes import Change
     from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
-    from twisted_p2p.nodes.messages import Prepared
+    from twisted_p2p.nodes.messagecodec import Prepared
     from twisted_p2p.nodes.node import Node
 
 

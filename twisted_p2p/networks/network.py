@@ -11,11 +11,11 @@ from twisted.logger import Logger
 
 from twisted_p2p.net.afterfork import check_for_fork
 from twisted_p2p.networks.blockingbridge import follow, outcome
-from twisted_p2p.networks.iterators import Messages, ThreadSafeReader
+from twisted_p2p.networks.logiterators import Messages, ThreadSafeReader
 from twisted_p2p.networks.networkbase import NetworkBase
+from twisted_p2p.networks.peerlifecycle import ThreadedPeer, running
 from twisted_p2p.networks.replystreams import BlockingReplyStream
-from twisted_p2p.networks.threadcaller import ThreadCaller
-from twisted_p2p.networks.threadedpeer import ThreadedPeer, running
+from twisted_p2p.networks.threadcallbacks import ThreadCaller
 from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.arguments import (
     check_callback,
@@ -26,7 +26,7 @@ from twisted_p2p.nodes.arguments import (
 )
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.progress import parse_receipt_id
-from twisted_p2p.nodes.topics import Topics
+from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:

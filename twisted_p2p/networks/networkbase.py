@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted_p2p.core.actions import Banned
-from twisted_p2p.networks.threadedpeer import ThreadedPeer
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.networks.peerlifecycle import ThreadedPeer
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.subscriptions import EventSubscriptions
-from twisted_p2p.nodes.topics import TopicFilter, Topics
+from twisted_p2p.nodes.topicfilters import TopicFilter, Topics
 
 
 class NetworkBase(EventSubscriptions):

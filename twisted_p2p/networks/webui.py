@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from twisted_p2p.core.hosts import read_host, read_port
+from twisted_p2p.core.addressparsing import read_host, read_port
 from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.store.paths import AnyPath

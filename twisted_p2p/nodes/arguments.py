@@ -10,7 +10,7 @@ import threading
 from collections.abc import Collection
 
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.nodes.topics import TopicFilter
+from twisted_p2p.nodes.topicfilters import TopicFilter
 from twisted_p2p.nodes.usertext import normalise_name
 
 DAYS_MAX = 3_650

@@ -11,8 +11,8 @@ from twisted.logger import Logger
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.errors import AskError
 from twisted_p2p.net.boundedlog import RateLimitedLog
-from twisted_p2p.nodes.messages import Message
-from twisted_p2p.nodes.topics import TopicFilter, matches_topic
+from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 

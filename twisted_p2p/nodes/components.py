@@ -21,8 +21,8 @@ from twisted_p2p.nodes.files.files import FileManager
 from twisted_p2p.nodes.files.serving import FILE, FileServer
 from twisted_p2p.nodes.folders.manager import FolderManager
 from twisted_p2p.nodes.folders.names import FOLDER_TOPIC
+from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.messagedelivery import MessageDelivery
-from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.nodes.neighbourwait import NeighbourWait
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pendingqueries import PendingQueries

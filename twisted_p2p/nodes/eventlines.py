@@ -54,7 +54,7 @@ def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | 
 
 
 def _address(event: Mapping[str, Any]) -> str:
-    """Format HOST:PORT without importing `twisted_p2p.core.hosts`, because the `p2p` command must start quickly."""
+    """Format HOST:PORT without importing `core.addressparsing`, because the `p2p` command must start quickly."""
     host = sanitise_text(event["ip_addr"])
     return f"[{host}]:{event['port']}" if ":" in host else f"{host}:{event['port']}"
 

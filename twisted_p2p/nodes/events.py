@@ -13,7 +13,7 @@ from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.listenerqueue import Item
-    from twisted_p2p.nodes.messages import Message
+    from twisted_p2p.nodes.messagecodec import Message
 
 PEER_CHANGE_KINDS = (Kind.JOINED, Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN, Kind.LINK_UP, Kind.LINK_DOWN)
 OWN_CHANGE_KINDS = (Kind.HIDDEN, Kind.REACHABLE)

@@ -16,7 +16,7 @@ from twisted_p2p.net.boundedlog import RateLimitedLog
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.direct import Direct
-    from twisted_p2p.nodes.messages import Message
+    from twisted_p2p.nodes.messagecodec import Message
 
 QUEUED_MAX = 100_000
 """The maximum number of messages queued for a slow listener: about 15 seconds of traffic in a busy network."""

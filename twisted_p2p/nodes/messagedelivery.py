@@ -9,8 +9,8 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Bundle, Fork
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.callbacks import CallbackRegistry, call
-from twisted_p2p.nodes.messages import Message, decode, visible
-from twisted_p2p.nodes.topics import matches_topic
+from twisted_p2p.nodes.messagecodec import Message, decode, visible
+from twisted_p2p.nodes.topicfilters import matches_topic
 
 
 class MessageDelivery:

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.messages import MessageEncoder, Prepared
+from twisted_p2p.nodes.messagecodec import MessageEncoder, Prepared
 
 SEND_WINDOW = 64
 """How many of this peer's bundles may be queued for the fastest neighbour before `broadcast` waits: about 2 MiB."""

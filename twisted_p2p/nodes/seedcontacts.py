@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.retrylog import RetryLog

@@ -7,8 +7,8 @@ from typing import Any
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
 from twisted_p2p.nodes.arguments import check_callback, read_topic_filter
-from twisted_p2p.nodes.messages import Message
-from twisted_p2p.nodes.topics import TopicFilter, Topics
+from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.topicfilters import TopicFilter, Topics
 
 
 class EventSubscriptions:

@@ -15,7 +15,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.errors import InvalidMessage, LogError, MessageTooBig, NotRunning
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.nodes.direct import Direct
@@ -31,7 +31,7 @@ from twisted_p2p.system import machine
 if TYPE_CHECKING:
     from twisted_p2p.core.actions import Receipt
     from twisted_p2p.nodes.listenerqueue import Item, TimedItem
-    from twisted_p2p.nodes.messages import Message, Prepared
+    from twisted_p2p.nodes.messagecodec import Message, Prepared
     from twisted_p2p.nodes.node import Node
 
 _RETRY_DELAY = 1.0

@@ -29,7 +29,7 @@ from twisted_p2p.system import machine
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.listenerqueue import TimedItem
-    from twisted_p2p.nodes.messages import Message
+    from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import Item as Read
     from twisted_p2p.nodes.reader import MessageReader

@@ -8,7 +8,7 @@ import queue
 import sys
 import threading
 
-from twisted_p2p.core.hosts import read_address
+from twisted_p2p.core.addressparsing import read_address
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.store.textinput import BOM, Utf8Transcoder

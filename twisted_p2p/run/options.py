@@ -13,9 +13,9 @@ from typing import Any, NoReturn
 import attrs
 from twisted.python import usage
 
+from twisted_p2p.core.addressparsing import PORT, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.config import LAN, WAN, Config
 from twisted_p2p.core.directory.metadata import write_about
-from twisted_p2p.core.hosts import PORT, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress

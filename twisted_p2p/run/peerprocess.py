@@ -16,7 +16,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.errors import (
     AccessError,
     BadAddress,
@@ -35,20 +35,20 @@ from twisted_p2p.run.application import ApplicationError, HostedApplication
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 from twisted_p2p.run.eventsfile import BOOKMARK_FILE
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, LineWriter
-from twisted_p2p.run.interrupts import defer_interrupt
 from twisted_p2p.run.logstream import log_to_stderr as log_to_stderr  # released name, for twistd --logger
 from twisted_p2p.run.natstatus import NatStatusReporter, interface_for_port_mapping
 from twisted_p2p.run.options import ACCESS_OPTIONS, Options
 from twisted_p2p.run.signals import SignalHandlers
 from twisted_p2p.run.startupmessages import banner, join_options
+from twisted_p2p.run.startupsignals import defer_interrupt
 from twisted_p2p.run.stdin import StdinReader
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.controlsocket import ControlSocket
-from twisted_p2p.web.monitor.findings import HealthMonitor
 from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.monitor.warnings import HealthMonitor
 from twisted_p2p.web.page import WebPage, read_token
 from twisted_p2p.web.userpages import USER_PAGES_PATH, read_folder
 

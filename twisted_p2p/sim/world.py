@@ -20,8 +20,8 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.sim.connection import SimConnection, SimPipe
+from twisted_p2p.sim.natrouters import NatRouters
 from twisted_p2p.sim.peer import Address, SimPeer
-from twisted_p2p.sim.routers import NatRouters
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
 from twisted_p2p.sim.virtualclock import SimDelayedCall, cancelled_marker
 

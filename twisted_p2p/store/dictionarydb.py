@@ -9,8 +9,8 @@ from pathlib import Path
 import attrs
 
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store import entryrows
-from twisted_p2p.store.entryrows import STORE_CURSOR, STORE_ENTRY, seal, verify
+from twisted_p2p.store import dictionaryformat
+from twisted_p2p.store.dictionaryformat import STORE_CURSOR, STORE_ENTRY, seal, verify
 from twisted_p2p.store.sidedatabase import SideDatabase, transaction
 
 DictionaryRow = tuple[int, str, int, str, bytes]
@@ -38,11 +38,11 @@ class DictionaryDatabase:
     def _make_database(self) -> SideDatabase:
         return SideDatabase(
             self.path,
-            entryrows.TABLES,
-            entryrows.VERSION,
+            dictionaryformat.TABLES,
+            dictionaryformat.VERSION,
             synchronous=self.synchronous,
-            migrate=entryrows.migrate,
-            salvage=entryrows.salvage,
+            migrate=dictionaryformat.migrate,
+            salvage=dictionaryformat.salvage,
         )
 
     @property

@@ -13,7 +13,7 @@ from twisted.web.resource import IResource, Resource
 from twisted.web.server import Request
 from zope.interface import implementer
 
-from twisted_p2p.core.hosts import address_text, read_host
+from twisted_p2p.core.addressparsing import address_text, read_host
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.usertext import sanitise_text
 

@@ -9,7 +9,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.queries import is_leave_acknowledged
 from twisted_p2p.nodes.peernames import PeerLookupError

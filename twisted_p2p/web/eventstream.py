@@ -17,10 +17,10 @@ from twisted_p2p.nodes.arguments import read_topic_filter
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, events_of
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
-from twisted_p2p.nodes.topics import TopicFilter, matches_topic
+from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 from twisted_p2p.web.apibase import BadRequest, log_of, query_flag, query_parameter, query_values
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.eventwriter import EventWriter

@@ -15,7 +15,7 @@ from twisted_p2p.errors import LogError, NotCaughtUp
 from twisted_p2p.nodes.arguments import read_topic
 from twisted_p2p.nodes.files.files import listing_entry
 from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
-from twisted_p2p.nodes.messages import Message, decode
+from twisted_p2p.nodes.messagecodec import Message, decode
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import PeerLookupError
 from twisted_p2p.nodes.reader import BATCH_BYTES

@@ -7,7 +7,7 @@ from typing import Any
 import attrs
 
 from twisted_p2p.nodes.files.progress import FileDescriptor
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.store.filenames import safe_name
 
 

@@ -17,8 +17,8 @@ from twisted.web.server import Request
 from twisted_p2p.nodes.pull.health import EVENTS
 from twisted_p2p.nodes.version import installed_version
 from twisted_p2p.system import machine
-from twisted_p2p.web.monitor.findings import WARNING_DELAYS, HealthMonitor
 from twisted_p2p.web.monitor.vitals import LAG_BUCKETS
+from twisted_p2p.web.monitor.warnings import WARNING_DELAYS, HealthMonitor
 
 CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
 _FEATURES = ("archive", "dictionary", "file")

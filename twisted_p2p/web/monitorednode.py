@@ -9,7 +9,7 @@ from typing import Any
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.core.hosts import read_host, read_port
+from twisted_p2p.core.addressparsing import read_host, read_port
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.store.datadir import folder_name

@@ -17,7 +17,7 @@ from twisted.web.pages import notFound
 from twisted.web.resource import IResource, Resource
 from twisted.web.server import Request
 
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.errors import AccessError, CannotListen
 from twisted_p2p.net.listening import limit_connections
 from twisted_p2p.store.permissions import permission_advice
@@ -25,7 +25,7 @@ from twisted_p2p.store.textinput import numbered_lines
 from twisted_p2p.system import machine
 from twisted_p2p.web.accesscontrol import GuardedResource, HttpGuard, is_loopback
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.connections import HttpConnectionLimiter
+from twisted_p2p.web.connectionlimit import HttpConnectionLimiter
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.server import QuietSite
 from twisted_p2p.web.userpages import USER_PAGES_PATH, UserPagesFolder

@@ -11,7 +11,7 @@ import attrs
 from twisted_p2p.core.actions import CURSOR_BITS, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 

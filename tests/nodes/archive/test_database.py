@@ -26,7 +26,7 @@ from twisted_p2p.nodes.archive.database import (
 )
 from twisted_p2p.nodes.archive.drivers import sqlite_driver
 from twisted_p2p.nodes.archive.ranges import BundleRange
-from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.messagecodec import MessageEncoder
 
 ANN, BOB, US = "a" * 64, "b" * 64, "c" * 64
 

@@ -14,7 +14,7 @@ from twisted_p2p.core.broadcast.polls import POLL_BURST
 from twisted_p2p.nodes.pull.failures import BadReply, NotHeld
 from twisted_p2p.nodes.pull.health import FAILURES_REPORTED, STALLED_AFTER
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
-from twisted_p2p.nodes.pull.replies import Count
+from twisted_p2p.nodes.pull.replydecoding import Count
 from twisted_p2p.nodes.pull.round import DIRECT_MAX
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.testing import MemoryNetwork

@@ -12,7 +12,7 @@ from twisted_p2p import NotRunning
 from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.replies import decode
+from twisted_p2p.nodes.pull.replydecoding import decode
 from twisted_p2p.nodes.topology import MAP_TOPIC
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.map import MIN_POLL_INTERVAL, TopologyMap, TopologyResponse, find_paths, merge_links

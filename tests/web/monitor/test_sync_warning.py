@@ -3,7 +3,7 @@
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.internet.defer import Deferred
 
-from tests.web.monitor.test_findings import FindingsCase
+from tests.web.monitor.test_warnings import FindingsCase
 from twisted_p2p.nodes.pull.health import FAILURES_REPORTED, STALLED_AFTER
 from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.source import Source

@@ -1,4 +1,4 @@
-"""The broadcast send state of one neighbour link. `broadcast.flow` explains the cursors."""
+"""The broadcast send state of one neighbour link. `broadcast.bundlesender` explains the cursors."""
 
 from __future__ import annotations
 

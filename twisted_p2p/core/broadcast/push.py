@@ -1,7 +1,7 @@
 """Signs and publishes local bundles, and verifies, orders and forwards the bundles of other peers.
 
-Implements Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), section 3. `broadcast.flow` sends bundles to neighbours,
-and `broadcast.tree` decides which links are eager.
+Implements Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), section 3. `broadcast.bundlesender` sends bundles to
+neighbours, and `broadcast.tree` decides which links are eager.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Bundle, Fork, Gap, Reason
+from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.broadcast.events import BundleEvents
-from twisted_p2p.core.broadcast.flow import BundleSender
 from twisted_p2p.core.broadcast.linkflow import LinkFlow
+from twisted_p2p.core.broadcast.newstreamlimits import NewStreamLimit
 from twisted_p2p.core.broadcast.positions import StreamPositions
-from twisted_p2p.core.broadcast.refusals import RefusedBundles
+from twisted_p2p.core.broadcast.refusedbundles import RefusedBundles
 from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer
-from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
 from twisted_p2p.core.broadcast.validation import BundleFilter, FilterOutcome
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link import Link

@@ -16,10 +16,10 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
+from twisted_p2p.core.direct.relaythrottle import RelayedMessageThrottle
 from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
 from twisted_p2p.core.direct.requestserver import NOT_ADMITTED_ERROR
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
-from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reachability
 from twisted_p2p.core.interfaces import ISigner

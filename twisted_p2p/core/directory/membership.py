@@ -19,13 +19,13 @@ from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, PeerEntry, claim_order, record_order
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.directory.livepeers import LivePeerIndex
-from twisted_p2p.core.directory.ratelimits import DirectoryRateLimits
 from twisted_p2p.core.directory.reachabilityformat import (
     REACHABLE,
     Reachability,
     encode_reachability,
     parse_reachability,
 )
+from twisted_p2p.core.directory.updateratelimits import DirectoryRateLimits
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Claim, Record

@@ -13,8 +13,8 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine
+from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.directory.reachabilityformat import MAX_NAMED_RELAYS, REACHABLE, behind_nat, relay_name
 from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.links import LOCAL_FAILURE_REASONS, LinkManager

@@ -15,8 +15,8 @@ from math import ceil, log10
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
+from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.links.link import Link, LinkPurpose
 from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.events import OverlayEvents

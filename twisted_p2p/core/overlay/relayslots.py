@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 import attrs
 
+from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.turn import TurnContext

@@ -18,7 +18,7 @@ from twisted_p2p.nodes.archive.client import JOB, RANGE_BYTES, ArchiveClient, Si
 from twisted_p2p.nodes.archive.database import ArchiveDatabase
 from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange, are_within, without
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Obtained, PullJob, Unknown

@@ -34,7 +34,7 @@ from twisted_p2p.nodes.archive.ranges import (
 from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, UnsupportedRequest
 from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.pull.sources import PAGE_MAX
+from twisted_p2p.nodes.pull.sourceranking import PAGE_MAX
 from twisted_p2p.nodes.timedwaits import pause, run_in_steps
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST
 

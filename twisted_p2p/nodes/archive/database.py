@@ -28,7 +28,7 @@ from twisted_p2p.nodes.archive.ranges import (
 )
 from twisted_p2p.nodes.archive.rows import rows_of
 from twisted_p2p.nodes.archive.schema import SQLITE
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 
 __all__ = [
     "ArchiveDatabase",

@@ -22,12 +22,12 @@ from twisted_p2p.nodes.archive.client import RANGE_BYTES, ArchiveClient, SignedB
 from twisted_p2p.nodes.archive.merging import ArchiveMerger
 from twisted_p2p.nodes.archive.pages import PageBlock
 from twisted_p2p.nodes.archive.ranges import BundleRange
-from twisted_p2p.nodes.messages import Message, decode, visible
+from twisted_p2p.nodes.messagecodec import Message, decode, visible
 from twisted_p2p.nodes.pull.failures import BadReply, UnsupportedRequest
 from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.timedwaits import pause
-from twisted_p2p.nodes.topics import TopicFilter, matches_topic
+from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.interfaces import LocalNode

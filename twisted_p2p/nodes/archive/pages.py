@@ -19,7 +19,7 @@ from twisted_p2p.nodes.archive.databasethread import BlockingCall
 from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.replies import Count, PeerId, decompress
+from twisted_p2p.nodes.pull.replydecoding import Count, PeerId, decompress
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING
 
 TOPIC = "p2p-archive"

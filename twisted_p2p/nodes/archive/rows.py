@@ -8,7 +8,7 @@ import msgspec
 
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import read_bundle
-from twisted_p2p.nodes.messages import Message, decode
+from twisted_p2p.nodes.messagecodec import Message, decode
 
 _encode = msgspec.json.Encoder().encode
 

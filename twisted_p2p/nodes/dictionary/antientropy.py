@@ -13,7 +13,7 @@ import msgspec
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.exchange import FEATURE, ReplicaExchange, job_for
-from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX
+from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.puller import Puller

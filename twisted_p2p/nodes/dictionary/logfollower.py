@@ -13,7 +13,7 @@ from twisted_p2p.core.actions import CURSOR_BITS, Bundle, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, decode
+from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX, Message, decode
 from twisted_p2p.nodes.reader import BATCH_BYTES, READ_RETRY_DELAY, LogWaiters
 from twisted_p2p.nodes.usertext import normalise_name
 

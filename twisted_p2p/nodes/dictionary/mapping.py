@@ -15,7 +15,7 @@ from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.arguments import check_callback, read_seconds
 from twisted_p2p.nodes.dictionary.changes import Change
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.messages import Prepared
+from twisted_p2p.nodes.messagecodec import Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary

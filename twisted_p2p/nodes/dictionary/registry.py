@@ -19,7 +19,7 @@ from twisted_p2p.nodes.dictionary.antientropy import DictionaryAntiEntropy, answ
 from twisted_p2p.nodes.dictionary.logfollower import LogFollower
 from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
-from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX
+from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
 

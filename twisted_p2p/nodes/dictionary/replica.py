@@ -18,7 +18,7 @@ from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, MEMORY_LIMIT, Entry,
 from twisted_p2p.nodes.dictionary.pages import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
 from twisted_p2p.nodes.dictionary.persistence import ReplicaPersistence
 from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
-from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, Prepared
+from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX, Message, Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.interfaces import LocalNode

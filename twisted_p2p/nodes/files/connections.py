@@ -19,7 +19,7 @@ MAX_SHARED_LINK_FILE_SIZE = 2**25
 """The largest file, in bytes, that does not get a dedicated link."""
 MAX_DEDICATED_LINKS = 2
 """The maximum number of dedicated links to one peer, each for one large file. A peer accepts four piece links from each
-other peer (see `core.direct.transfers`).
+other peer (see `core.direct.piecelinksetup`).
 """
 LINGER_TIME = 2.0
 """Seconds for which an unused shared link stays open for the next file."""

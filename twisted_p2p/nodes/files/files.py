@@ -24,14 +24,14 @@ from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.fetching import FileDownload
 from twisted_p2p.nodes.files.jobs import DIAL, NOTICE, REQUEST, Holding
 from twisted_p2p.nodes.files.lookup import HolderFinder
+from twisted_p2p.nodes.files.lookupbatches import FilePolls
 from twisted_p2p.nodes.files.partreaders import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader
-from twisted_p2p.nodes.files.polling import FilePolls
 from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, as_manifest_file, parse_file_descriptor
 from twisted_p2p.nodes.files.receipts import FileReceipts
 from twisted_p2p.nodes.files.serving import WHOLE, FileServer
 from twisted_p2p.nodes.pull.puller import Puller
-from twisted_p2p.nodes.pull.replies import COUNT_MAX
+from twisted_p2p.nodes.pull.replydecoding import COUNT_MAX
 from twisted_p2p.store.filenames import safe_name
 from twisted_p2p.store.partfiles import PartFile, check_free, file_errors
 from twisted_p2p.store.paths import AnyPath, BadPath, full_path

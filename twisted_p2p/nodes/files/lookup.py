@@ -13,7 +13,7 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.nodes.files.indexhints import IndexCache
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, FEATURE, LOOKUP, LOOKUP_TIMEOUT, Holding, LookupReply, job_for
-from twisted_p2p.nodes.files.polling import FilePolls, OnHolder
+from twisted_p2p.nodes.files.lookupbatches import FilePolls, OnHolder
 from twisted_p2p.nodes.files.serving import INDEX
 from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.puller import Puller

@@ -14,7 +14,7 @@ from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.nodes.files.connections import MAX_SHARED_LINK_FILE_SIZE
 from twisted_p2p.nodes.files.jobs import PIECES, job_for
 from twisted_p2p.nodes.files.piecerequests import IDLE_POLL_INTERVAL, PartReader
-from twisted_p2p.nodes.folders.tasks import run_together
+from twisted_p2p.nodes.folders.concurrency import run_together
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source

@@ -18,8 +18,8 @@ from twisted_p2p.nodes.files.jobs import Holding
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget
 from twisted_p2p.nodes.files.progress import FileAbsent, FileDescriptor, Progress
 from twisted_p2p.nodes.folders.batchpull import BatchPull
+from twisted_p2p.nodes.folders.concurrency import run_together
 from twisted_p2p.nodes.folders.offers import FolderOffers
-from twisted_p2p.nodes.folders.tasks import run_together
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.store.folders.localfiles import Steps
 from twisted_p2p.store.folders.target import FolderUpdate

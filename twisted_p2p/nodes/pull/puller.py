@@ -23,11 +23,11 @@ from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.health import JobHealth
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.race import SourceRace
-from twisted_p2p.nodes.pull.replies import decode
+from twisted_p2p.nodes.pull.replydecoding import decode
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import PullContext, Source
+from twisted_p2p.nodes.pull.sourceranking import SourceTable
 from twisted_p2p.nodes.pull.sourcerunner import JobRunner
-from twisted_p2p.nodes.pull.sources import SourceTable
 from twisted_p2p.nodes.timedwaits import pause
 
 POLL_TIMEOUT = 3.0

@@ -16,8 +16,8 @@ from twisted_p2p.nodes.pull.budget import RequestBudget
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unreachable, UnsupportedRequest
 from twisted_p2p.nodes.pull.health import JobHealth
 from twisted_p2p.nodes.pull.job import PullJob
-from twisted_p2p.nodes.pull.replies import REPLY_MAX, decode
-from twisted_p2p.nodes.pull.sources import SourceTable
+from twisted_p2p.nodes.pull.replydecoding import REPLY_MAX, decode
+from twisted_p2p.nodes.pull.sourceranking import SourceTable
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, TOO_MANY_REQUESTS
 

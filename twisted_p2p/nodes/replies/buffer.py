@@ -11,7 +11,7 @@ import msgspec
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, MessageTooBig
-from twisted_p2p.nodes.messages import GROUP_OVERHEAD
+from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.wire import ReplyPage
 
 FIRST_PAGE_ITEMS, MAX_PAGE_ITEMS = 16, 8_192

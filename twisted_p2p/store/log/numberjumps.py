@@ -18,7 +18,7 @@ from pathlib import Path
 
 from twisted.logger import Logger
 
-from twisted_p2p.store.log.index import read_totals, read_values, write_values
+from twisted_p2p.store.log.metadatatables import read_totals, read_values, write_values
 from twisted_p2p.system import disk
 
 MAX_JUMPS = 1_000

@@ -8,7 +8,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.store.log import cleanshutdown
 from twisted_p2p.store.log.compaction import rebuild_segment_table
-from twisted_p2p.store.log.index import (
+from twisted_p2p.store.log.metadatatables import (
     read_progress,
     read_recent_peers,
     read_streams,

@@ -10,7 +10,7 @@ import attrs
 from twisted_p2p.store.log import droppedranges
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.database import read_state
-from twisted_p2p.store.log.index import (
+from twisted_p2p.store.log.metadatatables import (
     read_progress,
     read_totals,
     write_peers,

@@ -15,7 +15,7 @@ import msgspec
 from twisted_p2p.store.log import droppedranges
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.database import connect, is_damage
-from twisted_p2p.store.log.index import (
+from twisted_p2p.store.log.metadatatables import (
     read_progress,
     read_streams,
     read_totals,

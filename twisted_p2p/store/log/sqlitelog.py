@@ -29,13 +29,13 @@ from twisted_p2p.store.log.database import (
 )
 from twisted_p2p.store.log.diskreserve import DiskReserve
 from twisted_p2p.store.log.expiry import RetentionEnforcer
-from twisted_p2p.store.log.index import (
+from twisted_p2p.store.log.lookup import last_seq
+from twisted_p2p.store.log.metadatatables import (
     read_progress,
     read_streams,
     read_totals,
     read_values,
 )
-from twisted_p2p.store.log.lookup import last_seq
 from twisted_p2p.store.log.numberjumps import jump_if_copied, read_jumps, without_jumps
 from twisted_p2p.store.log.opening import check_index, first_open, reopen
 from twisted_p2p.store.log.reading import LogReader

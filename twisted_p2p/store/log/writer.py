@@ -11,7 +11,7 @@ import attrs
 from twisted_p2p.store.log import unindexed as batching
 from twisted_p2p.store.log.checkpoints import ENTRY_BYTES, INDEX_BYTES, Checkpointer
 from twisted_p2p.store.log.compaction import compact_sparsest, pop_empty_segments
-from twisted_p2p.store.log.index import write_peers, write_state, write_streams, write_values
+from twisted_p2p.store.log.metadatatables import write_peers, write_state, write_streams, write_values
 from twisted_p2p.store.log.opening import begin_segment
 from twisted_p2p.store.log.records import TurnChanges
 from twisted_p2p.store.log.segments import SegmentFiles, segment_bytes

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.nodes.usertext import count, is_local, size_text
-from twisted_p2p.web.monitor.findings import HealthMonitor
 from twisted_p2p.web.monitor.overview import JsonObject
+from twisted_p2p.web.monitor.warnings import HealthMonitor
 
 CHECKS = {
     "joined": ("not-joined", "alone"),

@@ -19,7 +19,7 @@ from twisted_p2p.core.snapshot import BEHIND_MAX
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.job import PullJob
-from twisted_p2p.nodes.pull.replies import COUNT_MAX
+from twisted_p2p.nodes.pull.replydecoding import COUNT_MAX
 from twisted_p2p.nodes.topology import LINKS_MAX, MAP_TOPIC, SHORT_NAME_LENGTH, WARNINGS_MAX
 
 MIN_POLL_INTERVAL = 5.0

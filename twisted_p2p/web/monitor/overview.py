@@ -9,19 +9,19 @@ from typing import Any
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
-from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.queries import directory_of, relay_circuit_count
 from twisted_p2p.core.snapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import find_peer
-from twisted_p2p.web.monitor.findings import HealthMonitor
-from twisted_p2p.web.monitor.inbox import DirectInbox
+from twisted_p2p.web.monitor.directinbox import DirectInbox
 from twisted_p2p.web.monitor.map import TopologyMap
 from twisted_p2p.web.monitor.timeseries import ChartSeries
 from twisted_p2p.web.monitor.vitals import PeerVitals
+from twisted_p2p.web.monitor.warnings import HealthMonitor
 
 DEPARTED_RETENTION = 3_600.0
 """Seconds for which a peer that has left or failed is still listed."""

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p import Message
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.nodes.messages import MessageEncoder, decode
+from twisted_p2p.nodes.messagecodec import MessageEncoder, decode
 from twisted_p2p.testing import MemoryNetwork
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.sentindex import MAX_INDEXED_GROUPS, SentMessages
+from twisted_p2p.core.broadcast.ownmessageindex import MAX_INDEXED_GROUPS, SentMessages
 from twisted_p2p.core.config import LAN
-from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 A = ("a" * 64, 7)

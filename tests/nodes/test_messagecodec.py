@@ -15,7 +15,7 @@ from twisted_p2p.core.actions import CURSOR_BITS, ENTRY_END, Bundle
 from twisted_p2p.core.wire import MESSAGES_MAX
 from twisted_p2p.errors import MessageTooBig, NotJSON, P2PError
 from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
-from twisted_p2p.nodes.messages import GROUP_OVERHEAD, MessageEncoder, decode
+from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD, MessageEncoder, decode
 
 ORIGIN = "ab" * 32
 LIMIT = 2_000

@@ -12,7 +12,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import AskError, NotRunning
-from twisted_p2p.networks.threadcaller import (
+from twisted_p2p.networks.threadcallbacks import (
     MAX_HANDLER_THREADS,
     MAX_THREADS_PER_PEER,
     THREAD_RETRY_DELAY,

@@ -8,8 +8,8 @@ from tests.core.direct.test_requestclient import rpc_puppet
 from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Reason
+from twisted_p2p.core.direct.piecelinksetup import MAX_INBOUND_PER_PEER, MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
-from twisted_p2p.core.direct.transfers import MAX_INBOUND_PER_PEER, MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.files.frames import Pieces
 
 

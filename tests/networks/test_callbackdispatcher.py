@@ -8,9 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.fakenode import A, message
 from tests.logs import logged, texts
 from twisted_p2p.core.actions import Gap
-from twisted_p2p.networks.dispatcher import MAX_HELD, MAX_HELD_BYTES, Dispatcher
+from twisted_p2p.networks.callbackdispatcher import MAX_HELD, MAX_HELD_BYTES, Dispatcher
 from twisted_p2p.nodes.callbacks import CallbackRegistry
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 
 
 class DispatcherTests(SynchronousTestCase):

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Fork, Gap
 from twisted_p2p.nodes.callbacks import Callback, CallbackRegistry
-from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.messagecodec import Message
 
 MAX_HELD = 10_000
 """Events held for callbacks. A program that never adds one keeps them for as long as it runs, so the limit is low."""

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.errors import AskError
-from twisted_p2p.networks.loopcaller import AT_ONCE, LOOP_CHECK_INTERVAL, LoopCaller
+from twisted_p2p.networks.asynciocallbacks import AT_ONCE, LOOP_CHECK_INTERVAL, LoopCaller
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 

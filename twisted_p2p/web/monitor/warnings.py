@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
-from twisted_p2p.core.hosts import address_text
+from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.snapshot import PeerSnapshot
 from twisted_p2p.nodes.peernames import short_name
 from twisted_p2p.nodes.usertext import (

@@ -9,7 +9,7 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.hosts import read_contact, read_contacts, read_host, read_port
+from twisted_p2p.core.addressparsing import read_contact, read_contacts, read_host, read_port
 from twisted_p2p.core.invitation import Invitation, is_invitation, read_invitation
 from twisted_p2p.errors import LogError, NotRunning, P2PError
 from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook
@@ -18,7 +18,7 @@ from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
 from twisted_p2p.networks.standardlog import use_standard_log
 from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.topics import TopicFilter
+from twisted_p2p.nodes.topicfilters import TopicFilter
 from twisted_p2p.nodes.validators import Validators
 from twisted_p2p.settings import PeerSettings, Settings
 

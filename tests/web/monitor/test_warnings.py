@@ -18,10 +18,10 @@ from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import LogError
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.monitor import findings
-from twisted_p2p.web.monitor.findings import WARNING_DELAYS
+from twisted_p2p.web.monitor import warnings
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.monitor.vitals import DiskSpaceMonitor, LoopLag, RateMeter, median_offset, time_of
+from twisted_p2p.web.monitor.warnings import WARNING_DELAYS
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "operate"
 
@@ -117,7 +117,7 @@ class WarningTests(FindingsCase):
         self.assertIn("None of the 2 other known peers is responding. They have stopped, or ", warning["text"])
 
     def test_web_page_handles_every_warning_code(self) -> None:
-        page = (Path(findings.__file__).parents[1] / "static" / "reasons.js").read_text()
+        page = (Path(warnings.__file__).parents[1] / "static" / "reasons.js").read_text()
         told = page.partition("CAUSES = {")[2].partition("const describePeers")[0]
         self.assertEqual(
             {code for code in WARNING_DELAYS if f"  {code}: [" not in told and f'"{code}"' not in told}, set()
