@@ -26,7 +26,7 @@ WIRE_ERRORS = {
 }
 LITERALS = {
     # Keys of values in the message log.
-    "core/restart.py": ['"rests "', '"anchor "', '"had a key"', '"begun"', '"network "'],
+    "core/restartstate.py": ['"rests "', '"anchor "', '"had a key"', '"begun"', '"network "'],
     "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
     "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
     # Errors that the core sends itself.
@@ -43,8 +43,8 @@ LITERALS = {
     "core/files/manifest.py": ['f"p2p file\\n{'],
     "core/invitation.py": ['b"p2p invitation\\n"'],
     "net/landiscovery.py": ['"p2p nearby"'],
-    "store/networkstate.py": ['b"p2p key fingerprint"'],
-    "store/partfiles.py": ['"p2p part {}\\n"'],
+    "store/networkstatefile.py": ['b"p2p key fingerprint"'],
+    "store/partialdownloads.py": ['"p2p part {}\\n"'],
     "run/natstatus.py": ['.secret(f"port {', '} of the router")'],
 }
 

@@ -13,12 +13,12 @@ from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.entry import claim_order
 from twisted_p2p.core.localhealth import LocalHealth
-from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
+from twisted_p2p.core.restartstate import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.timers import TimerHeap
 from twisted_p2p.errors import BadNetworkName, P2PError
 from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 

@@ -50,20 +50,20 @@ if TYPE_CHECKING:
         WrongThread,
     )
     from twisted_p2p.networks.asyncnetwork import AsyncNetwork
-    from twisted_p2p.networks.dictionaries import AsyncDictionary, Dictionary
+    from twisted_p2p.networks.dictionaryfrontends import AsyncDictionary, Dictionary
     from twisted_p2p.networks.network import Network
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
-    from twisted_p2p.nodes.dictionary.changes import Change
+    from twisted_p2p.nodes.dictionary.changecallbacks import Change
     from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
-    from twisted_p2p.nodes.direct import Direct
-    from twisted_p2p.nodes.files.progress import FileAbsent, Progress
-    from twisted_p2p.nodes.folders.incomplete import FolderIncomplete
+    from twisted_p2p.nodes.directmessaging import Direct
+    from twisted_p2p.nodes.files.resulttypes import FileAbsent, Progress
+    from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
     from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
     from twisted_p2p.nodes.replies.client import ReplyStream
     from twisted_p2p.nodes.signatures import verify
-    from twisted_p2p.store.folders.changes import FolderResult
+    from twisted_p2p.store.folders.changereport import FolderResult
     from twisted_p2p.web.monitorednode import MonitoredNode
 
 __all__ = [
@@ -126,8 +126,8 @@ __all__ = [
 _DEFINING_MODULES = {
     "HistoryProgress": "nodes.archive.historyreader",
     "HistoryReader": "nodes.archive.historyreader",
-    "AsyncDictionary": "networks.dictionaries",
-    "Dictionary": "networks.dictionaries",
+    "AsyncDictionary": "networks.dictionaryfrontends",
+    "Dictionary": "networks.dictionaryfrontends",
     "NodeDictionary": "nodes.dictionary.mapping",
     "AsyncNetwork": "networks.asyncnetwork",
     "Network": "networks.network",
@@ -143,12 +143,12 @@ _DEFINING_MODULES = {
     "WAN": "core.config",
     "Config": "core.config",
     "History": "core.wire",
-    "Change": "nodes.dictionary.changes",
-    "Direct": "nodes.direct",
-    "FileAbsent": "nodes.files.progress",
-    "Progress": "nodes.files.progress",
-    "FolderIncomplete": "nodes.folders.incomplete",
-    "FolderResult": "store.folders.changes",
+    "Change": "nodes.dictionary.changecallbacks",
+    "Direct": "nodes.directmessaging",
+    "FileAbsent": "nodes.files.resulttypes",
+    "Progress": "nodes.files.resulttypes",
+    "FolderIncomplete": "nodes.folders.partialfetcherror",
+    "FolderResult": "store.folders.changereport",
     "Message": "nodes.messagecodec",
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",

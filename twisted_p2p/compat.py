@@ -124,11 +124,11 @@ class _MemberAlias:
 
 
 MOVED_MODULES: dict[str, str] = {
-    "accessfiles": "store.accessfiles",
+    "accessfiles": "store.accesscontrolfiles",
     "aio": "networks.asyncnetwork",
     "answerers": "networks.threadcallbacks",
     "archive": "nodes.archive",
-    "arguments": "nodes.arguments",
+    "arguments": "nodes.argumentchecks",
     "athome": "run.natstatus",
     "awaiting": "networks.asynciobridge",
     "backlog": "nodes.listenerqueue",
@@ -136,11 +136,17 @@ MOVED_MODULES: dict[str, str] = {
     "blocking": "networks.network",
     "catchingup": "nodes.catchingup",
     "children": "net.afterfork",
-    "cli.foldersync": "cli.topicfetch",
+    "cli.client": "cli.controlsocketclient",
+    "cli.foldersync": "cli.topicfilecomparison",
+    "cli.identity": "cli.idcommand",
     "cli.screen": "cli.stdio",
     "cli.show": "cli.formatting",
-    "cli.streams": "cli.stdout",
-    "cli.tasks": "cli.subcommands",
+    "cli.stdout": "cli.safeoutput",
+    "cli.streams": "cli.safeoutput",
+    "cli.subcommands": "cli.admincommands",
+    "cli.tasks": "cli.admincommands",
+    "cli.topicfetch": "cli.topicfilecomparison",
+    "cli.tryjoin": "cli.joindiagnosis",
     "cli.values": "cli.argumenttypes",
     "console": "run.console",
     "contacts": "nodes.seedcontacts",
@@ -154,7 +160,13 @@ MOVED_MODULES: dict[str, str] = {
     "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
     "core.broadcast.early": "core.broadcast.reorderbuffer",
     "core.broadcast.flow": "core.broadcast.bundlesender",
+    "core.broadcast.grafts": "core.broadcast.graftbatches",
     "core.broadcast.lateness": "core.broadcast.grafttimeout",
+    "core.broadcast.linkflow": "core.broadcast.linksendstate",
+    "core.broadcast.polls": "core.broadcast.scattergather",
+    "core.broadcast.positions": "core.broadcast.streampositions",
+    "core.broadcast.promises": "core.broadcast.brokenpromises",
+    "core.broadcast.push": "core.broadcast.bundleforwarding",
     "core.broadcast.refusals": "core.broadcast.refusedbundles",
     "core.broadcast.sent": "core.broadcast.ownmessageindex",
     "core.broadcast.sentindex": "core.broadcast.ownmessageindex",
@@ -162,18 +174,21 @@ MOVED_MODULES: dict[str, str] = {
     "core.broadcast.sources": "core.broadcast.deliveringlinks",
     "core.broadcast.speakers": "core.broadcast.newstreamlimits",
     "core.broadcast.streamlimits": "core.broadcast.newstreamlimits",
+    "core.broadcast.waves": "core.broadcast.echoalgorithm",
     "core.buckets": "core.tokenbuckets",
     "core.catchup": "core.broadcast.catchup",
     "core.conduct": "core.links.penalties",
     "core.detection": "core.overlay.failuredetector",
-    "core.dials": "core.links.dials",
-    "core.digest": "core.directory.digest",
+    "core.dials": "core.links.diallimits",
+    "core.digest": "core.directory.hashtree",
     "core.direct.answering": "core.direct.requestserver",
     "core.direct.asking": "core.direct.requestclient",
-    "core.direct.letters": "core.direct.relayed",
+    "core.direct.letters": "core.direct.relayedmessages",
     "core.direct.outlets": "core.direct.sendqueues",
+    "core.direct.relayed": "core.direct.relayedmessages",
     "core.direct.throttle": "core.direct.relaythrottle",
     "core.direct.transfers": "core.direct.piecelinksetup",
+    "core.directory.digest": "core.directory.hashtree",
     "core.directory.draw": "core.directory.samplingset",
     "core.directory.facts": "core.directory.metadata",
     "core.directory.introduction": "core.directory.ownmetadata",
@@ -186,32 +201,43 @@ MOVED_MODULES: dict[str, str] = {
     "core.directory.whereabouts": "core.directory.livepeers",
     "core.draw": "core.directory.samplingset",
     "core.early": "core.broadcast.reorderbuffer",
+    "core.files.frames": "core.files.piecelinkframe",
     "core.files.swarm": "core.files.pieceselector",
-    "core.flood": "core.overlay.flood",
+    "core.flood": "core.overlay.membershipflood",
     "core.groups": "core.addressgroups",
     "core.health": "core.localhealth",
     "core.hosts": "core.addressparsing",
     "core.join": "core.overlay.join",
-    "core.link": "core.links.link",
+    "core.link": "core.links.linkstate",
     "core.linkevents": "core.eventrouter",
     "core.links.arrivals": "core.links.inboundlimits",
     "core.links.conduct": "core.links.penalties",
-    "core.links.hints": "core.links.seeds",
+    "core.links.dials": "core.links.diallimits",
+    "core.links.hints": "core.links.seedresolution",
+    "core.links.link": "core.links.linkstate",
+    "core.links.links": "core.links.linkmanager",
     "core.links.pace": "core.links.throttle",
-    "core.lives": "core.restart",
+    "core.links.screening": "core.links.networkcheck",
+    "core.links.seeds": "core.links.seedresolution",
+    "core.lives": "core.restartstate",
     "core.membership": "core.directory.membership",
     "core.overlay.appointments": "core.overlay.scheduledpunch",
-    "core.overlay.betweenhomes": "core.overlay.directlinks",
+    "core.overlay.betweenhomes": "core.overlay.holepunchedlinks",
     "core.overlay.detection": "core.overlay.failuredetector",
+    "core.overlay.directlinks": "core.overlay.holepunchedlinks",
     "core.overlay.doorkeeper": "core.overlay.relayserver",
+    "core.overlay.flood": "core.overlay.membershipflood",
     "core.overlay.guests": "core.overlay.relayslots",
-    "core.overlay.meeting": "core.overlay.merge",
+    "core.overlay.meeting": "core.overlay.networkmerge",
+    "core.overlay.merge": "core.overlay.networkmerge",
+    "core.overlay.overlay": "core.overlay.activeview",
     "core.overlay.punching": "core.overlay.holepunch",
     "core.overlay.reach": "core.overlay.dialback",
     "core.pace": "core.links.throttle",
-    "core.positions": "core.broadcast.positions",
-    "core.promises": "core.broadcast.promises",
+    "core.positions": "core.broadcast.streampositions",
+    "core.promises": "core.broadcast.brokenpromises",
     "core.ranges": "core.directory.addressranges",
+    "core.restart": "core.restartstate",
     "core.routes": "core.dispatch",
     "core.runs": "store.log.gapranges",
     "core.serving": "core.broadcast.graftserver",
@@ -222,8 +248,8 @@ MOVED_MODULES: dict[str, str] = {
     "core.streamlog": "store.log.memorylog",
     "core.tree": "core.broadcast.tree",
     "courier": "networks.asynciocallbacks",
-    "descriptors": "store.openfiles",
-    "direct": "nodes.direct",
+    "descriptors": "store.openfileinspection",
+    "direct": "nodes.directmessaging",
     "ending": "networks.exithooks",
     "events": "run.eventswriter",
     "eventsfile": "run.eventsfile",
@@ -236,17 +262,23 @@ MOVED_MODULES: dict[str, str] = {
     "jsonvalues": "nodes.jsonvalues",
     "listeners": "nodes.messagedelivery",
     "messages": "nodes.messagecodec",
+    "net.admission": "net.accessrules",
+    "net.boundedlog": "net.logratelimit",
     "net.buffer": "net.buffersize",
     "net.children": "net.afterfork",
     "net.interfaces": "net.netinterfaces",
     "net.kept": "net.storage",
     "net.lans": "net.lanidentity",
+    "net.listening": "net.portbinding",
+    "net.logrecovery": "net.messagelogrecovery",
     "net.misses": "net.dialerrors",
     "net.nearby": "net.landiscovery",
     "net.pieces": "net.piecelinks",
     "net.place": "net.listenaddress",
-    "net.recovery": "net.logrecovery",
+    "net.reactors": "net.reactorselection",
+    "net.recovery": "net.messagelogrecovery",
     "net.refusals": "net.refusallog",
+    "net.relay": "net.relaycircuits",
     "net.retries": "net.retrylog",
     "net.routers": "net.gateway",
     "net.sharedports": "net.holepunchports",
@@ -258,6 +290,7 @@ MOVED_MODULES: dict[str, str] = {
     "networks.base": "networks.networkbase",
     "networks.commands": "networks.controlsocket",
     "networks.control": "networks.controlsocket",
+    "networks.dictionaries": "networks.dictionaryfrontends",
     "networks.dispatcher": "networks.callbackdispatcher",
     "networks.ending": "networks.exithooks",
     "networks.interruptible": "networks.interruptiblewaits",
@@ -273,85 +306,120 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.archive.asking": "nodes.archive.client",
     "nodes.archive.census": "nodes.archive.peertable",
     "nodes.archive.mending": "nodes.archive.backfill",
+    "nodes.archive.merging": "nodes.archive.missingbundlefetch",
     "nodes.archive.newcomer": "nodes.archive.historyreader",
+    "nodes.archive.ranges": "nodes.archive.bundleranges",
+    "nodes.archive.rows": "nodes.archive.bundlerows",
     "nodes.archive.selection": "nodes.archive.archiveselection",
     "nodes.archive.sheet": "nodes.archive.spreadsheetview",
     "nodes.archive.worker": "nodes.archive.databasethread",
+    "nodes.arguments": "nodes.argumentchecks",
     "nodes.backlog": "nodes.listenerqueue",
-    "nodes.completion": "nodes.syncwait",
+    "nodes.bootstrap": "nodes.localdiscovery",
+    "nodes.callbacks": "nodes.callbackregistry",
+    "nodes.completion": "nodes.completionwait",
+    "nodes.components": "nodes.componentwiring",
     "nodes.contacts": "nodes.seedcontacts",
     "nodes.dictionary.answering": "nodes.dictionary.server",
-    "nodes.dictionary.comparing": "nodes.dictionary.rounds",
+    "nodes.dictionary.changes": "nodes.dictionary.changecallbacks",
+    "nodes.dictionary.comparing": "nodes.dictionary.mergerounds",
     "nodes.dictionary.following": "nodes.dictionary.logfollower",
-    "nodes.dictionary.loaded": "nodes.dictionary.opendictionary",
-    "nodes.dictionary.opened": "nodes.dictionary.opendictionary",
+    "nodes.dictionary.loaded": "nodes.dictionary.dictionarycomponents",
+    "nodes.dictionary.opendictionary": "nodes.dictionary.dictionarycomponents",
+    "nodes.dictionary.opened": "nodes.dictionary.dictionarycomponents",
     "nodes.dictionary.opening": "nodes.dictionary.registry",
-    "nodes.files.asking": "nodes.pull.budget",
+    "nodes.dictionary.pages": "nodes.dictionary.pagecodec",
+    "nodes.dictionary.rounds": "nodes.dictionary.mergerounds",
+    "nodes.direct": "nodes.directmessaging",
+    "nodes.files.asking": "nodes.pull.requestlimits",
     "nodes.files.candidates": "nodes.files.holdercandidates",
+    "nodes.files.connections": "nodes.files.piecelinkpool",
     "nodes.files.disks": "nodes.files.diskthreads",
+    "nodes.files.files": "nodes.files.filemanager",
     "nodes.files.holders": "nodes.files.partreaders",
     "nodes.files.index": "nodes.files.indexhints",
+    "nodes.files.jobs": "nodes.files.pulljobs",
+    "nodes.files.lookup": "nodes.files.holderlookup",
     "nodes.files.polling": "nodes.files.lookupbatches",
-    "nodes.files.seeking": "nodes.files.lookup",
+    "nodes.files.progress": "nodes.files.resulttypes",
+    "nodes.files.seeking": "nodes.files.holderlookup",
     "nodes.files.taking": "nodes.files.piecerequests",
     "nodes.files.waiting": "nodes.timedwaits",
-    "nodes.files.words": "nodes.files.progress",
+    "nodes.files.words": "nodes.files.resulttypes",
+    "nodes.folders.incomplete": "nodes.folders.partialfetcherror",
+    "nodes.folders.names": "nodes.folders.versionlookup",
+    "nodes.folders.offers": "nodes.folders.contentserver",
+    "nodes.folders.references": "nodes.folders.referenceparsing",
     "nodes.folders.tasks": "nodes.folders.concurrency",
+    "nodes.folders.transfer": "nodes.folders.contentdownload",
     "nodes.inquiries": "nodes.pendingqueries",
     "nodes.listeners": "nodes.messagedelivery",
+    "nodes.logpositions": "nodes.positionsrequest",
     "nodes.messages": "nodes.messagecodec",
     "nodes.names": "nodes.peernames",
     "nodes.outline": "nodes.topology",
-    "nodes.parts": "nodes.components",
+    "nodes.parts": "nodes.componentwiring",
+    "nodes.pull.budget": "nodes.pull.requestlimits",
+    "nodes.pull.health": "nodes.pull.jobmonitor",
+    "nodes.pull.race": "nodes.pull.hedgedrequests",
     "nodes.pull.replies": "nodes.pull.replydecoding",
+    "nodes.pull.round": "nodes.pull.allmemberspull",
     "nodes.pull.run": "nodes.pull.sourcerunner",
+    "nodes.pull.source": "nodes.pull.sourceclient",
     "nodes.pull.sources": "nodes.pull.sourceranking",
-    "nodes.search": "nodes.bootstrap",
-    "nodes.summaries": "nodes.summaryrequests",
+    "nodes.search": "nodes.localdiscovery",
+    "nodes.subscriptions": "nodes.subscriptionmethods",
+    "nodes.summaries": "nodes.roundfirstrequest",
+    "nodes.summaryrequests": "nodes.roundfirstrequest",
+    "nodes.syncwait": "nodes.completionwait",
     "nodes.topics": "nodes.topicfilters",
+    "nodes.validators": "nodes.messagevalidators",
+    "nodes.version": "nodes.packageversion",
     "nodes.wording": "nodes.usertext",
     "nodethread": "networks.nodethread",
     "operate": "web",
     "operate.answers": "web.apibase",
-    "operate.api": "web.api",
+    "operate.api": "web.routingtable",
     "operate.archive": "run.archive",
     "operate.bar": "cli.progressbar",
     "operate.carrying": "cli.files",
-    "operate.client": "cli.client",
+    "operate.client": "cli.controlsocketclient",
     "operate.command": "cli.command",
     "operate.control": "web.controlsocket",
     "operate.doctor": "web.monitor.doctor",
     "operate.figures": "web.monitor.timeseries",
-    "operate.files": "web.files",
+    "operate.files": "web.fileroutes",
     "operate.findings": "web.monitor.warnings",
     "operate.guard": "web.accesscontrol",
     "operate.interrupts": "run.startupsignals",
-    "operate.letterbox": "web.monitor.directinbox",
-    "operate.map": "web.monitor.map",
+    "operate.letterbox": "web.monitor.directmessagefanout",
+    "operate.map": "web.monitor.topologymap",
     "operate.metrics": "web.metrics",
     "operate.names": "nodes.peernames",
     "operate.overview": "web.monitor.overview",
     "operate.owner": "web.admin",
-    "operate.places": "web.localpeers",
+    "operate.places": "web.runningpeers",
     "operate.rates": "web.monitor.vitals",
-    "operate.receipts": "web.receipts",
+    "operate.receipts": "web.receiptstream",
     "operate.run": "run.foreground",
-    "operate.saying": "web.messages",
+    "operate.saying": "web.messageroutes",
     "operate.show": "cli.formatting",
     "operate.site": "web.server",
     "operate.stream": "web.eventstream",
-    "operate.streams": "cli.stdout",
-    "operate.tasks": "cli.subcommands",
-    "operate.trial": "cli.tryjoin",
+    "operate.streams": "cli.safeoutput",
+    "operate.tasks": "cli.admincommands",
+    "operate.trial": "cli.joindiagnosis",
     "operate.vitals": "web.monitor.vitals",
-    "operate.web": "web.page",
+    "operate.web": "web.pageserver",
     "options": "run.options",
     "optionwords": "run.optionhints",
     "outbox": "nodes.outbox",
     "outline": "nodes.topology",
     "publishing": "networks.broadcastqueue",
     "reader": "nodes.reader",
+    "run.application": "run.apploader",
     "run.athome": "run.natstatus",
+    "run.connectionstrings": "run.dbconnectionstrings",
     "run.greetings": "run.startupmessages",
     "run.interrupts": "run.startupsignals",
     "run.pasting": "run.invitationinput",
@@ -360,24 +428,40 @@ MOVED_MODULES: dict[str, str] = {
     "signals": "run.signals",
     "sim.answers": "sim.resultchecks",
     "sim.backlog": "sim.cpubacklog",
+    "sim.checks": "sim.invariants",
     "sim.contract": "sim.deliverychecks",
     "sim.cores": "sim.corechecks",
     "sim.homes": "sim.natscenarios",
     "sim.outcome": "sim.scenariorunner",
+    "sim.paper.detection": "sim.paper.failuredetection",
+    "sim.paper.network": "sim.paper.networkmodel",
+    "sim.paper.overlay": "sim.paper.hyparviewexperiments",
+    "sim.paper.report": "sim.paper.experimentrunner",
+    "sim.paper.tree": "sim.paper.plumtreeexperiments",
     "sim.plan": "sim.faultplan",
     "sim.process": "sim.nodeshell",
     "sim.routers": "sim.natrouters",
+    "sim.signing": "sim.fakesignatures",
     "sim.stage": "sim.scenariohelpers",
+    "sim.steadyclock": "sim.monotonicclock",
     "sim.streams": "sim.streamindex",
     "sim.swarm": "sim.sybil",
+    "sim.validation": "sim.validatorhelpers",
     "standardlog": "networks.standardlog",
     "stdin": "run.stdin",
-    "store.checkpoints": "store.log.checkpoints",
-    "store.database": "store.log.database",
-    "store.descriptors": "store.openfiles",
+    "store.accessfiles": "store.accesscontrolfiles",
+    "store.checkpoints": "store.log.backgroundsync",
+    "store.database": "store.log.indexdatabase",
+    "store.descriptors": "store.openfileinspection",
     "store.entryrows": "store.dictionaryformat",
     "store.expiry": "store.log.expiry",
-    "store.here": "store.localpeers",
+    "store.filenames": "store.safefilenames",
+    "store.folders.changes": "store.folders.changereport",
+    "store.folders.editing": "store.folders.safefileupdates",
+    "store.folders.heldfolders": "store.folders.servedfolders",
+    "store.folders.localfiles": "store.folders.filehashing",
+    "store.folders.target": "store.folders.applymanifest",
+    "store.here": "store.localdiscovery",
     "store.holder": "store.dirlock",
     "store.holdings": "store.log.streamsummary",
     "store.invited": "store.invitationstore",
@@ -386,57 +470,86 @@ MOVED_MODULES: dict[str, str] = {
     "store.keptoffers": "store.sharedfilesdb",
     "store.keptsalvage": "store.dbsalvage",
     "store.life": "store.log.cleanshutdown",
+    "store.localpeers": "store.localdiscovery",
+    "store.log.checkpoints": "store.log.backgroundsync",
     "store.log.clearing": "store.log.compaction",
+    "store.log.database": "store.log.indexdatabase",
     "store.log.forgotten": "store.log.streampurge",
     "store.log.holdings": "store.log.streamsummary",
     "store.log.holes": "store.log.numberholes",
     "store.log.index": "store.log.metadatatables",
     "store.log.jumps": "store.log.numberjumps",
-    "store.log.late": "store.log.unindexed",
+    "store.log.late": "store.log.unindexedwrites",
     "store.log.life": "store.log.cleanshutdown",
-    "store.log.mending": "store.log.repair",
+    "store.log.mending": "store.log.indexrepair",
     "store.log.newest": "store.log.linecache",
+    "store.log.opening": "store.log.indexreconciliation",
+    "store.log.reclaim": "store.log.fulldiskretention",
+    "store.log.records": "store.log.segmentformat",
+    "store.log.repair": "store.log.indexrepair",
+    "store.log.replay": "store.log.crashrecovery",
     "store.log.reserve": "store.log.diskreserve",
     "store.log.runs": "store.log.gapranges",
-    "store.log.said": "store.log.uncommitted",
+    "store.log.said": "store.log.uncommittedwrites",
+    "store.log.salvage": "store.log.indexrebuild",
     "store.log.shares": "store.log.quotas",
     "store.log.streamlog": "store.log.memorylog",
     "store.log.summary": "store.log.streamsummary",
     "store.log.taken": "store.log.droppedranges",
     "store.log.turns": "store.log.writer",
+    "store.log.uncommitted": "store.log.uncommittedwrites",
+    "store.log.unindexed": "store.log.unindexedwrites",
     "store.lookup": "store.log.lookup",
+    "store.networkstate": "store.networkstatefile",
     "store.newest": "store.log.linecache",
     "store.offers": "store.sharedfiles",
-    "store.parts": "store.partfiles",
-    "store.privacy": "store.permissions",
+    "store.openfiles": "store.openfileinspection",
+    "store.partfiles": "store.partialdownloads",
+    "store.parts": "store.partialdownloads",
+    "store.paths": "store.pathvalidation",
+    "store.permissions": "store.keyfilepermissions",
+    "store.privacy": "store.keyfilepermissions",
     "store.runs": "store.log.gapranges",
-    "store.salvage": "store.log.salvage",
+    "store.salvage": "store.log.indexrebuild",
     "store.shares": "store.log.quotas",
     "store.sqlitelog": "store.log.sqlitelog",
     "store.streamlog": "store.log.memorylog",
     "store.taken": "store.log.droppedranges",
-    "subscriptions": "nodes.callbacks",
+    "store.textinput": "store.textdecoding",
+    "subscriptions": "nodes.callbackregistry",
     "supervisor": "run.peerprocess",
     "tap": "run.peerprocess",
-    "textinput": "store.textinput",
+    "textinput": "store.textdecoding",
     "waiters": "nodes.waiters",
     "web.announcements": "web.fileversions",
     "web.answers": "web.apibase",
+    "web.api": "web.routingtable",
     "web.connections": "web.connectionlimit",
     "web.control": "web.controlsocket",
+    "web.dictionaries": "web.dictionaryroutes",
     "web.endpoints": "web.apibase",
+    "web.files": "web.fileroutes",
     "web.folder": "web.userpages",
     "web.guard": "web.accesscontrol",
+    "web.localpeers": "web.runningpeers",
+    "web.messages": "web.messageroutes",
+    "web.monitor.directinbox": "web.monitor.directmessagefanout",
     "web.monitor.figures": "web.monitor.timeseries",
     "web.monitor.findings": "web.monitor.warnings",
-    "web.monitor.inbox": "web.monitor.directinbox",
-    "web.monitor.letterbox": "web.monitor.directinbox",
+    "web.monitor.inbox": "web.monitor.directmessagefanout",
+    "web.monitor.letterbox": "web.monitor.directmessagefanout",
+    "web.monitor.map": "web.monitor.topologymap",
     "web.newest": "web.recentmessages",
     "web.owner": "web.admin",
-    "web.registry": "web.localpeers",
-    "web.reports": "web.taskevents",
-    "web.running": "web.localpeers",
+    "web.page": "web.pageserver",
+    "web.parameters": "web.requestvalidation",
+    "web.receipts": "web.receiptstream",
+    "web.registry": "web.runningpeers",
+    "web.reports": "web.taskprogress",
+    "web.running": "web.runningpeers",
+    "web.sharedfolders": "web.folderroutes",
     "web.stream": "web.eventstream",
+    "web.taskevents": "web.taskprogress",
     "wording": "nodes.usertext",
 }
 """Old module path -> current path. The value is always the final path, because `python -m` cannot follow a chain."""
@@ -444,25 +557,25 @@ MOVED_MODULES: dict[str, str] = {
 _PACKAGES_WITH_MOVED_MODULES = {path.rpartition(".")[0] for path in MOVED_MODULES}
 
 RENAMED: dict[str, str] = {
-    "cli.client": (
+    "cli.admincommands": (
+        "DONE=EXIT_SUCCESS NO=EXIT_FAILURE NO_PEER=run.exitcodes:EXIT_NO_PEER WRONG_USE=run.exitcodes:EXIT_USAGE "
+        "WrongUse=CommandLineError"
+    ),
+    "cli.command": "Task=SubcommandHandler",
+    "cli.controlsocketclient": (
         "PATIENCE=RESPONSE_TIMEOUT SILENCE=STREAM_IDLE_TIMEOUT AGAIN=RECONNECT_DELAY NoPeer=PeerUnavailable "
         "Ended=PeerStopped Refused=RequestRejected TooBig=RequestTooLarge StandsStill=PeerStalled Peer=ControlClient "
         "ControlClient.place=last_event_id ControlClient.ask=request"
     ),
-    "cli.command": "Task=SubcommandHandler",
     "cli.files": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
     "cli.formatting": "trip_text=format_rtt Paint=TerminalColours event_line=nodes.eventlines:event_line",
+    "cli.joindiagnosis": "PATIENCE=JOIN_TIMEOUT findings_of=check_steps",
     "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
-    "cli.sending": "whole=read_single_message",
-    "cli.stdio": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
-    "cli.stdout": (
+    "cli.safeoutput": (
         "Unread=OutputClosed Unwritable=OutputError fill_streams=open_missing_streams abandon=redirect_to_devnull"
     ),
-    "cli.subcommands": (
-        "DONE=EXIT_SUCCESS NO=EXIT_FAILURE NO_PEER=run.exitcodes:EXIT_NO_PEER WRONG_USE=run.exitcodes:EXIT_USAGE "
-        "WrongUse=CommandLineError"
-    ),
-    "cli.tryjoin": "PATIENCE=JOIN_TIMEOUT findings_of=check_steps",
+    "cli.sending": "whole=read_single_message",
+    "cli.stdio": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
     "core.actions": (
         "cursor_behind=cursor_after Met=DialFailure Objection=RefusalReason Write=WriteLines Pause=PauseReading "
         "Relay=JoinCircuit Within=OpenTunnel Fault=RequestFault Answered=RequestOutcome Asked=RequestReceived "
@@ -475,7 +588,7 @@ RENAMED: dict[str, str] = {
         "is_nobodys=is_unusable_address in_zone=with_zone"
     ),
     "core.addressparsing": "plain_subject=canonical_ban_subject",
-    "core.broadcast": "Flow=core.broadcast.linkflow:LinkFlow",
+    "core.broadcast": "Flow=core.broadcast.linksendstate:LinkFlow",
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
         "Comparison.looks=rounds Comparison.told=received GossipAntiEntropy.spread=push "
@@ -486,6 +599,15 @@ RENAMED: dict[str, str] = {
         "Baseline.is_there=is_ready Baseline.be_alone=start_alone Baseline.be_equal=start_as_founder "
         "Baseline.met=mark_shared Baseline.give_up=discard Baseline.lost=on_link_lost Baseline.ask=request_from "
         "Baseline.take_page=apply_page"
+    ),
+    "core.broadcast.brokenpromises": (
+        "Score=PromiseScore Promises.are_open=has_outstanding Promises.serves=on_any_bundle Promises.void=cancel "
+        "Promises.kept=mark_kept Promises.doubted=penalise Promises.doubt=penalty Promises.lost=on_link_lost "
+        "Promises.judge=close_offenders"
+    ),
+    "core.broadcast.bundleforwarding": (
+        "EagerPush.unheard=undistributed EagerPush.early=reorder_buffer EagerPush.met_twin=on_duplicate_identity "
+        "EagerPush.is_heard=mark_distributed EagerPush.doubt_own=on_own_stream_disputed"
     ),
     "core.broadcast.bundlesender": (
         "Flow=LinkFlow Sender=BundleSender LinkFlow.moved=unannounced LinkFlow.grafts_heard=grafts_received "
@@ -505,13 +627,18 @@ RENAMED: dict[str, str] = {
         "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
         "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
     ),
+    "core.broadcast.echoalgorithm": (
+        "TICK=ECHO_INTERVAL SHARE=CHILD_TIMEOUT_FRACTION BURST=WAVE_BURST RATE=WAVE_RATE KEPT=MAX_WAVES "
+        "HELD=MAX_BUFFERED_BYTES ANSWERS=MAX_RESPONSE_BYTES SPARE=SPARE_SHORT_IDS short=short_id "
+        "Carried=CarriedRequest Waves.spread=push Waves.gone=on_link_lost"
+    ),
     "core.broadcast.events": (
         "BundleEvents.log_loaded=on_log_loaded BundleEvents.published=on_published BundleEvents.accepted=on_accepted "
         "BundleEvents.arrived_early=on_out_of_order BundleEvents.came_again=on_duplicate "
         "BundleEvents.not_pushed=on_not_pushed BundleEvents.forgotten=on_stream_forgotten "
         "BundleEvents.nobody_has=on_unavailable"
     ),
-    "core.broadcast.grafts": (
+    "core.broadcast.graftbatches": (
         "Grafts=GraftBatcher GraftBatcher.spread=push GraftBatcher.lateness=graft_timeout GraftBatcher.asks=requests "
         "GraftBatcher.ask=request GraftBatcher.tell_level=notify_level GraftBatcher.stay_eager=request_eager"
     ),
@@ -525,23 +652,6 @@ RENAMED: dict[str, str] = {
         "NewStreamLimit.displaced=evicted_epoch NewStreamLimit.begins=on_stream_started"
     ),
     "core.broadcast.ownmessageindex": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
-    "core.broadcast.polls": (
-        "WAVES=POLL_NUMBER_OFFSET AT_ONCE=POLL_BURST PAUSE=POLL_INTERVAL BORNE=FORWARDED_POLL_BURST "
-        "REMEMBERED=MAX_SEEN_POLLS REPEATS=MAX_WAVES_PER_POLL"
-    ),
-    "core.broadcast.positions": (
-        "Positions=StreamPositions StreamPositions.rested=idle_changed StreamPositions.take_rested=take_idle_changed "
-        "StreamPositions.rests_since=idle_since StreamPositions.displace=evict"
-    ),
-    "core.broadcast.promises": (
-        "Score=PromiseScore Promises.are_open=has_outstanding Promises.serves=on_any_bundle Promises.void=cancel "
-        "Promises.kept=mark_kept Promises.doubted=penalise Promises.doubt=penalty Promises.lost=on_link_lost "
-        "Promises.judge=close_offenders"
-    ),
-    "core.broadcast.push": (
-        "EagerPush.unheard=undistributed EagerPush.early=reorder_buffer EagerPush.met_twin=on_duplicate_identity "
-        "EagerPush.is_heard=mark_distributed EagerPush.doubt_own=on_own_stream_disputed"
-    ),
     "core.broadcast.receipts": (
         "AGAIN=FIRST_RETRY_DELAY LONGEST=MAX_RETRY_DELAY BELIEVED=LOSS_CONFIRMATIONS Receipts.spread=push "
         "Receipts.published=on_published Receipts.opened=on_link_opened"
@@ -551,22 +661,25 @@ RENAMED: dict[str, str] = {
         "RefusedBundles.take_news=take_recent"
     ),
     "core.broadcast.reorderbuffer": "Held=BufferedBundle Early=ReorderBuffer",
+    "core.broadcast.scattergather": (
+        "WAVES=POLL_NUMBER_OFFSET AT_ONCE=POLL_BURST PAUSE=POLL_INTERVAL BORNE=FORWARDED_POLL_BURST "
+        "REMEMBERED=MAX_SEEN_POLLS REPEATS=MAX_WAVES_PER_POLL"
+    ),
+    "core.broadcast.streampositions": (
+        "Positions=StreamPositions StreamPositions.rested=idle_changed StreamPositions.take_rested=take_idle_changed "
+        "StreamPositions.rests_since=idle_since StreamPositions.displace=evict"
+    ),
     "core.broadcast.tree": (
         "Tree=BroadcastTree BroadcastTree.spread=push BroadcastTree.accepted=on_accepted "
         "BroadcastTree.duplicate=on_duplicate BroadcastTree.give_back=undo_graft BroadcastTree.congested=on_congested "
         "BroadcastTree.lost=on_link_lost BroadcastTree.moved=announce BroadcastTree.drained=on_drained"
-    ),
-    "core.broadcast.waves": (
-        "TICK=ECHO_INTERVAL SHARE=CHILD_TIMEOUT_FRACTION BURST=WAVE_BURST RATE=WAVE_RATE KEPT=MAX_WAVES "
-        "HELD=MAX_BUFFERED_BYTES ANSWERS=MAX_RESPONSE_BYTES SPARE=SPARE_SHORT_IDS short=short_id "
-        "Carried=CarriedRequest Waves.spread=push Waves.gone=on_link_lost"
     ),
     "core.direct.piecelinksetup": (
         "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
         "TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened TransferLinks.lost=on_link_lost "
         "TransferLinks.failed=on_dial_failed"
     ),
-    "core.direct.relayed": (
+    "core.direct.relayedmessages": (
         "Letters=RelayedMessaging RelayedMessaging.outlets=send_queues "
         "RelayedMessaging.refuse_old_questions=refuse_old_requests RelayedMessaging.way_to=relayed_link_to "
         "RelayedMessaging.lost=on_link_lost RelayedMessaging.put=seal"
@@ -656,12 +769,12 @@ RENAMED: dict[str, str] = {
         "Leaving=GracefulLeave GracefulLeave.has_begun=has_started GracefulLeave.is_over=is_finished "
         "GracefulLeave.is_heard=is_acknowledged GracefulLeave.begin=start GracefulLeave.lost=on_link_lost"
     ),
-    "core.links": "IS_THERE=core.links.links:PEER_ALIVE_REASONS Links=core.links.links:LinkManager",
+    "core.links": "IS_THERE=core.links.linkmanager:PEER_ALIVE_REASONS Links=core.links.linkmanager:LinkManager",
     "core.links.access": (
         "Access=AccessRules admission=admission_proof PeerList.names=matches AccessRules.is_listed=has_lists "
         "AccessRules.listed_against=list_refusal AccessRules.admits_letters=admits_relayed Objection=RefusalReason"
     ),
-    "core.links.dials": (
+    "core.links.diallimits": (
         "Ration=FailedDialLimiter Dials=DialTracker FailedDialLimiter.is_sensible=is_plausible "
         "FailedDialLimiter.may=allows FailedDialLimiter.may_any=allows_any FailedDialLimiter.begun=charge "
         "FailedDialLimiter.found=refund DialTracker.ration=limiter DialTracker.may=allows "
@@ -673,7 +786,14 @@ RENAMED: dict[str, str] = {
         "InboundLimiter.came=register InboundLimiter.make_room=choose_eviction InboundLimiter.opened=on_opened "
         "InboundLimiter.gone=on_closed"
     ),
-    "core.links.link": (
+    "core.links.linkmanager": (
+        "Links=LinkManager IS_THERE=PEER_ALIVE_REASONS NOT_TRIED=LOCAL_FAILURE_REASONS LinkManager.arrivals=inbound "
+        "LinkManager.conduct=penalties LinkManager.hints=seeds LinkManager.dial_at_once=dial_simultaneously "
+        "LinkManager.go_on_within=open_tunnel LinkManager.give_up=mark_stuck LinkManager.relieve=close_stuck "
+        "LinkManager.heard=count_received LinkManager.is_too_much=close_if_flooding "
+        "LinkManager.needless=count_needless_frame"
+    ),
+    "core.links.linkstate": (
         "Purpose=LinkPurpose FOR_PIECES=PIECE_PURPOSES APART=DEDICATED_PURPOSES Attempt=DialAttempt Timing=LinkTiming "
         "DialAttempt.began=started_at DialAttempt.vain=failed_hosts DialAttempt.leads_on=tries_next_host "
         "DialAttempt.is_over=is_withdrawn LinkTiming.trip=rtt LinkTiming.has_read_all=reset_backlog "
@@ -681,19 +801,12 @@ RENAMED: dict[str, str] = {
         "Link.wrote=count_payload Link.begin_talk=begin_request Link.end_talk=end_request Link.keep=keep_open "
         "Link.has_baseline=mark_baseline"
     ),
-    "core.links.links": (
-        "Links=LinkManager IS_THERE=PEER_ALIVE_REASONS NOT_TRIED=LOCAL_FAILURE_REASONS LinkManager.arrivals=inbound "
-        "LinkManager.conduct=penalties LinkManager.hints=seeds LinkManager.dial_at_once=dial_simultaneously "
-        "LinkManager.go_on_within=open_tunnel LinkManager.give_up=mark_stuck LinkManager.relieve=close_stuck "
-        "LinkManager.heard=count_received LinkManager.is_too_much=close_if_flooding "
-        "LinkManager.needless=count_needless_frame"
-    ),
     "core.links.penalties": (
         "Conduct=PenaltyTracker OFFENCES=PENALTY_POINTS PenaltyTracker.held=penalised "
         "PenaltyTracker.ended=on_link_closed"
     ),
     "core.links.pings": "Pings=PingMonitor PingMonitor.congested=on_congested PingMonitor.ask=ping",
-    "core.links.seeds": (
+    "core.links.seedresolution": (
         "Hints=SeedTracker SeedTracker.besides=excluded_hosts SeedTracker.ended=on_link_closed "
         "SeedTracker.why=failure_reason"
     ),
@@ -706,16 +819,17 @@ RENAMED: dict[str, str] = {
         "LocalHealth.better=improve LocalHealth.stood_still=record_stall "
         "LocalHealth.stood_still_since=has_stalled_since"
     ),
-    "core.overlay": "Overlay=core.overlay.overlay:Overlay",
+    "core.overlay": "Overlay=core.overlay.activeview:Overlay",
+    "core.overlay.activeview": (
+        "Overlay.stand_still=set_leaving Overlay.guests=nat_neighbours Overlay.is_guest=is_nat_neighbour "
+        "Overlay.look_soon=refill_soon Overlay.room=capacity Overlay.ask=request_neighbour "
+        "Overlay.opened=on_link_opened Overlay.dial_failed=on_dial_failed Overlay.lost=on_link_lost"
+    ),
     "core.overlay.dialback": (
         "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
         "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
         "ReachabilityMonitor.moved=on_address_changed ReachabilityMonitor.neighbour_up=on_neighbour_up "
         "ReachabilityMonitor.neighbour_down=on_neighbour_down ReachabilityMonitor.back_failed=on_dial_back_failed"
-    ),
-    "core.overlay.directlinks": (
-        "TARGET=DIRECT_LINKS_TARGET MOST=MAX_DIRECT_LINKS BetweenHomes=DirectLinks DirectLinks.direct=link_count "
-        "DirectLinks.look_soon=search_soon DirectLinks.up=on_neighbour_up DirectLinks.failed=on_punch_failed"
     ),
     "core.overlay.failuredetector": (
         "Detection=FailureDetector Suspicion.ours=failed_dials Suspicion.theirs=confirmations "
@@ -724,25 +838,24 @@ RENAMED: dict[str, str] = {
         "FailureDetector.failed=on_dial_failed FailureDetector.link_lost=on_link_lost "
         "FailureDetector.late=on_ping_late FailureDetector.look_for=set_genesis_addresses"
     ),
-    "core.overlay.flood": "Flood=MembershipFlood MembershipFlood.pass_on=forward",
     "core.overlay.holepunch": (
         "Punching=HolePuncher HolePuncher.is_able=is_supported HolePuncher.may_meet=can_reach "
         "HolePuncher.may_dial=may_punch HolePuncher.meet=connect HolePuncher.opened=on_relay_link_opened "
         "HolePuncher.lost=on_relay_link_lost HolePuncher.answered=on_relay_response HolePuncher.met=on_connected "
         "HolePuncher.not_met=on_connect_failed HolePuncher.called=on_punch_request"
     ),
+    "core.overlay.holepunchedlinks": (
+        "TARGET=DIRECT_LINKS_TARGET MOST=MAX_DIRECT_LINKS BetweenHomes=DirectLinks DirectLinks.direct=link_count "
+        "DirectLinks.look_soon=search_soon DirectLinks.up=on_neighbour_up DirectLinks.failed=on_punch_failed"
+    ),
     "core.overlay.join": (
         "Join=JoinProcedure JoinProcedure.done=finish JoinProcedure.is_let_in=is_being_admitted "
         "JoinProcedure.dial_failed=on_dial_failed JoinProcedure.lost=on_link_lost JoinProcedure.opened=on_link_opened"
     ),
-    "core.overlay.merge": (
+    "core.overlay.membershipflood": "Flood=MembershipFlood MembershipFlood.pass_on=forward",
+    "core.overlay.networkmerge": (
         "Meeting=NetworkMerge NetworkMerge.done=finish NetworkMerge.joined=on_neighbour_up "
         "NetworkMerge.opened=on_link_opened NetworkMerge.failed=on_dial_failed"
-    ),
-    "core.overlay.overlay": (
-        "Overlay.stand_still=set_leaving Overlay.guests=nat_neighbours Overlay.is_guest=is_nat_neighbour "
-        "Overlay.look_soon=refill_soon Overlay.room=capacity Overlay.ask=request_neighbour "
-        "Overlay.opened=on_link_opened Overlay.dial_failed=on_dial_failed Overlay.lost=on_link_lost"
     ),
     "core.overlay.relayserver": (
         "PATIENCE=PUNCH_TIMEOUT CALLS=MAX_RENDEZVOUS ASKED_BURST=PUNCH_REQUEST_BURST "
@@ -763,7 +876,7 @@ RENAMED: dict[str, str] = {
         "PeerCore.letters=relayed_messages PeerCore.asking=requester PeerCore.answering=responder "
         "PeerCore.spread=eager_push PeerCore.routes=dispatcher"
     ),
-    "core.restart": (
+    "core.restartstate": (
         "Lives=RestartState HOUSEKEEPING=HOUSEKEEPING_INTERVAL RestartState.begun=created_at "
         "RestartState.absence=downtime RestartState.meet=confirm_clock RestartState.keep=persist "
         "RestartState.keep_anchors=persist_anchors"
@@ -791,7 +904,7 @@ RENAMED: dict[str, str] = {
     "core.wire.frames": "MARK=SIGNATURE_PREFIX_LENGTH Place=BundleRef Names=ShortPeerIds QUESTION_MAX=INQUIRY_MAX",
     "core.wire.signed": "letter_head=relayed_header read_letter=parse_relayed",
     "errors": "FIND_OWN=FIND_RUNNING_ADVICE",
-    "net.admission": "Admission=NetworkAdmission",
+    "net.accessrules": "Admission=NetworkAdmission",
     "net.afterfork": (
         "ELSEWHERE=FORKED_CHILD_ERROR in_children=register_fork_hook is_left_behind=stays_with_parent "
         "notice=check_for_fork keep_for_ever=leak_object"
@@ -799,10 +912,6 @@ RENAMED: dict[str, str] = {
     "net.banlist": (
         "BanList.standing=active_bans BanList.times=expiry_times BanList.use=replace_all "
         "BanList.clock_set=on_clock_step"
-    ),
-    "net.boundedlog": (
-        "LINES=MAX_LINES REMEMBERED=MAX_RECENT_LINES Budget=LogBudget Recent=RepeatFilter "
-        "LogBudget.unlogged=suppressed LogBudget.look=advance_period BoundedLog.say=emit"
     ),
     "net.buffersize": (
         "LITTLE=MIN_BUFFER_SIZE LONG=LONG_LINE_BYTES SOON=FAST_DRAIN_SECONDS LATE=SLOW_DRAIN_SECONDS "
@@ -853,8 +962,11 @@ RENAMED: dict[str, str] = {
         "ListenAddress.look_around=discover ListenAddress.disappear=stop_advertising "
         "ListenAddress.forsake=close_after_fork"
     ),
-    "net.listening": "bounded=limit_connections ClaimedPort=ExclusivePort BoundedDoor=ConnectionLimitFactory",
-    "net.logrecovery": (
+    "net.logratelimit": (
+        "LINES=MAX_LINES REMEMBERED=MAX_RECENT_LINES Budget=LogBudget Recent=RepeatFilter "
+        "LogBudget.unlogged=suppressed LogBudget.look=advance_period BoundedLog.say=emit"
+    ),
+    "net.messagelogrecovery": (
         "RECOVER_FIRST=INITIAL_RETRY_DELAY RECOVER_MAX=MAX_RETRY_DELAY Recovery=LogRecovery "
         "LogRecovery.waiting=retry_timer LogRecovery.failed=on_failure LogRecovery.works=on_recovered"
     ),
@@ -874,6 +986,7 @@ RENAMED: dict[str, str] = {
         "PieceLinks.give=dial_to_upload PieceLinks.handed=on_handover Find=FindPartFunction Given=PieceResponseHeader "
         "Question=PieceLinkRequest Read=ReadPartFunction"
     ),
+    "net.portbinding": "bounded=limit_connections ClaimedPort=ExclusivePort BoundedDoor=ConnectionLimitFactory",
     "net.portmap": (
         "NEWS_PORT=ANNOUNCEMENT_PORT SOON=MAX_RENEWAL_DELAY NONCE=NONCE_BYTES TRIES=ATTEMPT_TIMEOUTS "
         "AGAIN=RETRY_INTERVAL SHORTEST=MIN_RENEWAL_INTERVAL NotMapped=PortMappingError Silent=RouterTimeout "
@@ -882,7 +995,7 @@ RENAMED: dict[str, str] = {
         "router_in=net.gateway:parse_linux_gateway router_said=net.gateway:parse_bsd_gateway"
     ),
     "net.refusallog": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
-    "net.relay": (
+    "net.relaycircuits": (
         "IDLE=CIRCUIT_IDLE_TIMEOUT Pace=CircuitRateLimiter Splice=CircuitEnd Tunnel.received=on_data "
         "CircuitEnd.received=on_data Tunnel.pause=on_congested CircuitEnd.pause=on_congested Tunnel.go_on=on_drained "
         "CircuitEnd.go_on=on_drained Tunnel.lost=on_connection_lost CircuitEnd.lost=on_connection_lost "
@@ -895,7 +1008,7 @@ RENAMED: dict[str, str] = {
     ),
     "net.service": (
         "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS MEMORY_COUNT=net.storage:MAX_MEMORY_BUNDLES "
-        "RECOVER_FIRST=net.logrecovery:INITIAL_RETRY_DELAY"
+        "RECOVER_FIRST=net.messagelogrecovery:INITIAL_RETRY_DELAY"
     ),
     "net.storage": (
         "MEMORY_COUNT=MAX_MEMORY_BUNDLES Kept=PeerStorage PeerStorage.say_pid=write_pid "
@@ -918,7 +1031,7 @@ RENAMED: dict[str, str] = {
     "networks.asynciocallbacks": "LOOK=LOOP_CHECK_INTERVAL PAUSE=RESUME_DELAY LoopCaller.move=adopt_current_loop",
     "networks.broadcastqueue": "Publishing=BroadcastQueue",
     "networks.controlsocket": "take_commands=open_control_socket",
-    "networks.dictionaries": "Face=DictionaryT",
+    "networks.dictionaryfrontends": "Face=DictionaryT",
     "networks.exithooks": "at_end=call_at_exit",
     "networks.interruptiblewaits": "SLICE=SIGNAL_CHECK_INTERVAL",
     "networks.joining": (
@@ -943,6 +1056,10 @@ RENAMED: dict[str, str] = {
     "networks.standardlog": "NAME=LOGGER_NAME",
     "networks.threadcallbacks": "THREADS=MAX_HANDLER_THREADS FOR_EACH=MAX_THREADS_PER_PEER AGAIN=THREAD_RETRY_DELAY",
     "nodes.archive.backfill": "Mender=ArchiveBackfill",
+    "nodes.archive.bundleranges": (
+        "Place=BundlePosition Range=BundleRange HELD_RANGES=MAX_INVENTORY_RANGES HELD_BUNDLES=MAX_INVENTORY_BUNDLES"
+    ),
+    "nodes.archive.bundlerows": "Row=MessageRow",
     "nodes.archive.client": (
         "BadArchive=nodes.archive.archiveselection:BadArchive Asker=ArchiveClient Signed=SignedBundle "
         "place_of=position_of ArchiveClient.held=inventory"
@@ -956,17 +1073,13 @@ RENAMED: dict[str, str] = {
         "DatabaseAway=DatabaseUnavailable Driver=DatabaseDriver DatabaseDriver.is_there=is_same_file"
     ),
     "nodes.archive.historyreader": "LATE=MAX_ARCHIVE_LAG Signed=SignedBundle",
-    "nodes.archive.merging": "Merger=ArchiveMerger",
+    "nodes.archive.missingbundlefetch": "Merger=ArchiveMerger",
     "nodes.archive.pages": (
         "FILLING=nodes.wireerrors:ARCHIVE_FILLING WRONG=nodes.wireerrors:ARCHIVE_BAD_REQUEST Answer=PageBlock "
         "Held=InventoryReply PageQuestion=PageRequest RangesQuestion=RangesRequest HeldQuestion=InventoryRequest "
         "AT_ONCE=MAX_CONCURRENT_PEERS read_held=read_inventory read_answer=read_block"
     ),
     "nodes.archive.peertable": "Census=PeerTableWriter EVERY=SCAN_INTERVAL",
-    "nodes.archive.ranges": (
-        "Place=BundlePosition Range=BundleRange HELD_RANGES=MAX_INVENTORY_RANGES HELD_BUNDLES=MAX_INVENTORY_BUNDLES"
-    ),
-    "nodes.archive.rows": "Row=MessageRow",
     "nodes.archive.schema": (
         "PATIENCE=DATABASE_TIMEOUT Dialect=SqlDialect SqlDialect.hopeless=fatal_errors "
         "SqlDialect.passing=transient_errors"
@@ -976,40 +1089,38 @@ RENAMED: dict[str, str] = {
         "IDLE=IDLE_INTERVAL TOLD_AGAIN=OUTAGE_LOG_INTERVAL FILL_TOLD=PROGRESS_LOG_INTERVAL "
         "ArchiveWriter.away=outage_reason"
     ),
-    "nodes.arguments": (
+    "nodes.argumentchecks": (
         "read_patience=read_poll_timeout read_wanted_topic=read_topic_filter check_history=settings:check_history "
         "check_network=settings:check_network read_flag=settings:read_flag read_synchronous=settings:read_synchronous"
     ),
-    "nodes.bootstrap": (
-        "USUAL=DEFAULT_ADDRESS GRACE=GRACE_PERIOD SOON=REDIAL_DELAY AGAIN=DISCOVERY_INTERVAL "
-        "SELDOM=MAX_DISCOVERY_INTERVAL SELDOM_EACH=DISCOVERY_INTERVAL_PER_PEER Search=NetworkBootstrap "
-        "NetworkBootstrap.is_on=is_active NetworkBootstrap.has_begun=has_created_network "
-        "NetworkBootstrap.is_first=is_founder NetworkBootstrap.told=on_change"
-    ),
-    "nodes.callbacks": (
+    "nodes.callbackregistry": (
         "NOBODY=nodes.wireerrors:NO_HANDLER Callbacks=CallbackRegistry CallbackRegistry.answer_by=set_handler "
         "CallbackRegistry.answering=handler_for"
     ),
     "nodes.catchingup": (
         "LINKED_WITHIN=FIRST_LINK_TIMEOUT PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=nodes.neighbourwait:POSITIONS_TIMEOUT"
     ),
-    "nodes.components": (
+    "nodes.componentwiring": (
         "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
         "NodeComponents.outline=topology"
     ),
     "nodes.dictionary.antientropy": "AntiEntropy=DictionaryAntiEntropy STALL=STALL_TIMEOUT",
-    "nodes.dictionary.changes": "Changes=ChangeQueue AT_ONCE=CHANGES_PER_TURN",
+    "nodes.dictionary.changecallbacks": "Changes=ChangeQueue AT_ONCE=CHANGES_PER_TURN",
+    "nodes.dictionary.dictionarycomponents": (
+        "Opened=LoadedDictionary LoadedDictionary.answering=server LoadedDictionary.comparing=rounds "
+        "LoadedDictionary.is_kept=is_pinned LoadedDictionary.keep=pin LoadedDictionary.face=facade "
+        "LoadedDictionary.has_faces=has_facades"
+    ),
     "nodes.dictionary.entries": (
         "Entries=LwwMap LAST=MAX_STAMP ROOM=MEMORY_LIMIT sum_of=entry_hash LwwMap.take=merge LwwMap.sums=part_hashes"
     ),
     "nodes.dictionary.exchange": "Page=PageReply Sums=HashesReply Exchange=ReplicaExchange",
     "nodes.dictionary.logfollower": "Batch=WriteBatch",
-    "nodes.dictionary.opendictionary": (
-        "Opened=LoadedDictionary LoadedDictionary.answering=server LoadedDictionary.comparing=rounds "
-        "LoadedDictionary.is_kept=is_pinned LoadedDictionary.keep=pin LoadedDictionary.face=facade "
-        "LoadedDictionary.has_faces=has_facades"
+    "nodes.dictionary.mergerounds": (
+        "check_progress=nodes.dictionary.exchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
+        "NO_ROOM=REPLICA_FULL DictionaryRounds.know=add_holder"
     ),
-    "nodes.dictionary.pages": "Packer=PageBuilder",
+    "nodes.dictionary.pagecodec": "Packer=PageBuilder",
     "nodes.dictionary.persistence": "Persistence=ReplicaPersistence",
     "nodes.dictionary.registry": (
         "Dictionaries=DictionaryRegistry PERIOD=ANTI_ENTROPY_INTERVAL DictionaryRegistry.keep=pin "
@@ -1019,26 +1130,17 @@ RENAMED: dict[str, str] = {
         "Write=LocalWrite Replica.room=memory_limit Replica.learn=merge Replica.forget=remove_listener "
         "Replica.failed=log_failure"
     ),
-    "nodes.dictionary.rounds": (
-        "check_progress=nodes.dictionary.exchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
-        "NO_ROOM=REPLICA_FULL DictionaryRounds.know=add_holder"
-    ),
     "nodes.dictionary.server": (
         "BUSY=nodes.wireerrors:DICTIONARY_BUSY FULL=nodes.wireerrors:DICTIONARY_FULL Answering=DictionaryServer "
         "AT_ONCE=MAX_CONCURRENT_PEERS"
     ),
-    "nodes.direct": (
+    "nodes.directmessaging": (
         "LOGGED=FAILURE_LOG_LIMIT Directs=DirectMessaging Respond=DirectHandler DirectMessaging.told=on_core_event "
         "DirectMessaging.answer_by=set_handler DirectMessaging.answer_own=set_internal_handler "
         "DirectMessaging.answer_prefix=set_prefix_handler DirectMessaging.remove_own=remove_internal_handler"
     ),
     "nodes.eventlines": "Paint=TerminalColours news_line=notice_line",
     "nodes.events": "TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS",
-    "nodes.files.connections": (
-        "SMALL=SMALL_FILE_SIZE FEW=MAX_LINKLESS_FETCHES SHARED_MAX=MAX_SHARED_LINK_FILE_SIZE "
-        "OWN_MAX=MAX_DEDICATED_LINKS LINGER=LINGER_TIME Connections=PieceLinkPool PieceLinkPool.begin=acquire "
-        "PieceLinkPool.end=release"
-    ),
     "nodes.files.diskthreads": (
         "THREADS=MAX_THREADS IDLE=THREAD_IDLE_TIMEOUT STUCK=STUCK_TIMEOUT STUCK_MAX=STUCK_FOLDER_THRESHOLD "
         "Disks=DiskThreadPool DiskThreadPool.do=submit DiskThreadPool.run=submit_steps "
@@ -1049,28 +1151,33 @@ RENAMED: dict[str, str] = {
         "TOLD=PROGRESS_INTERVAL Fetch=FileDownload FileDownload.seeking=finder FileDownload.keep=store_piece "
         "FileDownload.begin=open_target FileDownload.givers=used_holders"
     ),
-    "nodes.files.files": (
+    "nodes.files.filemanager": (
         "MEMORY_MAX=MAX_IN_MEMORY_BYTES BytesComing=MemoryTarget Files=FileManager said_of=descriptor_of "
         "listed=listing_entry place_of=destination_path begin_part=open_part_file"
     ),
     "nodes.files.holdercandidates": "HUGE=HUGE_FILE_SIZE WASTED_MAX=MAX_WASTED_TRANSFERS Candidates=HolderCandidates",
+    "nodes.files.holderlookup": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
     "nodes.files.indexhints": (
         "PREFIX=PREFIX_LENGTH ENTRIES=MAX_INDEX_ENTRIES BEFORE=ENTRIES_BEFORE Indexes=IndexCache"
     ),
-    "nodes.files.jobs": "HOLDERS=MAX_ACTIVE_HOLDERS",
-    "nodes.files.lookup": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
     "nodes.files.partreaders": "LINK_AGAIN=LINK_RETRY_DELAY Own=LocalPartReader Holder=RemotePartReader",
+    "nodes.files.piecelinkpool": (
+        "SMALL=SMALL_FILE_SIZE FEW=MAX_LINKLESS_FETCHES SHARED_MAX=MAX_SHARED_LINK_FILE_SIZE "
+        "OWN_MAX=MAX_DEDICATED_LINKS LINGER=LINGER_TIME Connections=PieceLinkPool PieceLinkPool.begin=acquire "
+        "PieceLinkPool.end=release"
+    ),
     "nodes.files.piecerequests": (
         "LANES=MIN_LANES LANES_MAX=MAX_LANES AHEAD=MAX_BYTES_IN_FLIGHT QUICK=FAST_PIECE_TIME SLOW=SLOW_PIECE_TIME "
         "NEWS=BITMAP_REFRESH_INTERVAL NEWS_PIECES=BITMAP_PIECES_PER_SECOND IDLE=IDLE_POLL_INTERVAL "
         "Target=DownloadTarget Keep=StorePieceFunction Taking=PieceRequester PieceRequester.keep=store_piece "
         "PieceRequester.swarm=selector"
     ),
-    "nodes.files.progress": "Wanted=FileDescriptor read_sent=parse_receipt_id read_wanted=parse_file_descriptor",
+    "nodes.files.pulljobs": "HOLDERS=MAX_ACTIVE_HOLDERS",
     "nodes.files.receipts": (
         "AGAIN_FIRST=INITIAL_POLL_DELAY AGAIN_MAX=MAX_POLL_DELAY TOLD_MAX=MAX_NOTICES FileReceipts.seeking=finder "
         "FileReceipts.has_all=on_completion_notice"
     ),
+    "nodes.files.resulttypes": "Wanted=FileDescriptor read_sent=parse_receipt_id read_wanted=parse_file_descriptor",
     "nodes.files.serving": (
         "BUSY=nodes.wireerrors:FILE_SERVER_BUSY NOT_HELD=nodes.wireerrors:FILE_NOT_HELD BLOCK=BLOCK_SIZE "
         "Serving=FileServer FileServer.dial_by=set_dialler FileServer.tell_of_whole=set_completion_handler "
@@ -1082,24 +1189,30 @@ RENAMED: dict[str, str] = {
         "Backlog=EventBacklog Place=CursorCheckpoint Mark=QueueBarrier EventBacklog.messages=put_messages "
         "EventBacklog.direct=put_direct EventBacklog.mark=put_barrier"
     ),
+    "nodes.localdiscovery": (
+        "USUAL=DEFAULT_ADDRESS GRACE=GRACE_PERIOD SOON=REDIAL_DELAY AGAIN=DISCOVERY_INTERVAL "
+        "SELDOM=MAX_DISCOVERY_INTERVAL SELDOM_EACH=DISCOVERY_INTERVAL_PER_PEER Search=NetworkBootstrap "
+        "NetworkBootstrap.is_on=is_active NetworkBootstrap.has_begun=has_created_network "
+        "NetworkBootstrap.is_first=is_founder NetworkBootstrap.told=on_change"
+    ),
     "nodes.messagecodec": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
     "nodes.messagedelivery": (
         "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
     ),
     "nodes.neighbourwait": "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT",
-    "nodes.node": "DAYS_MAX=nodes.arguments:DAYS_MAX",
+    "nodes.node": "DAYS_MAX=nodes.argumentchecks:DAYS_MAX",
     "nodes.outbox": "WINDOW=SEND_WINDOW TURN=MAX_BYTES_PER_TURN PAUSE=BACKPRESSURE_DELAY",
     "nodes.peernames": "NobodyCalled=PeerLookupError",
     "nodes.pendingqueries": (
         "Inquiries=PendingQueries PendingQueries.seen=on_receipt PendingQueries.polled=on_poll_update "
         "PendingQueries.begin=who_has"
     ),
-    "nodes.pull.budget": "Budget=RequestBudget Slot=RequestSlot",
     "nodes.pull.failures": "Unsupported=UnsupportedRequest",
-    "nodes.pull.health": "Running=RunningJob Problem=JobProblem",
+    "nodes.pull.hedgedrequests": "Race=SourceRace",
     "nodes.pull.job": "Job=PullJob",
-    "nodes.pull.race": "Race=SourceRace",
-    "nodes.pull.source": "Context=PullContext",
+    "nodes.pull.jobmonitor": "Running=RunningJob Problem=JobProblem",
+    "nodes.pull.requestlimits": "Budget=RequestBudget Slot=RequestSlot",
+    "nodes.pull.sourceclient": "Context=PullContext",
     "nodes.pull.sourcerunner": "Run=JobRunner",
     "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
     "nodes.seedcontacts": "Contacts.told=on_change",
@@ -1140,7 +1253,7 @@ RENAMED: dict[str, str] = {
     ),
     "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
     "settings": "ALL=ALL_INTERFACES",
-    "store.accessfiles": "KEY_BYTES=store.networkkeys:MIN_KEY_BYTES",
+    "store.accesscontrolfiles": "KEY_BYTES=store.networkkeys:MIN_KEY_BYTES",
     "store.bans": "ban_line=format_ban banned_as=match_banned",
     "store.datadir": (
         "Step=MigrationStep STEPS=MIGRATIONS ours=data_dir_errors DataDir.say_pid=write_pid "
@@ -1151,15 +1264,15 @@ RENAMED: dict[str, str] = {
         "DictionaryDatabase.handed_over=hand_over"
     ),
     "store.dirlock": "holder_of=lock_holder_pid take=acquire_lock",
-    "store.filenames": "unusable_part=invalid_windows_component",
     "store.identity": "is_exact=verify_cofactorless",
     "store.invitationstore": "Invited=InvitationStore InvitationStore.keep=save",
-    "store.localpeers": (
+    "store.keyfilepermissions": "advice=permission_advice",
+    "store.localdiscovery": (
         "Here=LocalPeerRegistry MOST=MAX_ADDRESSES LocalPeerRegistry.enter=register "
         "LocalPeerRegistry.leave=unregister LocalPeerRegistry.others=find_peers "
         "LocalPeerRegistry.forsake=close_after_fork"
     ),
-    "store.log.checkpoints": (
+    "store.log.backgroundsync": (
         "Checkpoints=Checkpointer Checkpointer.sound=first_unsynced Checkpointer.committed=on_commit "
         "Checkpointer.end=wait"
     ),
@@ -1168,10 +1281,7 @@ RENAMED: dict[str, str] = {
         "SPARE=SPARE_SEGMENTS Dropped=DroppedEntry drop=drop_entries list_files=rebuild_segment_table "
         "empty_ones=pop_empty_segments make_room=compact_sparsest"
     ),
-    "store.log.database": (
-        "JOURNAL_LEAST=MIN_JOURNAL_BYTES JOURNAL_PART=JOURNAL_DIVISOR STEPS=MIGRATIONS is_lost=is_index_unusable "
-        "ours=log_errors wait_for_disk=set_synchronous state=read_state"
-    ),
+    "store.log.crashrecovery": "take_over=replay_segments",
     "store.log.diskreserve": "Reserve=DiskReserve STEP=GROWTH_BYTES",
     "store.log.droppedranges": "pass_front=trim_front is_any=has_ranges",
     "store.log.expiry": (
@@ -1182,22 +1292,27 @@ RENAMED: dict[str, str] = {
         "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
         "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
     ),
+    "store.log.indexdatabase": (
+        "JOURNAL_LEAST=MIN_JOURNAL_BYTES JOURNAL_PART=JOURNAL_DIVISOR STEPS=MIGRATIONS is_lost=is_index_unusable "
+        "ours=log_errors wait_for_disk=set_synchronous state=read_state"
+    ),
+    "store.log.indexrebuild": "Stretch=NumberRange is_whole=is_line_intact",
+    "store.log.indexreconciliation": "catch_up=_catch_up",
+    "store.log.indexrepair": (
+        "note_lost=record_lost_range drop_strays=drop_orphan_entries mend_end=truncate_lost_tail"
+    ),
     "store.log.linecache": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
     "store.log.memorylog": "ROOM=EVICTION_DIVISOR",
     "store.log.metadatatables": "some_peers=read_recent_peers",
-    "store.log.opening": "catch_up=_catch_up",
     "store.log.quotas": (
         "Part=OriginUsage Shares=OriginShares OriginShares.enter=add_stream OriginShares.leave=remove_stream "
         "OriginShares.grew=mark_grown OriginShares.payers=over_share OriginUsage.is_over=exceeds_share"
     ),
     "store.log.reading": "Open=OpenIndex Reading=LogReader",
-    "store.log.records": (
+    "store.log.segmentformat": (
         "Turn=TurnChanges Record=SegmentRecord Entry=EntryRow Peer=StoredPeer sum_of=line_checksum "
         "is_whole=is_line_intact packed=encode_record records=parse_records"
     ),
-    "store.log.repair": "note_lost=record_lost_range drop_strays=drop_orphan_entries mend_end=truncate_lost_tail",
-    "store.log.replay": "take_over=replay_segments",
-    "store.log.salvage": "Stretch=NumberRange is_whole=is_line_intact",
     "store.log.segments": (
         "Segments=SegmentFiles SEGMENT=MAX_SEGMENT_BYTES FILES=SEGMENTS_PER_LOG place_of=make_location "
         "number_at=segment_number segments_of=list_segments SegmentFiles.name=path_of SegmentFiles.cut=truncate "
@@ -1214,8 +1329,8 @@ RENAMED: dict[str, str] = {
         "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
         "LogSummary.name=stream_by_id"
     ),
-    "store.log.uncommitted": "Said=UncommittedWrites UncommittedWrites.is_any=has_changes",
-    "store.log.unindexed": (
+    "store.log.uncommittedwrites": "Said=UncommittedWrites UncommittedWrites.is_any=has_changes",
+    "store.log.unindexedwrites": (
         "Late=UnindexedWrites Placed=LocatedEntry placed=locate_entries insert=insert_entries "
         "UnindexedWrites.is_in=is_inserted UnindexedWrites.is_any=has_changes"
     ),
@@ -1226,15 +1341,15 @@ RENAMED: dict[str, str] = {
     "store.networkkeys": (
         "HOW=KEYGEN_ADVICE KEY_BYTES=MIN_KEY_BYTES check_whole=check_not_concatenated may_be_two=may_be_two_keys"
     ),
-    "store.partfiles": "PART=PART_SUFFIX parts_of=part_paths explained=file_errors",
-    "store.permissions": "advice=permission_advice",
+    "store.partialdownloads": "PART=PART_SUFFIX parts_of=part_paths explained=file_errors",
+    "store.safefilenames": "unusable_part=invalid_windows_component",
     "store.sharedfiles": (
         "STEP=HASH_STEP_BYTES FRESH=CTIME_GRANULARITY_NS State=FileStat hash_part=hash_range FileStat.fits=matches "
         "FileStat.proves=proves_unchanged FileOnDisk.now=current_state FileOnDisk.is_as_it_was=is_unchanged"
     ),
     "store.sharedfilesdb": "KeptOffers=SharedFilesDatabase",
     "store.sidedatabase": "KeptDatabase=SideDatabase",
-    "store.textinput": (
+    "store.textdecoding": (
         "MARK=BOM as_typed=decode_argument Recoder=Utf8Transcoder Line=InputLine Lines=InputLineDecoder "
         "FOREIGN=NOT_UTF8 ZEROS=HAS_ZERO_BYTES UNMARKED=UTF16_WITHOUT_BOM faults_text=describe_faults "
         "whole_text=decode_text Utf8Transcoder.is_marked=has_bom"
@@ -1272,27 +1387,17 @@ RENAMED: dict[str, str] = {
         "flag=query_flag"
     ),
     "web.connectionlimit": "Bounded=HttpConnectionLimiter",
-    "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
+    "web.dictionaryroutes": "PATIENCE=SYNC_TIMEOUT",
     "web.eventstream": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
-    "web.files": (
+    "web.fileroutes": (
         "Shared=ShareRequestBody Fetched=FetchRequestBody heard_of=find_known_files announced=find_announced_files"
     ),
-    "web.localpeers": (
-        "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
-        "made_at=entry_created_at is_left_over=is_stale_entry"
-    ),
-    "web.messages": (
+    "web.messageroutes": (
         "PATIENCE=DEFAULT_RECEIPT_TIMEOUT Said=MessagesRequestBody Asked=QuestionRequestBody say=send_messages"
     ),
     "web.metrics": "answer=serve_metrics page=render_metrics",
-    "web.monitor.directinbox": "Taker=DirectConsumer Letterbox=DirectInbox",
+    "web.monitor.directmessagefanout": "Taker=DirectConsumer Letterbox=DirectInbox",
     "web.monitor.doctor": "examine=run_checks",
-    "web.monitor.map": (
-        "EVERY=MIN_POLL_INTERVAL PACE=MAX_RESPONSE_RATE PATIENCE=POLL_TIMEOUT Outlined=TopologyResponse Line=MapLink "
-        "Way=PeerPath Picture=TopologySnapshot find_ways=find_paths join_links=merge_links Map=TopologyMap "
-        "PeerPath.trip=rtt TopologySnapshot.ways=paths TopologySnapshot.facts=to_json TopologyMap.look=get_snapshot "
-        "TopologyMap.show=to_json"
-    ),
     "web.monitor.overview": (
         "GONE_SHOWN=DEPARTED_RETENTION Facts=JsonObject Overview=NodeOverview NodeOverview.letterbox=inbox "
         "NodeOverview.has_page=set_page_url"
@@ -1300,6 +1405,12 @@ RENAMED: dict[str, str] = {
     "web.monitor.timeseries": (
         "EVERY=SAMPLE_INTERVAL KEPT=MAX_SAMPLES Figures=ChartSeries ChartSeries.heard=received_count "
         "ChartSeries.facts=to_json"
+    ),
+    "web.monitor.topologymap": (
+        "EVERY=MIN_POLL_INTERVAL PACE=MAX_RESPONSE_RATE PATIENCE=POLL_TIMEOUT Outlined=TopologyResponse Line=MapLink "
+        "Way=PeerPath Picture=TopologySnapshot find_ways=find_paths join_links=merge_links Map=TopologyMap "
+        "PeerPath.trip=rtt TopologySnapshot.ways=paths TopologySnapshot.facts=to_json TopologyMap.look=get_snapshot "
+        "TopologyMap.show=to_json"
     ),
     "web.monitor.vitals": (
         "PERIOD=SAMPLE_PERIOD BUCKETS=LAG_BUCKETS Rate=RateMeter Lag=LoopLag Disk=DiskSpaceMonitor "
@@ -1312,13 +1423,17 @@ RENAMED: dict[str, str] = {
         "CODES=WARNING_DELAYS REMEMBERED=EVENT_WARNING_DURATION Found=Finding Findings=HealthMonitor "
         "HealthMonitor.others=extra_checks HealthMonitor.was_level=has_caught_up HealthMonitor.look=check"
     ),
-    "web.page": (
+    "web.pageserver": (
         "CONNECTIONS_MAX=web.connectionlimit:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
         "File=StaticFile WebPage.key=token_fragment Bounded=HttpConnectionLimiter"
     ),
-    "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
+    "web.receiptstream": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
     "web.recentmessages": "LOOK=INITIAL_WINDOW LOOK_MAX=MAX_WINDOW",
-    "web.taskevents": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
+    "web.runningpeers": (
+        "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
+        "made_at=entry_created_at is_left_over=is_stale_entry"
+    ),
+    "web.taskprogress": "PULSE=web.eventwriter:KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
     "web.userpages": "OWN=USER_PAGES_PATH OwnFolder=UserPagesFolder",
 }
 """Current module path -> the renamed names of that module, separated by spaces.

@@ -22,7 +22,7 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, BadAddress, BadNetworkName, DataDirError
-from twisted_p2p.store.paths import BadPath, find_data_dir, find_path, unexpanded_path
+from twisted_p2p.store.pathvalidation import BadPath, find_data_dir, find_path, unexpanded_path
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104  # used only at the user's request
 """The wildcard listen address: all IPv4 interfaces of this machine."""

@@ -29,9 +29,9 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import History
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
-from twisted_p2p.sim.checks import AT_REST, is_at_rest, violations
 from twisted_p2p.sim.corechecks import members_known
 from twisted_p2p.sim.deliverychecks import validity
+from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
 from twisted_p2p.sim.nodeshell import SimProcess
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World

@@ -29,7 +29,7 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Claim, Frame, Record
-from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
+from twisted_p2p.sim.fakesignatures import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 NETWORK = "test"

@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.digest import bucket_of
-from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
+from twisted_p2p.core.directory.hashtree import bucket_of
+from twisted_p2p.core.restartstate import HOUSEKEEPING_INTERVAL
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 

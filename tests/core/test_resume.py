@@ -14,7 +14,7 @@ from twisted_p2p.core.broadcast.baseline import BaselinePhase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import SavedState
 from twisted_p2p.errors import LogError
-from twisted_p2p.sim.signing import CheapSigner
+from twisted_p2p.sim.fakesignatures import CheapSigner
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 ALICE, BOB, CAROL = Puppet(0x10), Puppet(0x20), Puppet(0x30)

@@ -8,7 +8,7 @@ from tests.core.broadcast.test_validation import ValidationCase
 from tests.core.puppet import Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.sim.validation import INVALID_TEXT
+from twisted_p2p.sim.validatorhelpers import INVALID_TEXT
 
 
 class RoutineTurnTests(ValidationCase):

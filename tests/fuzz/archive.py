@@ -25,7 +25,7 @@ from twisted_p2p.nodes.archive.pages import (
     read_inventory,
     unpack,
 )
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.pull.failures import BadReply
 
 PEER = f'"{ANN}"'

@@ -15,11 +15,11 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.mutation import mutated
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.dictionary.dictionarycomponents import LoadedDictionary
 from twisted_p2p.nodes.dictionary.exchange import check_progress
-from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
-from twisted_p2p.nodes.dictionary.pages import unpack
+from twisted_p2p.nodes.dictionary.pagecodec import unpack
 from twisted_p2p.nodes.dictionary.replica import row_of
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.testing import MemoryNetwork
 

@@ -18,7 +18,7 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Record
 from twisted_p2p.errors import LogError
-from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
+from twisted_p2p.sim.fakesignatures import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 COLUMNS = {

@@ -30,12 +30,12 @@ from twisted_p2p.core.actions import (
     RequestReceived,
     WriteLines,
 )
-from twisted_p2p.core.broadcast.polls import POLL_NUMBER_OFFSET
+from twisted_p2p.core.broadcast.scattergather import POLL_NUMBER_OFFSET
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.direct.requestserver import MAX_OPEN_PER_PEER
-from twisted_p2p.core.links.link import LinkPurpose
+from twisted_p2p.core.links.linkstate import LinkPurpose
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
+from twisted_p2p.sim.fakesignatures import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 SMALL = attrs.evolve(

@@ -27,7 +27,7 @@ from twisted_p2p import LAN, TEST, Changed, Config, Kind, Node
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.addressparsing import read_contact
 from twisted_p2p.net.resolver import addresses_of
-from twisted_p2p.sim.checks import violations
+from twisted_p2p.sim.invariants import violations
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World

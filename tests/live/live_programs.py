@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from twisted_p2p import TEST, Network, NotRunning
-from twisted_p2p.cli.client import PeerUnavailable, find_peer
-from twisted_p2p.web.localpeers import make_entry, running_folder
+from twisted_p2p.cli.controlsocketclient import PeerUnavailable, find_peer
+from twisted_p2p.web.runningpeers import make_entry, running_folder
 
 
 @pytest.fixture

@@ -25,7 +25,7 @@ from twisted_p2p.net.landiscovery import (
 from twisted_p2p.net.ownaddress import DISCOVERY_GROUP
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.settings import Settings
-from twisted_p2p.store.localpeers import LocalPeerRegistry
+from twisted_p2p.store.localdiscovery import LocalPeerRegistry
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 

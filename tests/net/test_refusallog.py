@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
-from twisted_p2p.net.boundedlog import MAX_LINES, MAX_RECENT_LINES, PERIOD
+from twisted_p2p.net.logratelimit import MAX_LINES, MAX_RECENT_LINES, PERIOD
 from twisted_p2p.net.refusallog import REPEAT_INTERVAL, RefusalLog
 
 

@@ -11,8 +11,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.net.memory import Net, Transport
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Banned
-from twisted_p2p.net.boundedlog import MAX_LINES, PERIOD
 from twisted_p2p.net.link import LinkFactory
+from twisted_p2p.net.logratelimit import MAX_LINES, PERIOD
 from twisted_p2p.net.wrongprotocol import REPEAT_INTERVAL, detect_protocol
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -10,8 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.archive.test_database import US, bundle
 from tests.released import RELEASES, unpack
+from twisted_p2p.nodes.archive.bundlerows import messages_in
 from twisted_p2p.nodes.archive.database import open_sqlite
-from twisted_p2p.nodes.archive.rows import messages_in
 
 
 class ArchiveTests(SynchronousTestCase):

@@ -13,7 +13,7 @@ from tests.logs import logged
 from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, Receipt
 from twisted_p2p.errors import LogError, MessageTooBig, NotRunning
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.messagecodec import Message, Prepared
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 

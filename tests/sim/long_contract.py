@@ -17,7 +17,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Action, Actions, Deliver
 from twisted_p2p.core.broadcast.catchup import WantedStream
 from twisted_p2p.core.overlay.failuredetector import Suspicion
-from twisted_p2p.sim import checks, corechecks, deliverychecks
+from twisted_p2p.sim import corechecks, deliverychecks, invariants
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.peer import SimPeer
@@ -86,15 +86,15 @@ class ViolationDetectionTests(SynchronousTestCase):
         self.victim, self.speaker, self.other = self.members[2], self.members[4], self.members[5]
         broadcast_from(self.members)
         self.world.run(2)
-        self.assertEqual(checks.violations(self.world), [])
+        self.assertEqual(invariants.violations(self.world), [])
 
-    def assert_reports(self, check: checks.Check, *words: str) -> None:
+    def assert_reports(self, check: invariants.Check, *words: str) -> None:
         """Assert that `check` reports a violation containing each of `words`."""
         found = check(self.world, self.world.running)
         for word in words:
             self.assertTrue([text for text in found if word in text], (word, found))
 
-    def assert_pass(self, *unbroken: checks.Check) -> None:
+    def assert_pass(self, *unbroken: invariants.Check) -> None:
         """Assert that the given checks pass."""
         for check in unbroken:
             self.assertEqual(check(self.world, self.world.running), [])
@@ -283,7 +283,7 @@ class ViolationDetectionTests(SynchronousTestCase):
         self.drop_second(self.victim)
         self.talk()
         self.victim.core.catchup.wants[self.speaker.core.eager_push.own] = WantedStream(0.0)
-        found = checks.violations(self.world)
+        found = invariants.violations(self.world)
         self.assertEqual({text.split(":")[0] for text in found}, {"silent loss", "validity", "agreement", "left over"})
 
 

@@ -10,10 +10,10 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from tests.sim.test_fuzz import command
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.waves import MAX_WAVES
+from twisted_p2p.core.broadcast.echoalgorithm import MAX_WAVES
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.direct.requestserver import MAX_OPEN_PER_PEER
-from twisted_p2p.sim import checks, faults, fuzz
+from twisted_p2p.sim import faults, fuzz, invariants
 from twisted_p2p.sim.attacks import ATTACKS, PLACEMENTS, AttackCost, AttackRun, cost, run_attack
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep
 from twisted_p2p.sim.hostile import BOMBS, KINDS, make_hostile
@@ -239,7 +239,7 @@ class InvalidBundleTests(AttackCase):
         self.assertEqual({bundle.seq for peer in honest for bundle in peer.received}, {1, 2, 3})
         self.assertTrue(all(peer.log.floor(other.stream) == 3 for peer in honest for other in honest))
         broadcast_from(honest)
-        self.assertEqual(checks.settles(world, 30, checks=checks.UNDER_ATTACK), [])
+        self.assertEqual(invariants.settles(world, 30, checks=invariants.UNDER_ATTACK), [])
 
     def test_conflicting_bundles_are_reported_as_fork_and_harm_no_other_stream(self) -> None:
         self.attack("forker")

@@ -7,7 +7,7 @@ import attrs
 from tests.scale import sized
 from tests.sim.test_receipts import FaultCase, ReceiptCase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.paper.network import PAPER
+from twisted_p2p.sim.paper.networkmodel import PAPER
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World
 

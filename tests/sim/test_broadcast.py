@@ -14,8 +14,8 @@ from tests.scale import sized
 from twisted_p2p.core.actions import Deliver, Reason, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.shell import ApplicationEvent
-from twisted_p2p.sim.checks import settles, violations
 from twisted_p2p.sim.corechecks import eager_neighbours
+from twisted_p2p.sim.invariants import settles, violations
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World

@@ -6,9 +6,9 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.deliverychecks import integrity
 from twisted_p2p.sim.hostile import make_hostile
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 

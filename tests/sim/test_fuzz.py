@@ -9,7 +9,7 @@ from functools import cache
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.broadcast.push import EagerPush
+from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.__main__ import main

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import RELEASES
 from tests.released.peers import add_released
 from tests.scale import sized
-from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.streamindex import delivered

@@ -13,7 +13,7 @@ from tests.released import BEFORE_1
 from tests.released.peers import add_released
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Kind
-from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS
+from twisted_p2p.core.overlay.holepunchedlinks import DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS
 from twisted_p2p.core.overlay.relayserver import PUNCH_TIMEOUT
 from twisted_p2p.core.overlay.scheduledpunch import SLOT_SECONDS
 from twisted_p2p.core.wire import Frame, Punch

@@ -10,7 +10,7 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.__main__ import main
-from twisted_p2p.sim.paper import overlay, report
+from twisted_p2p.sim.paper import experimentrunner, hyparviewexperiments
 from twisted_p2p.sim.paper.plots import draw
 from twisted_p2p.sim.paper.tables import Cell, ResultTable
 
@@ -34,11 +34,18 @@ GOOD = [
         "hyparview_reliability",
         "",
         "",
-        ("failed %", *overlay.RIVALS, *(f"ours: {what}" for what in OURS)),
-        tuple((percent, *paper, 90.0, 99.8, 100.0, 100.0) for percent, paper in overlay.PAPER_RELIABILITY.items()),
+        ("failed %", *hyparviewexperiments.RIVALS, *(f"ours: {what}" for what in OURS)),
+        tuple(
+            (percent, *paper, 90.0, 99.8, 100.0, 100.0)
+            for percent, paper in hyparviewexperiments.PAPER_RELIABILITY.items()
+        ),
     ),
     ResultTable(
-        "hyparview_healing", "", "", ("failed %", "paper", "ours"), tuple((p, 1, 1) for p in overlay.PAPER_RELIABILITY)
+        "hyparview_healing",
+        "",
+        "",
+        ("failed %", "paper", "ours"),
+        tuple((p, 1, 1) for p in hyparviewexperiments.PAPER_RELIABILITY),
     ),
     ResultTable(
         "plumtree_counts",
@@ -72,10 +79,10 @@ class VerdictTests(SynchronousTestCase):
                 rows[row][column] = cell
                 table = attrs.evolve(table, rows=rows)
             tables.append(table)
-        return report.verdicts(tables)
+        return experimentrunner.verdicts(tables)
 
     def test_results_that_meet_targets_pass(self) -> None:
-        self.assertEqual(report.verdicts(GOOD), [])
+        self.assertEqual(experimentrunner.verdicts(GOOD), [])
 
     def test_each_missed_target_is_reported_alone(self) -> None:
         for name, row, column, cell, words in (
@@ -108,10 +115,12 @@ class OutputTests(SynchronousTestCase):
         self.assertEqual(table.text(), text)
 
     def test_only_option_selects_the_parts(self) -> None:
-        with mock.patch.object(report, "run", return_value=GOOD[:1]) as run, mock.patch("builtins.print"):
+        with mock.patch.object(experimentrunner, "run", return_value=GOOD[:1]) as run, mock.patch("builtins.print"):
             main(["paper", "--only", "tree", "--only", "detection"])
             main(["paper"])
-        self.assertEqual([call.args[-1] for call in run.call_args_list], [["tree", "detection"], report.PARTS])
+        self.assertEqual(
+            [call.args[-1] for call in run.call_args_list], [["tree", "detection"], experimentrunner.PARTS]
+        )
 
     @needs_matplotlib
     def test_same_table_gives_identical_plot_file(self) -> None:
@@ -122,6 +131,6 @@ class OutputTests(SynchronousTestCase):
     def test_too_few_peers_and_unwritable_file_are_reported(self) -> None:
         with mock.patch("sys.stderr"):
             self.assertRaises(SystemExit, main, ["paper", "--peers", "10"])
-        with mock.patch.object(report, "run", return_value=GOOD), mock.patch("builtins.print") as printed:
+        with mock.patch.object(experimentrunner, "run", return_value=GOOD), mock.patch("builtins.print") as printed:
             self.assertEqual(main(["paper", "--json", "/nowhere/at/all"]), 1)
         self.assertIn("/nowhere/at/all", str(printed.call_args_list[-1].args[0]))

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import IS_WINDOWS, write_secret
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import DataDir
-from twisted_p2p.store.permissions import permission_advice
+from twisted_p2p.store.keyfilepermissions import permission_advice
 from twisted_p2p.system import disk
 
 

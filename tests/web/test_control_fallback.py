@@ -13,8 +13,8 @@ from tests.systems import posix_only
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.controlsocket import ControlSocket
-from twisted_p2p.web.localpeers import SOCKET, is_peer_running, read_port_file
 from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.runningpeers import SOCKET, is_peer_running, read_port_file
 
 
 class NoSocketsReactor(MemoryReactorClock):

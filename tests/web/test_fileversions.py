@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.files.progress import parse_file_descriptor
+from twisted_p2p.nodes.files.resulttypes import parse_file_descriptor
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.web.fileversions import AnnouncementIndex
 

@@ -14,7 +14,7 @@ from twisted.web.test.requesthelper import DummyRequest
 from tests.systems import posix_only
 from tests.web.client import HttpResponse
 from twisted_p2p.web.accesscontrol import GuardedResource, HttpGuard
-from twisted_p2p.web.page import WebPage
+from twisted_p2p.web.pageserver import WebPage
 
 
 class UserPagesTests(SynchronousTestCase):

@@ -86,7 +86,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.wine", description=__doc__)
     parser.add_argument("--jobs", type=int, default=2, help="number of parallel processes [%(default)s]")
     parser.add_argument("--verbose", action="store_true", help="show trial's full output, not only the failures")
-    parser.add_argument("modules", nargs="*", help="module names as for trial, such as tests.store.test_partfiles")
+    parser.add_argument(
+        "modules", nargs="*", help="module names as for trial, such as tests.store.test_partialdownloads"
+    )
     options = parser.parse_args()
     with ThreadPoolExecutor(options.jobs) as pool:
         results = []

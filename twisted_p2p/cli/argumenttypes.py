@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from twisted_p2p.store.textinput import decode_argument
+from twisted_p2p.store.textdecoding import decode_argument
 
 
 class StoreOnce(argparse.Action):

@@ -17,7 +17,7 @@ from twisted_p2p.run.redaction import redact
 from twisted_p2p.store.bans import BansFile, format_ban
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.dirlock import lock_holder_pid
-from twisted_p2p.store.paths import BadPath, find_data_dir
+from twisted_p2p.store.pathvalidation import BadPath, find_data_dir
 
 _DESCRIPTION = "List or lift the bans in a peer's data directory. Equivalent to p2p bans --data-dir DIR."
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from typing import Any, NoReturn
 
-from twisted_p2p.cli import dictionaries, files, identity, sending, stdout, subcommands
+from twisted_p2p.cli import admincommands, dictionaries, files, idcommand, safeoutput, sending
 from twisted_p2p.cli.argumenttypes import (
     NoRecipient,
     StoreOnce,
@@ -27,7 +27,7 @@ from twisted_p2p.cli.argumenttypes import (
     parse_text,
     require_value,
 )
-from twisted_p2p.cli.client import PeerUnavailable, RequestRejected, find_peer
+from twisted_p2p.cli.controlsocketclient import PeerUnavailable, RequestRejected, find_peer
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
@@ -198,8 +198,8 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         )
         return command
 
-    add("status", subcommands.status, "show the peer's status; exit 0 if it is ready")
-    peers = add("peers", subcommands.peers, "list the peers in the network")
+    add("status", admincommands.status, "show the peer's status; exit 0 if it is ready")
+    peers = add("peers", admincommands.peers, "list the peers in the network")
     peers.add_argument(
         "word",
         nargs="?",
@@ -239,7 +239,7 @@ def make_parser(with_run: bool = False) -> _CommandParser:
             metavar="S",
             help="seconds to wait for other peers [default: %(default)g]",
         )
-    follow = add("follow", subcommands.follow, "print messages and membership changes as they arrive")
+    follow = add("follow", admincommands.follow, "print messages and membership changes as they arrive")
     follow.add_argument(
         "--topic", action="append", type=parse_text, help="print only messages on this topic; may be repeated"
     )
@@ -320,13 +320,13 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         "text", nargs="?", type=parse_text, metavar="TEXT", help="the value [default: all of standard input]"
     )
     put.add_argument("--value", type=parse_text, metavar="JSON", help="set a JSON value, such as 3, instead of text")
-    own_id = add("id", identity.print_id, "print the peer's id; with --data-dir, the peer need not be running")
+    own_id = add("id", idcommand.print_id, "print the peer's id; with --data-dir, the peer need not be running")
     own_id.add_argument("--create", action="store_true", help="create the data directory and its key if necessary")
-    bans = add("bans", subcommands.bans, "list or lift bans")
+    bans = add("bans", admincommands.bans, "list or lift bans")
     lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="lift the ban on this peer or address")
     lift.completer = lambda **_: []  # type: ignore[attr-defined]  # disables file name completion
-    add("reload", subcommands.reload, "reload the network keys and the allow and deny lists")
-    invite = add("invite", subcommands.invite, "print an invitation to join the network, as text and a QR code")
+    add("reload", admincommands.reload, "reload the network keys and the allow and deny lists")
+    invite = add("invite", admincommands.invite, "print an invitation to join the network, as text and a QR code")
     invite.add_argument(
         "--days",
         type=int,
@@ -334,8 +334,8 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         metavar="N",
         help="days until the invitation expires; 0 for never [default: %(default)d]",
     )
-    add("leave", subcommands.leave, "leave the network and stop the peer")
-    doctor = add("doctor", subcommands.doctor, "diagnose problems and suggest fixes")
+    add("leave", admincommands.leave, "leave the network and stop the peer")
+    doctor = add("doctor", admincommands.doctor, "diagnose problems and suggest fixes")
     doctor.add_argument(
         "--join",
         type=require_value,
@@ -375,19 +375,19 @@ def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit code."""
     try:
-        stdout.open_missing_streams()
+        safeoutput.open_missing_streams()
         try:
             return _dispatch(list(sys.argv[1:] if argv is None else argv))
         finally:
             # The text of --help may still be in the buffer.
-            stdout.write(sys.stdout)
-    except (stdout.OutputClosed, BrokenPipeError):
+            safeoutput.write(sys.stdout)
+    except (safeoutput.OutputClosed, BrokenPipeError):
         # The reader of the output has exited, as `head` does after a few lines.
-        stdout.redirect_to_devnull(sys.stdout)
+        safeoutput.redirect_to_devnull(sys.stdout)
         return EXIT_SUCCESS
     except KeyboardInterrupt:
         return EXIT_INTERRUPTED
-    except stdout.OutputError as error:
+    except safeoutput.OutputError as error:
         Screen.of(sys.stdout, sys.stderr, None, os.environ).print_error(str(error))
         return EXIT_FAILURE
 
@@ -417,12 +417,12 @@ def _dispatch(words: list[str]) -> int:
     screen = Screen.of(sys.stdout, sys.stderr, sys.stdin, os.environ)
     screen.arguments = _without_payload(words, options)
     if options.version:
-        return subcommands.version(screen)
+        return admincommands.version(screen)
     if options.command is None:
         parser.error(_COMMAND_REQUIRED)
     try:
         if options.command == "doctor" and options.join is not None:
-            return subcommands.try_join(screen, options)
+            return admincommands.try_join(screen, options)
         return int(options.task(find_peer(options.data_dir, options.port), screen, options))
     except PeerUnavailable as error:
         screen.print_error(str(error))

@@ -7,8 +7,8 @@ from argparse import Namespace
 from typing import Any, NoReturn
 from urllib.parse import quote
 
-from twisted_p2p.cli import sending, stdout
-from twisted_p2p.cli.client import RECONNECT_DELAY, ControlClient, PeerUnavailable, RequestRejected
+from twisted_p2p.cli import safeoutput, sending
+from twisted_p2p.cli.controlsocketclient import RECONNECT_DELAY, ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.eventlines import text_of
 from twisted_p2p.nodes.usertext import is_same_name, sanitise_text, shortened
@@ -124,7 +124,7 @@ def watch(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn:
         if not is_reported:
             screen.print_error("The peer has stopped. Waiting for it to restart.")
         is_resumed = is_reported = True
-        stdout.wait(RECONNECT_DELAY, screen.out)
+        safeoutput.wait(RECONNECT_DELAY, screen.out)
 
 
 def _print_change(event: dict[str, Any], screen: Screen, options: Namespace) -> None:

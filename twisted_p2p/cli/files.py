@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from twisted_p2p.cli import folders, formatting
-from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.controlsocketclient import ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import count, is_same_name, names_text, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
@@ -201,7 +201,7 @@ def _unknown_file_message(word: str) -> str:
 
 def _fetch_all(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Fetch the newest version of each file name on a topic, unless the folder already has that version."""
-    from twisted_p2p.cli.topicfetch import file_id, is_own_later_edit, target_path  # lazy, for start-up time
+    from twisted_p2p.cli.topicfilecomparison import file_id, is_own_later_edit, target_path  # lazy, for start-up time
 
     if options.path is not None:
         raise CommandLineError("with --topic, give only the destination folder")

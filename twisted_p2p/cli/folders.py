@@ -9,7 +9,7 @@ from argparse import Namespace
 from typing import Any
 from urllib.parse import quote
 
-from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.controlsocketclient import ControlClient, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import count, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS

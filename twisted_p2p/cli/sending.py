@@ -9,12 +9,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NoReturn
 
 from twisted_p2p.cli import formatting
-from twisted_p2p.cli.client import ControlClient, PeerStalled, PeerStopped, RequestTooLarge
+from twisted_p2p.cli.controlsocketclient import ControlClient, PeerStalled, PeerStopped, RequestTooLarge
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes import usertext
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
-from twisted_p2p.store.textinput import InputLine, InputLineDecoder, decode_text, describe_faults
-from twisted_p2p.web.localpeers import BODY_MAX
+from twisted_p2p.store.textdecoding import InputLine, InputLineDecoder, decode_text, describe_faults
+from twisted_p2p.web.runningpeers import BODY_MAX
 
 _MAX_BATCH_LINES = 500
 """The maximum number of lines in one request to the peer."""

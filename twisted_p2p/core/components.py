@@ -13,24 +13,24 @@ from typing import Protocol
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.antientropy import GossipAntiEntropy
 from twisted_p2p.core.broadcast.baseline import Baseline
+from twisted_p2p.core.broadcast.brokenpromises import Promises
+from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.graftserver import GraftServer
 from twisted_p2p.core.broadcast.newstreamlimits import NewStreamLimit
 from twisted_p2p.core.broadcast.originbans import OriginBans
-from twisted_p2p.core.broadcast.polls import Polls
-from twisted_p2p.core.broadcast.positions import StreamPositions
-from twisted_p2p.core.broadcast.promises import Promises
-from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.broadcast.receipts import Receipts
 from twisted_p2p.core.broadcast.refusedbundles import RefusedBundles
+from twisted_p2p.core.broadcast.scattergather import Polls
+from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.broadcast.tree import BroadcastTree
 from twisted_p2p.core.broadcast.validation import BundleFilter, ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.piecelinksetup import TransferLinks
-from twisted_p2p.core.direct.relayed import RelayedMessaging
+from twisted_p2p.core.direct.relayedmessages import RelayedMessaging
 from twisted_p2p.core.direct.relaythrottle import RelayedMessageThrottle, RelayRateLimit
 from twisted_p2p.core.direct.requestclient import RequestClient
 from twisted_p2p.core.direct.requestserver import RequestServer
@@ -43,22 +43,22 @@ from twisted_p2p.core.leaving import GracefulLeave
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.inboundlimits import InboundLimiter
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.networkcheck import Screening
 from twisted_p2p.core.links.penalties import PenaltyTracker
-from twisted_p2p.core.links.screening import Screening
+from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.dialback import ReachabilityMonitor
-from twisted_p2p.core.overlay.directlinks import DirectLinks
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.failuredetector import FailureDetector
-from twisted_p2p.core.overlay.flood import MembershipFlood
 from twisted_p2p.core.overlay.holepunch import HolePuncher
+from twisted_p2p.core.overlay.holepunchedlinks import DirectLinks
 from twisted_p2p.core.overlay.join import JoinProcedure
-from twisted_p2p.core.overlay.merge import NetworkMerge
-from twisted_p2p.core.overlay.overlay import Overlay
+from twisted_p2p.core.overlay.membershipflood import MembershipFlood
+from twisted_p2p.core.overlay.networkmerge import NetworkMerge
 from twisted_p2p.core.overlay.relayserver import RelayServer
 from twisted_p2p.core.overlay.scheduledpunch import PunchScheduler
 from twisted_p2p.core.overlay.shuffle import Shuffler
-from twisted_p2p.core.restart import RestartState
+from twisted_p2p.core.restartstate import RestartState
 from twisted_p2p.core.turn import TurnContext
 
 

@@ -9,8 +9,8 @@ from typing import Any
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.components import CoreComponents
-from twisted_p2p.core.files.frames import Pieces
-from twisted_p2p.core.links.link import Link, LinkPurpose
+from twisted_p2p.core.files.piecelinkframe import Pieces
+from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 
 
 class FrameDispatcher:

@@ -7,15 +7,15 @@ from collections.abc import Container, Mapping, Sequence
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.broadcast.events import BundleEvents, CarriedRequest
-from twisted_p2p.core.broadcast.linkflow import LinkFlow
+from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.components import CoreComponents
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.joinstate import JoinState
 from twisted_p2p.core.links.events import ConnectionEvents
-from twisted_p2p.core.links.link import PIECE_PURPOSES, DialAttempt, Link, LinkPurpose
-from twisted_p2p.core.links.links import LOCAL_FAILURE_REASONS, PEER_ALIVE_REASONS
+from twisted_p2p.core.links.linkmanager import LOCAL_FAILURE_REASONS, PEER_ALIVE_REASONS
+from twisted_p2p.core.links.linkstate import PIECE_PURPOSES, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_p2p.core.components import CoreComponents
-from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
+from twisted_p2p.core.restartstate import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.timers import Timer
 
 _EXPIRE_PAUSE = 0.05

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from twisted_p2p.core.actions import Changed, Kind, ReplaceCore
 from twisted_p2p.core.components import CoreComponents
-from twisted_p2p.core.links.link import Address
+from twisted_p2p.core.links.linkstate import Address
 
 
 class JoinState:

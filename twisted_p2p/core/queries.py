@@ -8,7 +8,7 @@ from typing import Protocol
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.directory.entry import FAILED, PeerEntry
 from twisted_p2p.core.interfaces import ISigner, IVerifier, Stream
-from twisted_p2p.core.links.link import Address
+from twisted_p2p.core.links.linkstate import Address
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Record
 

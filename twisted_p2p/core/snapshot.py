@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.directory.entry import LEFT
 from twisted_p2p.core.links.access import AccessRules
-from twisted_p2p.core.links.link import LinkPurpose
+from twisted_p2p.core.links.linkstate import LinkPurpose
 from twisted_p2p.core.peer import PeerCore
 
 BEHIND_MAX = 10**9

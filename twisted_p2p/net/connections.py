@@ -25,7 +25,7 @@ from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.dialerrors import DialErrorHistory
 from twisted_p2p.net.link import LinkFactory, LinkProtocol
 from twisted_p2p.net.piecelinks import PieceLinks
-from twisted_p2p.net.relay import CircuitRateLimiter, Tunnel, splice
+from twisted_p2p.net.relaycircuits import CircuitRateLimiter, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
 from twisted_p2p.net.tls import TLSCredentials, TLSFactory
 from twisted_p2p.net.turnrunner import TurnRunner

@@ -8,7 +8,7 @@ from twisted.application.service import Service
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.net.boundedlog import RateLimitedLog
+from twisted_p2p.net.logratelimit import RateLimitedLog
 
 NodeInfo = dict[str, str | int]
 """{"ip_addr": ..., "port": ..., "peer": ...}"""

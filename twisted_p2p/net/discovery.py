@@ -13,7 +13,7 @@ from twisted_p2p.core.links.access import derive_key
 from twisted_p2p.net.landiscovery import LanDiscovery, discovery_mac
 from twisted_p2p.net.lanidentity import Lan, attached_lans
 from twisted_p2p.net.ownaddress import own_addresses
-from twisted_p2p.store.localpeers import LocalPeerRegistry
+from twisted_p2p.store.localdiscovery import LocalPeerRegistry
 
 Address = tuple[str, int]
 _log = Logger()

@@ -13,11 +13,11 @@ from twisted.logger import Logger
 from twisted_p2p.core.addressgroups import is_this_machine, parse_ip_address
 from twisted_p2p.errors import CannotListen
 from twisted_p2p.net.discovery import Address, PeerDiscovery
-from twisted_p2p.net.listening import listen
 from twisted_p2p.net.ownaddress import OFFLINE_ADDRESS, AddressMonitor
+from twisted_p2p.net.portbinding import listen
 from twisted_p2p.net.trustedlans import TrustedLans
 from twisted_p2p.settings import ALL_INTERFACES, Settings
-from twisted_p2p.store.networkstate import NetworkStateFile
+from twisted_p2p.store.networkstatefile import NetworkStateFile
 
 MAX_LAN_ADDRESSES = 3
 """How many of the machine's addresses an invitation has. A newcomer may wait a dial timeout for each."""

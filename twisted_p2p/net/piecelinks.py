@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import HandOver
-from twisted_p2p.core.files.frames import Pieces
+from twisted_p2p.core.files.piecelinkframe import Pieces
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.core.wire import encode

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_p2p.core.actions import AdmissionRefused
-from twisted_p2p.net.boundedlog import BoundedLog
+from twisted_p2p.net.logratelimit import BoundedLog
 
 REPEAT_INTERVAL = 600.0
 """Seconds until the same peer or address is logged again for the same reason."""

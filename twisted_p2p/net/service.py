@@ -32,12 +32,12 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.invitation import Invitation
-from twisted_p2p.core.links.screening import is_on_lan
+from twisted_p2p.core.links.networkcheck import is_on_lan
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import ban_expiries, neighbour_ids
 from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
-from twisted_p2p.net.admission import NetworkAdmission
+from twisted_p2p.net.accessrules import NetworkAdmission
 from twisted_p2p.net.afterfork import leak_object, register_fork_hook, stays_with_parent
 from twisted_p2p.net.banlist import BanList
 from twisted_p2p.net.clocks import PeerClock
@@ -45,10 +45,10 @@ from twisted_p2p.net.connections import ConnectionManager
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.holepunchports import can_share
 from twisted_p2p.net.listenaddress import ListenAddress
-from twisted_p2p.net.logrecovery import LogRecovery
+from twisted_p2p.net.messagelogrecovery import LogRecovery
 from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.refusallog import RefusalLog
-from twisted_p2p.net.relay import CircuitRateLimiter
+from twisted_p2p.net.relaycircuits import CircuitRateLimiter
 from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.net.tls import TLSCredentials
 from twisted_p2p.net.turnrunner import TurnRunner

@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.addressgroups import parse_ip_address
 from twisted_p2p.net.lanidentity import Lan
-from twisted_p2p.store.networkstate import NetworkStateFile
+from twisted_p2p.store.networkstatefile import NetworkStateFile
 
 CACHE_SECONDS = 5.0
 """How long a listing of the attached LANs is reused. It may block for 0.15 s, and any connection can trigger it."""

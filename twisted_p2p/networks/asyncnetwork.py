@@ -19,14 +19,14 @@ from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer
 from twisted_p2p.networks.replystreams import AsyncReplyStream
 from twisted_p2p.networks.webui import page_server
-from twisted_p2p.nodes.arguments import (
+from twisted_p2p.nodes.argumentchecks import (
     check_callback,
     check_progress,
     read_cursor,
     read_seconds,
     read_topic_filter,
 )
-from twisted_p2p.nodes.files.progress import parse_receipt_id
+from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
 from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -34,12 +34,12 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from twisted_p2p.core.actions import Receipt
-    from twisted_p2p.networks.dictionaries import AsyncDictionary
+    from twisted_p2p.networks.dictionaryfrontends import AsyncDictionary
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
-    from twisted_p2p.nodes.direct import Direct
-    from twisted_p2p.nodes.files.progress import Progress
-    from twisted_p2p.store.paths import AnyPath
+    from twisted_p2p.nodes.directmessaging import Direct
+    from twisted_p2p.nodes.files.resulttypes import Progress
+    from twisted_p2p.store.pathvalidation import AnyPath
 
 
 class AsyncNetwork(NetworkBase):
@@ -299,7 +299,7 @@ class AsyncNetwork(NetworkBase):
     async def dictionary(self, name: str) -> AsyncDictionary:
         """Open a shared dictionary: a replicated key-value store (CRDT). See `Network.dictionary`."""
         # Imported lazily: many programs use no dictionary
-        from twisted_p2p.networks.dictionaries import AsyncDictionary, open_dictionary
+        from twisted_p2p.networks.dictionaryfrontends import AsyncDictionary, open_dictionary
 
         return await outcome(open_dictionary(self.__node_thread(), name, AsyncDictionary))
 

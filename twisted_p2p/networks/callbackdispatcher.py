@@ -10,7 +10,7 @@ import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Fork, Gap
-from twisted_p2p.nodes.callbacks import Callback, CallbackRegistry
+from twisted_p2p.nodes.callbackregistry import Callback, CallbackRegistry
 from twisted_p2p.nodes.messagecodec import Message
 
 MAX_HELD = 10_000

@@ -9,8 +9,8 @@ from typing import Any
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.controlsocket import ControlSocket
-from twisted_p2p.web.localpeers import programs_folder
 from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.runningpeers import programs_folder
 
 
 def open_control_socket(overview: NodeOverview, reactor: Any, end: Callable[[], object]) -> ControlSocket:

@@ -17,15 +17,15 @@ from twisted_p2p.networks.peerlifecycle import ThreadedPeer, running
 from twisted_p2p.networks.replystreams import BlockingReplyStream
 from twisted_p2p.networks.threadcallbacks import ThreadCaller
 from twisted_p2p.networks.webui import page_server
-from twisted_p2p.nodes.arguments import (
+from twisted_p2p.nodes.argumentchecks import (
     check_callback,
     check_progress,
     read_cursor,
     read_seconds,
     read_topic_filter,
 )
-from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.progress import parse_receipt_id
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
 from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from twisted_p2p.core.actions import Receipt
-    from twisted_p2p.networks.dictionaries import Dictionary
+    from twisted_p2p.networks.dictionaryfrontends import Dictionary
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
-    from twisted_p2p.nodes.files.progress import Progress
+    from twisted_p2p.nodes.files.resulttypes import Progress
     from twisted_p2p.nodes.reader import Item
-    from twisted_p2p.store.paths import AnyPath
+    from twisted_p2p.store.pathvalidation import AnyPath
 
 
 class Network(NetworkBase):
@@ -566,7 +566,7 @@ class Network(NetworkBase):
             NotRunning, TypeError, ValueError
         """
         # Imported lazily: many programs use none
-        from twisted_p2p.networks.dictionaries import Dictionary, open_dictionary
+        from twisted_p2p.networks.dictionaryfrontends import Dictionary, open_dictionary
 
         return outcome(open_dictionary(self.__peer.current(), name, Dictionary))
 

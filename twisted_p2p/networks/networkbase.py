@@ -8,7 +8,7 @@ from typing import Any
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer
 from twisted_p2p.nodes.messagecodec import Message
-from twisted_p2p.nodes.subscriptions import EventSubscriptions
+from twisted_p2p.nodes.subscriptionmethods import EventSubscriptions
 from twisted_p2p.nodes.topicfilters import TopicFilter, Topics
 
 

@@ -16,10 +16,10 @@ from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, regist
 from twisted_p2p.networks.exithooks import call_at_exit
 from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
 from twisted_p2p.networks.standardlog import use_standard_log
-from twisted_p2p.nodes.callbacks import CallbackRegistry
+from twisted_p2p.nodes.callbackregistry import CallbackRegistry
+from twisted_p2p.nodes.messagevalidators import Validators
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.topicfilters import TopicFilter
-from twisted_p2p.nodes.validators import Validators
 from twisted_p2p.settings import PeerSettings, Settings
 
 running: dict[ThreadedPeer, None] = {}

@@ -11,7 +11,7 @@ from typing import Any
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogBeginner, globalLogPublisher
 from zope.interface import implementer
 
-from twisted_p2p.net import boundedlog
+from twisted_p2p.net import logratelimit
 from twisted_p2p.net.logqueue import LogQueue, Write
 from twisted_p2p.networks.reactorthread import is_reactor_thread
 
@@ -61,7 +61,7 @@ class _LoggingBridge:
             cause = failure and (failure.type, failure.value, failure.getTracebackObject())
             # Create the record here, so that it has the time, thread and source line of the event.
             caller, text = sys._getframe(_FRAMES), formatEvent(event)
-            while caller.f_globals is vars(boundedlog) and caller.f_back is not None:
+            while caller.f_globals is vars(logratelimit) and caller.f_back is not None:
                 caller = caller.f_back
             code = caller.f_code
             record = self._logger.makeRecord(

@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.networks.replyproducers import produce_in_thread
-from twisted_p2p.nodes.callbacks import Callback
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.callbackregistry import Callback
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 MAX_HANDLER_THREADS = 64

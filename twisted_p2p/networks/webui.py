@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from twisted_p2p.core.addressparsing import read_host, read_port
 from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.store.paths import AnyPath
+from twisted_p2p.store.pathvalidation import AnyPath
 
 
 def page_server(
@@ -20,7 +20,7 @@ def page_server(
     """
     # Imported lazily: these modules are slow to load, and few programs need them.
     from twisted_p2p.web.accesscontrol import read_origins
-    from twisted_p2p.web.page import serve_page
+    from twisted_p2p.web.pageserver import serve_page
     from twisted_p2p.web.userpages import read_folder
 
     interface, number = read_host(host), read_port(port, least=0)

@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.errors import LogDamaged, NotRunning
-from twisted_p2p.nodes.callbacks import Callback
+from twisted_p2p.nodes.callbackregistry import Callback
 from twisted_p2p.nodes.reader import MessageReader
 
 

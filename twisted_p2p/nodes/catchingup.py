@@ -11,17 +11,17 @@ from twisted_p2p.core.queries import is_catching_up, is_stream_blocked, position
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.nodes.direct import Direct, DirectMessaging
-from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
+from twisted_p2p.nodes.completionwait import Completion
+from twisted_p2p.nodes.directmessaging import Direct, DirectMessaging
 from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
+from twisted_p2p.nodes.positionsrequest import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
+from twisted_p2p.nodes.pull.allmemberspull import Round
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.puller import Puller
-from twisted_p2p.nodes.pull.round import Round
-from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.pull.sourceclient import Source
 from twisted_p2p.nodes.reader import LogWaiters
-from twisted_p2p.nodes.summaryrequests import ask_summary
-from twisted_p2p.nodes.syncwait import Completion
+from twisted_p2p.nodes.roundfirstrequest import ask_summary
 from twisted_p2p.nodes.timedwaits import pause
 
 __all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 
 if TYPE_CHECKING:

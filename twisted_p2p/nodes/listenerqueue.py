@@ -12,10 +12,10 @@ import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
-from twisted_p2p.net.boundedlog import RateLimitedLog
+from twisted_p2p.net.logratelimit import RateLimitedLog
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.direct import Direct
+    from twisted_p2p.nodes.directmessaging import Direct
     from twisted_p2p.nodes.messagecodec import Message
 
 QUEUED_MAX = 100_000

@@ -14,7 +14,7 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import CURSOR_BITS, ENTRY_END, Bundle
 from twisted_p2p.core.wire import MESSAGES_MAX, Group
 from twisted_p2p.errors import MessageTooBig, NotJSON
-from twisted_p2p.net.boundedlog import RateLimitedLog
+from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.jsonvalues import to_plain_json
 
 DICTIONARY_TOPIC_PREFIX = "p2p.dictionary."

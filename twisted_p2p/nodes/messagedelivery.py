@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Bundle, Fork
-from twisted_p2p.net.boundedlog import RateLimitedLog
-from twisted_p2p.nodes.callbacks import CallbackRegistry, call
+from twisted_p2p.net.logratelimit import RateLimitedLog
+from twisted_p2p.nodes.callbackregistry import CallbackRegistry, call
 from twisted_p2p.nodes.messagecodec import Message, decode, visible
 from twisted_p2p.nodes.topicfilters import matches_topic
 

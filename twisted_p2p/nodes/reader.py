@@ -16,7 +16,7 @@ from twisted_p2p.core.interfaces import IMessageLog, LogEntry
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogDamaged, LogError
-from twisted_p2p.net.boundedlog import RateLimitedLog
+from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.messagecodec import Message, decode, visible
 from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 from twisted_p2p.nodes.waiters import Waiters

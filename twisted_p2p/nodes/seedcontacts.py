@@ -12,7 +12,7 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.retrylog import RetryLog
-from twisted_p2p.nodes.bootstrap import DEFAULT_ADDRESS, NetworkBootstrap
+from twisted_p2p.nodes.localdiscovery import DEFAULT_ADDRESS, NetworkBootstrap
 from twisted_p2p.nodes.usertext import explain_join_failure
 
 Address = tuple[str, int]

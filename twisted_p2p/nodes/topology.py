@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.broadcast.waves import short_id
+from twisted_p2p.core.broadcast.echoalgorithm import short_id
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.snapshot import state_of
 

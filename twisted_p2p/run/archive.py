@@ -18,13 +18,13 @@ from twisted_p2p.nodes.archive.databasethread import DatabaseWorker
 from twisted_p2p.nodes.archive.pages import ARCHIVE, ROLES, TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.usertext import count, sanitise_text
-from twisted_p2p.run.connectionstrings import is_connection_string
+from twisted_p2p.run.dbconnectionstrings import is_connection_string
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.peerprocess import Options, PeerProcess
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.run.startupsignals import hold_signals
-from twisted_p2p.store.paths import BadPath
+from twisted_p2p.store.pathvalidation import BadPath
 from twisted_p2p.web.monitor.warnings import Finding
 
 DEFAULT_DATABASE_FILE = "archive.sqlite"

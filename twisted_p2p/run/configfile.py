@@ -16,8 +16,8 @@ from twisted_p2p.core.invitation import is_invitation
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.optionhints import KnownOptions
 from twisted_p2p.run.redaction import has_secret, is_credential
-from twisted_p2p.store.permissions import permission_advice
-from twisted_p2p.store.textinput import decode_text
+from twisted_p2p.store.keyfilepermissions import permission_advice
+from twisted_p2p.store.textdecoding import decode_text
 
 if sys.version_info >= (3, 11):
     import tomllib

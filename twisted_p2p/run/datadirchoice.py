@@ -11,7 +11,7 @@ from twisted.python.usage import UsageError
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.dirlock import lock_holder_pid
-from twisted_p2p.store.paths import BadPath, find_data_dir
+from twisted_p2p.store.pathvalidation import BadPath, find_data_dir
 
 DATA_DIR_VARIABLE = "P2P_DATA_DIR"
 

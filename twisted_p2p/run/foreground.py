@@ -22,7 +22,7 @@ from twisted.logger import (
 from twisted.python import usage
 from zope.interface import implementer
 
-from twisted_p2p.net.reactors import install_reactor
+from twisted_p2p.net.reactorselection import install_reactor
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.logstream import non_blocking

@@ -11,7 +11,7 @@ import threading
 from twisted_p2p.core.addressparsing import read_address
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.store.textinput import BOM, Utf8Transcoder
+from twisted_p2p.store.textdecoding import BOM, Utf8Transcoder
 from twisted_p2p.system import machine
 
 MAX_PASTE_SIZE = 16_384

@@ -19,9 +19,9 @@ from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
+from twisted_p2p.nodes.packageversion import installed_version
 from twisted_p2p.nodes.usertext import sanitise_text
-from twisted_p2p.nodes.version import installed_version
-from twisted_p2p.run.application import EntryPoint
+from twisted_p2p.run.apploader import EntryPoint
 from twisted_p2p.run.configfile import SETTING_OPTIONS, ConfigFile, read_config_file
 from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
@@ -31,8 +31,8 @@ from twisted_p2p.run.optionhints import KnownOptions, check_arguments
 from twisted_p2p.run.redaction import is_credential, redact
 from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_synchronous
 from twisted_p2p.store.dirlock import lock_holder_pid
-from twisted_p2p.store.paths import find_data_dir, full_path
-from twisted_p2p.store.textinput import decode_argument
+from twisted_p2p.store.pathvalidation import find_data_dir, full_path
+from twisted_p2p.store.textdecoding import decode_argument
 from twisted_p2p.web.accesscontrol import read_origin
 
 GENESIS = ("127.0.0.1", PORT)

@@ -31,7 +31,7 @@ from twisted_p2p.net.clocks import make_monotonic, wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import short_name
 from twisted_p2p.nodes.usertext import explain_join_failure
-from twisted_p2p.run.application import ApplicationError, HostedApplication
+from twisted_p2p.run.apploader import ApplicationError, HostedApplication
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 from twisted_p2p.run.eventsfile import BOOKMARK_FILE
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, LineWriter
@@ -45,11 +45,11 @@ from twisted_p2p.run.stdin import StdinReader
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.web.admin import AdminHandlers
-from twisted_p2p.web.api import make_root
 from twisted_p2p.web.controlsocket import ControlSocket
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.monitor.warnings import HealthMonitor
-from twisted_p2p.web.page import WebPage, read_token
+from twisted_p2p.web.pageserver import WebPage, read_token
+from twisted_p2p.web.routingtable import make_root
 from twisted_p2p.web.userpages import USER_PAGES_PATH, read_folder
 
 __all__ = ["Options", "makeService"]  # used by the twistd plugin

@@ -34,7 +34,7 @@ from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
 from twisted_p2p.sim.faultplan import describe
 from twisted_p2p.sim.faults import FAULTS
-from twisted_p2p.sim.paper import report as papers
+from twisted_p2p.sim.paper import experimentrunner as papers
 from twisted_p2p.sim.paper.plots import NoMatplotlib, draw
 from twisted_p2p.sim.scenariorunner import MAX_VIOLATIONS_SHOWN, play, report
 from twisted_p2p.sim.scenarios import SCENARIOS

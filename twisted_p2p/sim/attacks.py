@@ -16,7 +16,7 @@ import attrs
 from twisted_p2p.core.actions import Deliver, Kind
 from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim import hostile
-from twisted_p2p.sim.checks import UNDER_ATTACK, settles
+from twisted_p2p.sim.invariants import UNDER_ATTACK, settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import InvariantViolated, broadcast_from, build
 from twisted_p2p.sim.scenarios import SCENARIOS

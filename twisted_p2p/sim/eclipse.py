@@ -12,7 +12,7 @@ from collections.abc import Sequence
 import attrs
 
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import Address, SimPeer
 from twisted_p2p.sim.scenariohelpers import JOIN_LIMIT, MAX_SENDERS, InvariantViolated, broadcast_from
 from twisted_p2p.sim.streamindex import delivered

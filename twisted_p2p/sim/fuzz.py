@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.checks import UNDER_FAULTS, settles
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.faults import FAULTS, inject_fault
+from twisted_p2p.sim.invariants import UNDER_FAULTS, settles
 from twisted_p2p.sim.resultchecks import all_members_respond, receipts_complete, requests_completed
 from twisted_p2p.sim.scenariohelpers import broadcast_from
-from twisted_p2p.sim.validation import ValidationPhase, draw_validation_steps
+from twisted_p2p.sim.validatorhelpers import ValidationPhase, draw_validation_steps
 from twisted_p2p.sim.world import World
 
 PEERS = 8

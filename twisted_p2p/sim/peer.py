@@ -51,8 +51,8 @@ from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.connection import SimConnection
 from twisted_p2p.sim.cpubacklog import ReadBacklog
-from twisted_p2p.sim.signing import CountingVerifier
-from twisted_p2p.sim.steadyclock import SteadyClock
+from twisted_p2p.sim.fakesignatures import CountingVerifier
+from twisted_p2p.sim.monotonicclock import SteadyClock
 from twisted_p2p.sim.virtualclock import SimDelayedCall, VirtualClock
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.log.memorylog import MemoryLog

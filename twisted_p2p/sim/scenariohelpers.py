@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 

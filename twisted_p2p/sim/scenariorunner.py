@@ -8,7 +8,7 @@ from hashlib import sha256
 
 import attrs
 
-from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.scenariohelpers import InvariantViolated
 from twisted_p2p.sim.scenarios import SCENARIOS
 from twisted_p2p.sim.world import START_TIME, World

@@ -16,8 +16,8 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, Dial, Hangup, Reason, WriteLines
+from twisted_p2p.sim.fakesignatures import CheapSigner
 from twisted_p2p.sim.peer import Address, SimPeer, TrafficCounters
-from twisted_p2p.sim.signing import CheapSigner
 
 if TYPE_CHECKING:
     from twisted_p2p.sim.connection import SimConnection

@@ -10,7 +10,7 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.store.log.database import is_damage
+from twisted_p2p.store.log.indexdatabase import is_damage
 from twisted_p2p.system import disk
 
 _DAMAGE_MESSAGES = "not a database", "unsupported file format", "has no column named"

@@ -14,7 +14,7 @@ import attrs
 
 from twisted_p2p.core.files.manifest import FILE_MAX, Manifest, piece_size
 from twisted_p2p.errors import FileError
-from twisted_p2p.store.paths import AnyPath, BadPath, full_path
+from twisted_p2p.store.pathvalidation import AnyPath, BadPath, full_path
 from twisted_p2p.system import disk
 
 HASH_STEP_BYTES = 2**20

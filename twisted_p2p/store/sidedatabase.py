@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.dbsalvage import DamagedDatabase, is_damaged, keep_damaged, move_database, open_damaged
-from twisted_p2p.store.log.database import set_synchronous
+from twisted_p2p.store.log.indexdatabase import set_synchronous
 
 T = TypeVar("T")
 

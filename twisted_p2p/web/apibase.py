@@ -22,7 +22,7 @@ from twisted_p2p.errors import (
     PeerAway,
     PeerLost,
 )
-from twisted_p2p.net.boundedlog import RateLimitedLog
+from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.events import escaped
 from twisted_p2p.nodes.peernames import PeerLookupError
 

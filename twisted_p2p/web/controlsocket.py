@@ -14,13 +14,13 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_p2p.net.listening import limit_connections
-from twisted_p2p.store.permissions import is_public
+from twisted_p2p.net.portbinding import limit_connections
+from twisted_p2p.store.keyfilepermissions import is_public
 from twisted_p2p.system import disk
 from twisted_p2p.web.accesscontrol import GuardedResource, HttpGuard
 from twisted_p2p.web.admin import AdminHandlers
-from twisted_p2p.web.api import make_root
-from twisted_p2p.web.localpeers import (
+from twisted_p2p.web.routingtable import make_root
+from twisted_p2p.web.runningpeers import (
     HOST,
     SOCKET,
     folder_of,

@@ -6,9 +6,9 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.nodes.files.progress import FileDescriptor
+from twisted_p2p.nodes.files.resulttypes import FileDescriptor
 from twisted_p2p.nodes.messagecodec import Message
-from twisted_p2p.store.filenames import safe_name
+from twisted_p2p.store.safefilenames import safe_name
 
 
 @attrs.define

@@ -14,8 +14,8 @@ from itertools import accumulate
 import attrs
 from twisted.web.server import Request
 
-from twisted_p2p.nodes.pull.health import EVENTS
-from twisted_p2p.nodes.version import installed_version
+from twisted_p2p.nodes.packageversion import installed_version
+from twisted_p2p.nodes.pull.jobmonitor import EVENTS
 from twisted_p2p.system import machine
 from twisted_p2p.web.monitor.vitals import LAG_BUCKETS
 from twisted_p2p.web.monitor.warnings import WARNING_DELAYS, HealthMonitor

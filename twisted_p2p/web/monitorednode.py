@@ -13,13 +13,13 @@ from twisted_p2p.core.addressparsing import read_host, read_port
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.store.datadir import folder_name
-from twisted_p2p.store.paths import AnyPath
+from twisted_p2p.store.pathvalidation import AnyPath
 from twisted_p2p.web.accesscontrol import read_origins
 from twisted_p2p.web.admin import AdminHandlers
-from twisted_p2p.web.api import make_root
 from twisted_p2p.web.controlsocket import ControlSocket
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.page import HOST, WebPage, read_token
+from twisted_p2p.web.pageserver import HOST, WebPage, read_token
+from twisted_p2p.web.routingtable import make_root
 from twisted_p2p.web.userpages import read_folder
 
 

@@ -19,7 +19,7 @@ from twisted.web.server import Request
 from twisted.web.util import redirectTo
 from zope.interface import implementer
 
-from twisted_p2p.store.paths import AnyPath, full_path
+from twisted_p2p.store.pathvalidation import AnyPath, full_path
 
 with warnings.catch_warnings():
     # This Twisted module uses deprecated Twisted names, so importing it would fail under -W error.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from tests.core.broadcast.test_push import PushCase
+from tests.core.broadcast.test_bundleforwarding import PushCase
 from tests.core.puppet import OWN, seqs_in
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import WriteLines

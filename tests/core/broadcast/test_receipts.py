@@ -6,11 +6,11 @@ import itertools
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.broadcast.test_waves import neighbour
+from tests.core.broadcast.test_echoalgorithm import neighbour
 from tests.core.puppet import Line, Puppet, Stage, message
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Receipt, ReceiptUpdate
-from twisted_p2p.core.broadcast.waves import short_id
+from twisted_p2p.core.broadcast.echoalgorithm import short_id
 from twisted_p2p.core.wire import Echo, Wave
 
 

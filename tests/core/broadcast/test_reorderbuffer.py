@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.broadcast.test_push import PushCase
+from tests.core.broadcast.test_bundleforwarding import PushCase
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer

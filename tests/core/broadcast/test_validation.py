@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import attrs
 
-from tests.core.broadcast.test_push import PushCase
+from tests.core.broadcast.test_bundleforwarding import PushCase
 from tests.core.puppet import NETWORK, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.sim.validation import INVALID_TEXT, is_valid
+from twisted_p2p.sim.validatorhelpers import INVALID_TEXT, is_valid
 
 
 class ValidationCase(PushCase):

@@ -10,7 +10,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Reason
 from twisted_p2p.core.direct.piecelinksetup import MAX_INBOUND_PER_PEER, MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
-from twisted_p2p.core.files.frames import Pieces
+from twisted_p2p.core.files.piecelinkframe import Pieces
 
 
 class TransferLinkTests(SynchronousTestCase):

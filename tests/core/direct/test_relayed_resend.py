@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 
-from tests.core.direct.test_relayed import sealed
+from tests.core.direct.test_relayedmessages import sealed
 from tests.core.direct.test_requestclient import RequestClientCase, rpc_puppet
 from tests.core.natpuppet import NATPuppet
 from tests.core.puppet import NETWORK, OWN, Line

@@ -19,7 +19,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Claim, Record
-from twisted_p2p.sim.signing import CheapSigner, disputed_signature
+from twisted_p2p.sim.fakesignatures import CheapSigner, disputed_signature
 
 DAY_MS = 86_400_000
 NOW_MS = int(BEGINNING * 1000)

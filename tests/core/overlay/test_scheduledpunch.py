@@ -10,7 +10,7 @@ from tests.core.natpuppet import NATPuppet
 from tests.core.overlay.test_holepunch import PunchingCase
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial
-from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET
+from twisted_p2p.core.overlay.holepunchedlinks import DIRECT_LINKS_TARGET
 from twisted_p2p.core.overlay.scheduledpunch import (
     MAX_PARTNERS,
     MEAN_PARTNERS,

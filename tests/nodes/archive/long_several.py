@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from tests.nodes.archive.test_several import Archive, MultipleArchiveCase, boastful, empty, endless
 from twisted_p2p.nodes.archive.pages import TOPIC
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 
 
 def silent(_: Direct) -> Deferred[Any]:

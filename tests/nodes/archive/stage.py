@@ -18,7 +18,7 @@ from twisted_p2p import LAN, Gap, History, Node, P2PError
 from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.testing import MemoryNetwork
 

@@ -11,12 +11,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, AskError, Gap, HistoryProgress, HistoryReader, Node, PeerAway
 from twisted_p2p.nodes.archive import pages
+from twisted_p2p.nodes.archive.bundleranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack, read_block, unpack
-from twisted_p2p.nodes.archive.ranges import BundleRange
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.testing import MemoryNetwork
 

@@ -18,7 +18,7 @@ from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.testing import MemoryNetwork
 
 NOTHING = pack([])

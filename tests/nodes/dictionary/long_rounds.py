@@ -1,6 +1,6 @@
 """Runs the table of misbehaving peers against a dictionary's rounds."""
 
-from tests.nodes.dictionary.test_rounds import KEYS, MisbehaviourCase, dictionary_dialect
+from tests.nodes.dictionary.test_mergerounds import KEYS, MisbehaviourCase, dictionary_dialect
 from tests.nodes.pull.misbehaviours import CASES
 
 

@@ -11,7 +11,7 @@ from tests.nodes.dictionary.cluster import DictionaryCluster
 from twisted_p2p import AskError, DictionaryFull, KeyLocked, NotCaughtUp
 from twisted_p2p.nodes.dictionary import exchange, server
 from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, PARTS, Entry, part_of
-from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
+from twisted_p2p.nodes.dictionary.pagecodec import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.pull.failures import BadReply
 
 TOPIC = "p2p.dictionary.d"

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, bits_to_bytes
 from twisted_p2p.core.files.pieceselector import PieceSelector
-from twisted_p2p.nodes.files.files import MemoryTarget
+from twisted_p2p.nodes.files.filemanager import MemoryTarget
 from twisted_p2p.nodes.files.piecerequests import MAX_LANES, PieceRequester
 from twisted_p2p.nodes.files.serving import HELD
 from twisted_p2p.store.sharedfiles import BytesInMemory

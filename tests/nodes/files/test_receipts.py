@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import CancelledError
 
-from tests.nodes.files.test_files import FileTestCase
+from tests.nodes.files.test_filemanager import FileTestCase
 from twisted_p2p import NotRunning, Receipt, UnknownMessage
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files import receipts
 from twisted_p2p.nodes.files.serving import FILE, WHOLE
 

@@ -17,7 +17,7 @@ from twisted_p2p.core.folders.manifest import HEADER, MAX_DEPTH, FolderEntry, Fo
 from twisted_p2p.errors import FileError
 from twisted_p2p.net.piecelinks import LINE_MAX
 from twisted_p2p.store.folders import scanning
-from twisted_p2p.store.folders.localfiles import hash_path, read_small_file
+from twisted_p2p.store.folders.filehashing import hash_path, read_small_file
 from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.store.folders.scanning import ExcludePatterns, FolderScan
 from twisted_p2p.store.folders.targetstate import TargetState

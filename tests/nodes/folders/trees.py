@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, FolderManifest
-from twisted_p2p.store.folders.changes import FolderResult
-from twisted_p2p.store.folders.localfiles import Steps, manifest_of
+from twisted_p2p.store.folders.applymanifest import FolderUpdate, open_target
+from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.filehashing import Steps, manifest_of
 from twisted_p2p.store.folders.pathrules import PathRules
-from twisted_p2p.store.folders.target import FolderUpdate, open_target
 from twisted_p2p.store.folders.targetstate import TargetState
 
 T = TypeVar("T")

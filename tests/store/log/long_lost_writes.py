@@ -6,7 +6,7 @@ from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, seqs
 from tests.store.log.test_lost_writes import HoleCase
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.errors import LogDamaged
-from twisted_p2p.store.log.database import PAGE_BYTES
+from twisted_p2p.store.log.indexdatabase import PAGE_BYTES
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 

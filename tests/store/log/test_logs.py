@@ -567,7 +567,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
     ) -> None:
         with (
-            patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=300, ENTRY_BYTES=20, TURN_BYTES=20),
+            patch.multiple("twisted_p2p.store.log.unindexedwrites", BATCH_BYTES=300, ENTRY_BYTES=20, TURN_BYTES=20),
             patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 1000),
             patch("twisted_p2p.store.log.compaction.SPARE_SEGMENTS", 1),
         ):
@@ -589,7 +589,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
 
         with (
             patch.object(self, "again", again),
-            patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=600, ENTRY_BYTES=20, TURN_BYTES=20),
+            patch.multiple("twisted_p2p.store.log.unindexedwrites", BATCH_BYTES=600, ENTRY_BYTES=20, TURN_BYTES=20),
             patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 2000),
         ):
             self.assert_matches_model(turns, count, size, share, max_bytes)

@@ -20,8 +20,8 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.errors import LogError
 from twisted_p2p.store.log.cleanshutdown import LOSS_JUMP
-from twisted_p2p.store.log.database import is_damage
 from twisted_p2p.store.log.expiry import MAX_DROP_BYTES_PER_TURN, MAX_DROPS_PER_TURN
+from twisted_p2p.store.log.indexdatabase import is_damage
 from twisted_p2p.store.log.memorylog import EVICTION_DIVISOR
 from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.sqlitelog import SqliteLog

@@ -6,9 +6,9 @@ import sqlite3
 from typing import Any
 
 from tests.logs import logged, texts
+from tests.store.log.test_crashrecovery import ReplayCase
 from tests.store.log.test_logs import NO_BYTE_LIMIT, A, filled
-from tests.store.log.test_replay import ReplayCase
-from twisted_p2p.store.log.checkpoints import Checkpointer
+from twisted_p2p.store.log.backgroundsync import Checkpointer
 from twisted_p2p.system import disk
 
 

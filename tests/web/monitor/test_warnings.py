@@ -17,11 +17,11 @@ from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import LogError
 from twisted_p2p.testing import MemoryNetwork
-from twisted_p2p.web.api import make_root
 from twisted_p2p.web.monitor import warnings
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.monitor.vitals import DiskSpaceMonitor, LoopLag, RateMeter, median_offset, time_of
 from twisted_p2p.web.monitor.warnings import WARNING_DELAYS
+from twisted_p2p.web.routingtable import make_root
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "operate"
 

@@ -17,14 +17,14 @@ from collections.abc import Iterable, Iterator
 
 import attrs
 
+from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.events import BundleEvents
-from twisted_p2p.core.broadcast.positions import StreamPositions
-from twisted_p2p.core.broadcast.push import EagerPush
-from twisted_p2p.core.directory.digest import BUCKETS, bucket_of
+from twisted_p2p.core.broadcast.streampositions import StreamPositions
+from twisted_p2p.core.directory.hashtree import BUCKETS, bucket_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import GiveNodesInNetwork, History, NodesInNetwork, Position

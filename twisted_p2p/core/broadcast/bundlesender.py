@@ -6,7 +6,7 @@ the middle of a stream, without losing anything.
 
 A link's `LinkFlow` has a *cursor* (the next seq to send) for each stream in which the neighbour may not be at our
 position. Without a cursor the two ends are *level*, and the next bundle is sent immediately. Only this module and
-`broadcast.linkflow` change cursors.
+`broadcast.linksendstate` change cursors.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from collections.abc import Callable, Mapping
 import attrs
 
 from twisted_p2p.core.broadcast.events import BundleEvents
-from twisted_p2p.core.broadcast.linkflow import LinkFlow
-from twisted_p2p.core.broadcast.positions import StreamPositions
+from twisted_p2p.core.broadcast.linksendstate import LinkFlow
+from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.interfaces import IMessageLog, Stream
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Floor

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.broadcast.push import EagerPush
+from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.turn import TurnContext
 

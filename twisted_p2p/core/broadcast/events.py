@@ -8,9 +8,9 @@ from typing import Protocol
 import attrs
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.linkflow import LinkFlow
+from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.links.link import Link
+from twisted_p2p.core.links.linkstate import Link
 
 
 @attrs.frozen

@@ -5,12 +5,12 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.linkflow import LinkFlow
-from twisted_p2p.core.broadcast.positions import StreamPositions
-from twisted_p2p.core.broadcast.push import EagerPush
+from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
+from twisted_p2p.core.broadcast.linksendstate import LinkFlow
+from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.tokenbuckets import OverdraftBucket, TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Graft

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
-from twisted_p2p.core.directory.digest import bucket_of
+from twisted_p2p.core.directory.hashtree import bucket_of
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.tokenbuckets import TokenBuckets

@@ -14,7 +14,7 @@ import attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.links.link import Link
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.wire import Broadcast
 
 Key = TypeVar("Key")

@@ -13,12 +13,12 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core import wire
+from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.catchup import CatchUp
-from twisted_p2p.core.broadcast.linkflow import LinkFlow
-from twisted_p2p.core.broadcast.push import EagerPush
+from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 

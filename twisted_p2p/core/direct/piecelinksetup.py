@@ -12,10 +12,10 @@ from twisted_p2p.core.actions import HandOver, Reason
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of, parse_reachability
-from twisted_p2p.core.files.frames import Pieces
+from twisted_p2p.core.files.piecelinkframe import Pieces
 from twisted_p2p.core.links.inboundlimits import oldest_of_largest_group
-from twisted_p2p.core.links.link import PIECE_PURPOSES, Link, LinkPurpose
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import PIECE_PURPOSES, Link, LinkPurpose
 from twisted_p2p.core.overlay.holepunch import HolePuncher
 from twisted_p2p.core.turn import TurnContext
 

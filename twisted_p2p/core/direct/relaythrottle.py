@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.actions import PauseReading
 from twisted_p2p.core.direct.sendqueues import SendQueues
-from twisted_p2p.core.links.link import Link
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.core.turn import TurnContext

@@ -17,9 +17,9 @@ from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reachability
-from twisted_p2p.core.links.link import DEDICATED_PURPOSES, Link, LinkPurpose
-from twisted_p2p.core.links.links import LinkManager
-from twisted_p2p.core.overlay.overlay import Overlay
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import DEDICATED_PURPOSES, Link, LinkPurpose
+from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel, Record

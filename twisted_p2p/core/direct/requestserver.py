@@ -12,8 +12,8 @@ from twisted_p2p.core.actions import Reason, RequestCancelled, RequestReceived
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, QueuedFrame, SendQueues
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 

@@ -10,8 +10,8 @@ import attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.direct.events import MessagingEvents
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel

@@ -15,9 +15,9 @@ import msgspec
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressgroups import is_public, is_this_machine
-from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, PeerEntry, claim_order, record_order
 from twisted_p2p.core.directory.events import DirectoryEvents
+from twisted_p2p.core.directory.hashtree import BucketDigest, bucket_of
 from twisted_p2p.core.directory.livepeers import LivePeerIndex
 from twisted_p2p.core.directory.reachabilityformat import (
     REACHABLE,

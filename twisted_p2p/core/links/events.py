@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.links.link import DialAttempt, Link
+from twisted_p2p.core.links.linkstate import DialAttempt, Link
 
 
 class ConnectionEvents(Protocol):

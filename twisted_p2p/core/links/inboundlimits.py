@@ -14,7 +14,7 @@ import attrs
 
 from twisted_p2p.core.addressgroups import group_of
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.links.link import Link
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 

@@ -14,7 +14,7 @@ from twisted_p2p.core.actions import Banned, Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
-from twisted_p2p.core.links.link import Link, LinkPurpose
+from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 from twisted_p2p.core.turn import TurnContext
 
 PENALTY_POINTS = {

@@ -16,10 +16,10 @@ from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machin
 from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import MAX_NAMED_RELAYS, REACHABLE, behind_nat, relay_name
-from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
-from twisted_p2p.core.links.links import LOCAL_FAILURE_REASONS, LinkManager
+from twisted_p2p.core.links.linkmanager import LOCAL_FAILURE_REASONS, LinkManager
+from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.events import OverlayEvents
-from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import NotReached

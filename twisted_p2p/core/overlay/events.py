@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.links.link import Link, LinkPurpose
+from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 
 
 class OverlayEvents(Protocol):

@@ -16,8 +16,8 @@ import attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of, parse_reachability
-from twisted_p2p.core.links.link import PIECE_PURPOSES, DialAttempt, Link, LinkPurpose
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import PIECE_PURPOSES, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.relayserver import PUNCH_REQUEST_BURST, PUNCH_REQUEST_INTERVAL, PUNCH_TIMEOUT
 from twisted_p2p.core.tokenbuckets import TokenBuckets

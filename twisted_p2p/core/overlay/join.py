@@ -16,10 +16,10 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.interfaces import IVerifier
-from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.events import OverlayEvents
-from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import (

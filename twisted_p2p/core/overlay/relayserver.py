@@ -13,10 +13,10 @@ import attrs
 from twisted_p2p.core.actions import JoinCircuit, Reason
 from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of
 from twisted_p2p.core.links.inboundlimits import oldest_of_largest_group
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.events import OverlayEvents
-from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Punch

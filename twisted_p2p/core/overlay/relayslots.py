@@ -14,7 +14,7 @@ import attrs
 from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
-from twisted_p2p.core.links.link import Link
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.turn import TurnContext
 
 _SPARE_SLOTS = 8

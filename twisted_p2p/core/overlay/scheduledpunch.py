@@ -14,9 +14,9 @@ import attrs
 
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of, parse_reachability
-from twisted_p2p.core.links.link import LinkPurpose
-from twisted_p2p.core.links.links import LinkManager
-from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET, DirectLinks
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import LinkPurpose
+from twisted_p2p.core.overlay.holepunchedlinks import DIRECT_LINKS_TARGET, DirectLinks
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record

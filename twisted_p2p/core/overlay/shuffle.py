@@ -13,9 +13,9 @@ import attrs
 
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import LinkManager
-from twisted_p2p.core.overlay.overlay import Overlay
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record, Shuffle, Shuffled

@@ -8,7 +8,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from twisted_p2p.core.addressparsing import PORT_MAX
-from twisted_p2p.core.files.frames import Pieces
+from twisted_p2p.core.files.piecelinkframe import Pieces
 from twisted_p2p.core.wire.bundles import Broadcast
 from twisted_p2p.core.wire.fields import (
     TOPIC_MAX,

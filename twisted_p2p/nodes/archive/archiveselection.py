@@ -13,7 +13,7 @@ from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.pages import ARCHIVE
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
-from twisted_p2p.nodes.pull.source import HEDGE_RATE, Source
+from twisted_p2p.nodes.pull.sourceclient import HEDGE_RATE, Source
 from twisted_p2p.nodes.wireerrors import ARCHIVE_FILLING
 
 TIMEOUT = 30.0

@@ -11,6 +11,14 @@ import msgspec
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.queries import directory_of, verifier_of
 from twisted_p2p.core.wire import BadFrame, bundle_bytes, decode_bundle
+from twisted_p2p.nodes.archive.bundleranges import (
+    MAX_INVENTORY_BUNDLES,
+    MAX_INVENTORY_RANGES,
+    BundlePosition,
+    BundleRange,
+    are_within,
+    split,
+)
 from twisted_p2p.nodes.archive.pages import (
     ARCHIVE,
     BLOCK,
@@ -23,17 +31,9 @@ from twisted_p2p.nodes.archive.pages import (
     read_inventory,
     unpack,
 )
-from twisted_p2p.nodes.archive.ranges import (
-    MAX_INVENTORY_BUNDLES,
-    MAX_INVENTORY_RANGES,
-    BundlePosition,
-    BundleRange,
-    are_within,
-    split,
-)
 from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, UnsupportedRequest
 from twisted_p2p.nodes.pull.job import PullJob
-from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.pull.sourceclient import Source
 from twisted_p2p.nodes.pull.sourceranking import PAGE_MAX
 from twisted_p2p.nodes.timedwaits import pause, run_in_steps
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST

@@ -12,6 +12,14 @@ import msgspec
 
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.errors import P2PError
+from twisted_p2p.nodes.archive.bundleranges import (
+    MAX_INVENTORY_BUNDLES,
+    MAX_INVENTORY_RANGES,
+    BundlePosition,
+    BundleRange,
+    subtract,
+)
+from twisted_p2p.nodes.archive.bundlerows import rows_of
 from twisted_p2p.nodes.archive.drivers import (
     DatabaseDriver,
     DatabaseUnavailable,
@@ -19,14 +27,6 @@ from twisted_p2p.nodes.archive.drivers import (
     driver_of,
     sqlite_driver,
 )
-from twisted_p2p.nodes.archive.ranges import (
-    MAX_INVENTORY_BUNDLES,
-    MAX_INVENTORY_RANGES,
-    BundlePosition,
-    BundleRange,
-    subtract,
-)
-from twisted_p2p.nodes.archive.rows import rows_of
 from twisted_p2p.nodes.archive.schema import SQLITE
 from twisted_p2p.nodes.messagecodec import Message
 

@@ -12,7 +12,7 @@ import attrs
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.schema import DATABASE_TIMEOUT, POSTGRESQL, SQLITE, SqlDialect
-from twisted_p2p.store.paths import full_path
+from twisted_p2p.store.pathvalidation import full_path
 
 
 class DatabaseUnavailable(P2PError):

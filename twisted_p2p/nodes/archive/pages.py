@@ -14,10 +14,10 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.archive.bundleranges import BundlePosition, BundleRange
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, WrongDatabase
 from twisted_p2p.nodes.archive.databasethread import BlockingCall
-from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.replydecoding import Count, PeerId, decompress
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING

@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import CURSOR_BITS, Changed, Gap, Kind, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged, NotRunning, P2PError
-from twisted_p2p.net.boundedlog import LogBudget
+from twisted_p2p.net.logratelimit import LogBudget
 from twisted_p2p.nodes.archive.backfill import CHECK_INTERVAL, START_DELAY, ArchiveBackfill
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, CursorMismatch, DatabaseUnavailable, WrongDatabase
 from twisted_p2p.nodes.archive.databasethread import BlockingCall

@@ -17,11 +17,11 @@ from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
-from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.summaryrequests import ask_summary
+from twisted_p2p.nodes.pull.sourceclient import Source
+from twisted_p2p.nodes.roundfirstrequest import ask_summary
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
+    from twisted_p2p.nodes.dictionary.dictionarycomponents import LoadedDictionary
 
 STALL_TIMEOUT = 60.0
 """Seconds without new data after which an exchange fails."""

@@ -9,11 +9,11 @@ from typing import Annotated
 import msgspec
 
 from twisted_p2p.nodes.dictionary.entries import PARTS, entry_hash, part_of, root_of
-from twisted_p2p.nodes.dictionary.pages import KEY_MAX, PageBuilder, Rows, unpack
+from twisted_p2p.nodes.dictionary.pagecodec import KEY_MAX, PageBuilder, Rows, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, NotHeld, SourceError
 from twisted_p2p.nodes.pull.job import PullJob
-from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.pull.sourceclient import Source
 from twisted_p2p.nodes.timedwaits import run_in_steps
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 

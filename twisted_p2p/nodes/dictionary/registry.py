@@ -16,15 +16,15 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import AskError, DataDirError, NotRunning
 from twisted_p2p.nodes.dictionary.antientropy import DictionaryAntiEntropy, answer_catalogue
+from twisted_p2p.nodes.dictionary.dictionarycomponents import LoadedDictionary
 from twisted_p2p.nodes.dictionary.logfollower import LogFollower
-from twisted_p2p.nodes.dictionary.opendictionary import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
 from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.direct import Direct
+    from twisted_p2p.nodes.directmessaging import Direct
     from twisted_p2p.nodes.interfaces import LocalNode
     from twisted_p2p.nodes.neighbourwait import NeighbourWait
     from twisted_p2p.nodes.reader import LogWaiters

@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.wire.depth import exceeds_depth
 from twisted_p2p.errors import DictionaryFull, KeyLocked, MessageTooBig, NotRunning
-from twisted_p2p.nodes.dictionary.changes import Change, ChangeQueue, change_of
+from twisted_p2p.nodes.dictionary.changecallbacks import Change, ChangeQueue, change_of
 from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, MEMORY_LIMIT, Entry, LwwMap
-from twisted_p2p.nodes.dictionary.pages import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
+from twisted_p2p.nodes.dictionary.pagecodec import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
 from twisted_p2p.nodes.dictionary.persistence import ReplicaPersistence
 from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
 from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX, Message, Prepared

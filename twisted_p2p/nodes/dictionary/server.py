@@ -10,9 +10,9 @@ import attrs
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.entries import PARTS
-from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
+from twisted_p2p.nodes.dictionary.pagecodec import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 

@@ -18,16 +18,16 @@ from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
 from twisted_p2p.nodes.files.holdercandidates import HolderCandidates
-from twisted_p2p.nodes.files.jobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
-from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
+from twisted_p2p.nodes.files.holderlookup import HolderFinder, repeat
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader, PieceRequester, StorePieceFunction
-from twisted_p2p.nodes.files.progress import FileAbsent, FileDescriptor, Progress
+from twisted_p2p.nodes.files.pulljobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
+from twisted_p2p.nodes.files.resulttypes import FileAbsent, FileDescriptor, Progress
 from twisted_p2p.nodes.files.serving import LIST
 from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.hedgedrequests import NOT_ASKED
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown, describe
 from twisted_p2p.nodes.pull.puller import Puller
-from twisted_p2p.nodes.pull.race import NOT_ASKED
-from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.pull.sourceclient import Source
 from twisted_p2p.nodes.timedwaits import pause
 
 INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY = 0.5, 30.0

@@ -11,7 +11,7 @@ import attrs
 from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.piecelinks import PieceLink
-from twisted_p2p.nodes.files.connections import PieceLinkPool
+from twisted_p2p.nodes.files.piecelinkpool import PieceLinkPool
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE, HELD, FileServer
 from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, Unavailable
 from twisted_p2p.nodes.pull.replydecoding import REPLY_MAX

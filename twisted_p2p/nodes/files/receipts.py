@@ -16,8 +16,8 @@ from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
-from twisted_p2p.nodes.files.jobs import Holding
-from twisted_p2p.nodes.files.lookup import HolderFinder, repeat
+from twisted_p2p.nodes.files.holderlookup import HolderFinder, repeat
+from twisted_p2p.nodes.files.pulljobs import Holding
 
 INITIAL_POLL_DELAY, MAX_POLL_DELAY = 1.0, 10.0
 """The initial and maximum delay between polls for a file's holders, in seconds. The delay doubles after each poll."""

@@ -18,7 +18,7 @@ from twisted_p2p.core.files.pieceselector import PieceProposer
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.errors import AskError, DataDirError
 from twisted_p2p.net.pieceformat import ServedPart
-from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.indexhints import encode_index
 from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY

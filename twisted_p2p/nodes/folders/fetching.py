@@ -11,17 +11,17 @@ from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.folders.manifest import MAX_MANIFEST_BYTES, FolderManifest
 from twisted_p2p.core.folders.versions import FOLDER_PREFIX, FolderVersion
 from twisted_p2p.errors import FileError, NoAnswer
-from twisted_p2p.nodes.files.files import FileManager, MemoryTarget
+from twisted_p2p.nodes.files.filemanager import FileManager, MemoryTarget
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget
-from twisted_p2p.nodes.files.progress import FileDescriptor, Progress
-from twisted_p2p.nodes.folders.incomplete import FolderIncomplete
-from twisted_p2p.nodes.folders.names import FolderNames
-from twisted_p2p.nodes.folders.offers import FolderOffers
-from twisted_p2p.nodes.folders.references import FolderReference
-from twisted_p2p.nodes.folders.transfer import FolderTransfer, disk_queue
-from twisted_p2p.store.folders.changes import FolderResult
-from twisted_p2p.store.folders.heldfolders import HeldFolder
-from twisted_p2p.store.folders.target import FolderUpdate, check_target, open_target
+from twisted_p2p.nodes.files.resulttypes import FileDescriptor, Progress
+from twisted_p2p.nodes.folders.contentdownload import FolderTransfer, disk_queue
+from twisted_p2p.nodes.folders.contentserver import FolderOffers
+from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
+from twisted_p2p.nodes.folders.referenceparsing import FolderReference
+from twisted_p2p.nodes.folders.versionlookup import FolderNames
+from twisted_p2p.store.folders.applymanifest import FolderUpdate, check_target, open_target
+from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.servedfolders import HeldFolder
 from twisted_p2p.store.folders.targetstate import TargetState, read_version
 from twisted_p2p.store.sharedfiles import BytesInMemory
 

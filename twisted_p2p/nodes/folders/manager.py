@@ -11,18 +11,18 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.errors import FileError, NotRunning
-from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.files import FileManager
-from twisted_p2p.nodes.files.progress import Progress
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.files.filemanager import FileManager
+from twisted_p2p.nodes.files.resulttypes import Progress
+from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.folders.fetching import FolderFetch, FolderFetchOptions
-from twisted_p2p.nodes.folders.names import FolderNames
-from twisted_p2p.nodes.folders.offers import FolderOffers
 from twisted_p2p.nodes.folders.publishing import FolderPublisher, describe_folder
-from twisted_p2p.nodes.folders.references import FolderReference, check_folder_name, parse_folder_reference
+from twisted_p2p.nodes.folders.referenceparsing import FolderReference, check_folder_name, parse_folder_reference
+from twisted_p2p.nodes.folders.versionlookup import FolderNames
 from twisted_p2p.nodes.waiters import Waiters
-from twisted_p2p.store.folders.changes import FolderResult
-from twisted_p2p.store.folders.heldfolders import HeldFolder, HeldFolderStore
-from twisted_p2p.store.paths import AnyPath, BadPath, full_path
+from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.servedfolders import HeldFolder, HeldFolderStore
+from twisted_p2p.store.pathvalidation import AnyPath, BadPath, full_path
 
 
 class FolderManager:

@@ -16,11 +16,11 @@ from twisted_p2p.core.folders.versions import FOLDER_PREFIX, FolderVersion, is_f
 from twisted_p2p.core.queries import signer_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError
-from twisted_p2p.nodes.folders.offers import FolderOffers
+from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.timedwaits import pause
-from twisted_p2p.store.folders.heldfolders import HeldFolder, SourceSettings
-from twisted_p2p.store.folders.localfiles import Steps
+from twisted_p2p.store.folders.filehashing import Steps
 from twisted_p2p.store.folders.scanning import ExcludePatterns, FolderScan
+from twisted_p2p.store.folders.servedfolders import HeldFolder, SourceSettings
 from twisted_p2p.store.sharedfiles import BytesInMemory
 
 WATCH_INTERVAL = 1.0

@@ -16,16 +16,16 @@ from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
-from twisted_p2p.nodes.direct import DirectMessaging
+from twisted_p2p.nodes.directmessaging import DirectMessaging
 from twisted_p2p.nodes.pendingqueries import PendingQueries, PollResult
-from twisted_p2p.nodes.pull.budget import RequestBudget
+from twisted_p2p.nodes.pull.allmemberspull import Round
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.health import JobHealth
+from twisted_p2p.nodes.pull.hedgedrequests import SourceRace
 from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
-from twisted_p2p.nodes.pull.race import SourceRace
+from twisted_p2p.nodes.pull.jobmonitor import JobHealth
 from twisted_p2p.nodes.pull.replydecoding import decode
-from twisted_p2p.nodes.pull.round import Round
-from twisted_p2p.nodes.pull.source import PullContext, Source
+from twisted_p2p.nodes.pull.requestlimits import RequestBudget
+from twisted_p2p.nodes.pull.sourceclient import PullContext, Source
 from twisted_p2p.nodes.pull.sourceranking import SourceTable
 from twisted_p2p.nodes.pull.sourcerunner import JobRunner
 from twisted_p2p.nodes.timedwaits import pause

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.job import PullJob
-from twisted_p2p.nodes.pull.source import PullContext, Source, reason_of
+from twisted_p2p.nodes.pull.sourceclient import PullContext, Source, reason_of
 
 TICK = 0.25
 """The longest time, in seconds, between two checks of the deadlines."""

@@ -13,7 +13,7 @@ from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.errors import AskError, NoAnswer, NotRunning, P2PError
-from twisted_p2p.nodes.direct import DirectMessaging, EncodedValue
+from twisted_p2p.nodes.directmessaging import DirectMessaging, EncodedValue
 from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC, CloseStream, OpenStream, PullStream, ReplyPage
 from twisted_p2p.nodes.wireerrors import NO_HANDLER

@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.direct import Direct, DirectHandler, EncodedValue
+from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, EncodedValue
 from twisted_p2p.nodes.replies.buffer import MAX_PAGE_ITEMS, ReplyBuffer
 from twisted_p2p.nodes.replies.producers import ItemProducer, ReactorProducer
 from twisted_p2p.nodes.replies.wire import CloseStream, OpenStream, PullStream, ReplyPage

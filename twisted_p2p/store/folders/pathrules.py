@@ -9,7 +9,7 @@ import unicodedata
 
 import attrs
 
-from twisted_p2p.store.filenames import invalid_windows_component
+from twisted_p2p.store.safefilenames import invalid_windows_component
 from twisted_p2p.system import disk
 
 _PROBE = "probe-\u00e9"

@@ -17,7 +17,7 @@ from twisted_p2p.core.files.manifest import FILE_MAX
 from twisted_p2p.core.folders import manifest as limits
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, FolderManifest, path_problem
 from twisted_p2p.errors import FileError
-from twisted_p2p.store.folders.localfiles import (
+from twisted_p2p.store.folders.filehashing import (
     FileStamp,
     HashedFile,
     Steps,

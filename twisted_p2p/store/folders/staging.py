@@ -9,7 +9,7 @@ from collections.abc import Container, Iterator
 
 import attrs
 
-from twisted_p2p.store.folders.localfiles import HashedFile, Steps, hash_path, opened_file, write_all
+from twisted_p2p.store.folders.filehashing import HashedFile, Steps, hash_path, opened_file, write_all
 from twisted_p2p.system import disk
 
 _COPY_CHUNK_BYTES = 2**20

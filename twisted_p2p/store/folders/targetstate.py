@@ -18,7 +18,7 @@ import msgspec
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, path_problem
 from twisted_p2p.core.folders.versions import FolderVersion
 from twisted_p2p.errors import FileError
-from twisted_p2p.store.folders.localfiles import HashedFile, is_real_directory, replace_file, write_all
+from twisted_p2p.store.folders.filehashing import HashedFile, is_real_directory, replace_file, write_all
 from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.system import disk
 

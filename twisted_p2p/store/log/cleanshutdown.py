@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 
-from twisted_p2p.store.log.database import read_state, set_synchronous
+from twisted_p2p.store.log.indexdatabase import read_state, set_synchronous
 from twisted_p2p.store.log.numberjumps import jump
 from twisted_p2p.system import machine
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Sequence
 
-from twisted_p2p.store.log import unindexed
-from twisted_p2p.store.log.records import is_line_intact
+from twisted_p2p.store.log import unindexedwrites
+from twisted_p2p.store.log.segmentformat import is_line_intact
 from twisted_p2p.store.log.segments import SegmentFiles, segment_number
 
 SPARE_SEGMENTS = 4
@@ -85,7 +85,7 @@ def compact_sparsest(database: sqlite3.Connection, files: SegmentFiles, file_byt
     """
     found = database.execute("SELECT number, held FROM segments WHERE number < ?", (files.number,)).fetchall()
     sizes = {number: files.size_of(number) for number, _ in found}
-    if sum(sizes.values()) <= max(SPARE_SEGMENTS * file_bytes, unindexed.BATCH_BYTES) + 2 * sum(
+    if sum(sizes.values()) <= max(SPARE_SEGMENTS * file_bytes, unindexedwrites.BATCH_BYTES) + 2 * sum(
         held for _, held in found
     ):
         return False

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_p2p.store.log.database import read_state
-from twisted_p2p.store.log.records import StoredPeer
+from twisted_p2p.store.log.indexdatabase import read_state
+from twisted_p2p.store.log.segmentformat import StoredPeer
 from twisted_p2p.store.log.streamsummary import StreamRow
 
 _RECENT_PEER_COUNT = 32

@@ -13,12 +13,12 @@ from twisted_p2p.store.log.gapranges import NO_STREAM
 from twisted_p2p.store.log.linecache import RecentLineCache
 from twisted_p2p.store.log.lookup import first_of_newest, first_seq, first_since, lowest_seq
 from twisted_p2p.store.log.numberholes import HoleVerifier
-from twisted_p2p.store.log.records import is_line_intact, line_checksum
+from twisted_p2p.store.log.segmentformat import is_line_intact, line_checksum
 from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.streampurge import ForgottenStreams
 from twisted_p2p.store.log.streamsummary import LogSummary
-from twisted_p2p.store.log.uncommitted import UncommittedWrites
-from twisted_p2p.store.log.unindexed import LocatedEntry, UnindexedWrites
+from twisted_p2p.store.log.uncommittedwrites import UncommittedWrites
+from twisted_p2p.store.log.unindexedwrites import LocatedEntry, UnindexedWrites
 
 _PAGE_ENTRIES = 10_000
 """Maximum number of entries that are read from the index at once."""

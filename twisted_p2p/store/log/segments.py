@@ -15,7 +15,7 @@ from pathlib import Path
 
 import attrs
 
-from twisted_p2p.store.log.records import SegmentRecord, TurnChanges, encode_record, parse_records
+from twisted_p2p.store.log.segmentformat import SegmentRecord, TurnChanges, encode_record, parse_records
 from twisted_p2p.system import disk
 
 MAX_SEGMENT_BYTES = 8_388_608

@@ -16,9 +16,12 @@ from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.store.log import cleanshutdown
-from twisted_p2p.store.log.checkpoints import Checkpointer
+from twisted_p2p.store.log.backgroundsync import Checkpointer
 from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
-from twisted_p2p.store.log.database import (
+from twisted_p2p.store.log.diskreserve import DiskReserve
+from twisted_p2p.store.log.expiry import RetentionEnforcer
+from twisted_p2p.store.log.fulldiskretention import Reclaimer
+from twisted_p2p.store.log.indexdatabase import (
     connect,
     is_disk_full,
     is_exclusive,
@@ -27,8 +30,8 @@ from twisted_p2p.store.log.database import (
     log_errors,
     set_synchronous,
 )
-from twisted_p2p.store.log.diskreserve import DiskReserve
-from twisted_p2p.store.log.expiry import RetentionEnforcer
+from twisted_p2p.store.log.indexrebuild import salvage, set_aside
+from twisted_p2p.store.log.indexreconciliation import check_index, first_open, reopen
 from twisted_p2p.store.log.lookup import last_seq
 from twisted_p2p.store.log.metadatatables import (
     read_progress,
@@ -37,11 +40,8 @@ from twisted_p2p.store.log.metadatatables import (
     read_values,
 )
 from twisted_p2p.store.log.numberjumps import jump_if_copied, read_jumps, without_jumps
-from twisted_p2p.store.log.opening import check_index, first_open, reopen
 from twisted_p2p.store.log.reading import LogReader
-from twisted_p2p.store.log.reclaim import Reclaimer
-from twisted_p2p.store.log.records import StoredPeer
-from twisted_p2p.store.log.salvage import salvage, set_aside
+from twisted_p2p.store.log.segmentformat import StoredPeer
 from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.streampurge import ForgottenStreams
 from twisted_p2p.store.log.streamsummary import LogSummary, LogTotals, StreamSummary

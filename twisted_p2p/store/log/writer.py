@@ -8,17 +8,17 @@ from collections.abc import Sequence
 
 import attrs
 
-from twisted_p2p.store.log import unindexed as batching
-from twisted_p2p.store.log.checkpoints import ENTRY_BYTES, INDEX_BYTES, Checkpointer
+from twisted_p2p.store.log import unindexedwrites as batching
+from twisted_p2p.store.log.backgroundsync import ENTRY_BYTES, INDEX_BYTES, Checkpointer
 from twisted_p2p.store.log.compaction import compact_sparsest, pop_empty_segments
+from twisted_p2p.store.log.indexreconciliation import begin_segment
 from twisted_p2p.store.log.metadatatables import write_peers, write_state, write_streams, write_values
-from twisted_p2p.store.log.opening import begin_segment
-from twisted_p2p.store.log.records import TurnChanges
+from twisted_p2p.store.log.segmentformat import TurnChanges
 from twisted_p2p.store.log.segments import SegmentFiles, segment_bytes
 from twisted_p2p.store.log.streampurge import ForgottenStreams
 from twisted_p2p.store.log.streamsummary import LogSummary, StreamRow
-from twisted_p2p.store.log.uncommitted import UncommittedWrites
-from twisted_p2p.store.log.unindexed import UnindexedWrites, insert_entries, locate_entries
+from twisted_p2p.store.log.uncommittedwrites import UncommittedWrites
+from twisted_p2p.store.log.unindexedwrites import UnindexedWrites, insert_entries, locate_entries
 
 
 @attrs.define(eq=False, repr=False)

@@ -17,9 +17,9 @@ from twisted_p2p.core.queries import directory_of, relay_circuit_count
 from twisted_p2p.core.snapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernames import find_peer
-from twisted_p2p.web.monitor.directinbox import DirectInbox
-from twisted_p2p.web.monitor.map import TopologyMap
+from twisted_p2p.web.monitor.directmessagefanout import DirectInbox
 from twisted_p2p.web.monitor.timeseries import ChartSeries
+from twisted_p2p.web.monitor.topologymap import TopologyMap
 from twisted_p2p.web.monitor.vitals import PeerVitals
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 

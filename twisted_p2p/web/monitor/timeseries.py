@@ -15,7 +15,7 @@ from twisted_p2p.core.actions import Bundle, Changed, Deliver
 from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.core.snapshot import state_of
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.monitor.map import TopologyMap
+from twisted_p2p.web.monitor.topologymap import TopologyMap
 
 SAMPLE_INTERVAL = 10
 """Seconds per sample."""

@@ -1,0 +1,217 @@
+"""Tests for relay circuits, and for the tunnelled link between the two relayed peers."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import succeed
+from twisted.internet.error import ConnectionDone
+from twisted.internet.protocol import Protocol
+from twisted.internet.task import Clock
+from twisted.python.failure import Failure
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.net.memory import Net, Transport
+from twisted_p2p.core.directory.reachabilityformat import behind_nat
+from twisted_p2p.core.overlay.dialback import ReachabilityMonitor
+from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.net.pieceformat import ServedPart
+from twisted_p2p.net.relaycircuits import CIRCUIT_IDLE_TIMEOUT, CircuitRateLimiter, Tunnel, splice
+
+
+class Connection:
+    """A fake `LinkProtocol`."""
+
+    def __init__(self) -> None:
+        self.transport = Transport()
+        self.transport.bufferSize = 0  # type: ignore[attr-defined]
+        self.handler: Any = None
+        self.has_ended = False
+
+    def hand_over(self, handler: Any) -> None:
+        """Record the handler."""
+        self.handler = handler
+
+    def hang_up(self, abort: bool) -> None:
+        """Record the request to close."""
+        self.has_ended = True
+
+    @property
+    def reads(self) -> bool:
+        """Whether reading is enabled."""
+        return self.transport.producerState == "producing"
+
+
+class RelayCircuitTests(SynchronousTestCase):
+    """Two connections joined at a relay."""
+
+    def begin(self, rate: int = 0) -> None:
+        self.clock, self.tally = Clock(), ShellCounters()
+        self.rate_limiter = CircuitRateLimiter(self.clock, rate, self.tally)
+        self.one, self.two = self.join()
+
+    def join(self) -> tuple[Connection, Connection]:
+        one, two = Connection(), Connection()
+        splice(one, two, self.rate_limiter)  # type: ignore[arg-type]
+        return one, two
+
+    def test_bytes_are_forwarded_in_both_directions_and_counted(self) -> None:
+        self.begin()
+        self.one.handler.on_data(b"ask")
+        self.two.handler.on_data(b"answer")
+        self.assertEqual((self.two.transport.take(), self.one.transport.take()), (b"ask", b"answer"))
+        self.assertEqual(self.tally.relayed, 9)
+
+    def test_congested_end_pauses_reading_from_the_other_end(self) -> None:
+        self.begin()
+        self.two.handler.on_congested()
+        self.assertEqual((self.one.reads, self.two.reads), (False, True))
+        self.two.handler.on_drained()
+        self.assertTrue(self.one.reads)
+
+    def test_circuits_share_the_rate_limit_fairly_and_only_senders_are_paused(self) -> None:
+        self.begin(100_000)
+        others = [self.join() for _ in range(3)]
+        links = [self.one, *(one for one, _ in others)]
+        carried = 0
+        for _ in range(1000):
+            for link in links:
+                if link.reads:
+                    carried += self.rate_limiter.read_size
+                    link.handler.on_data(bytes(self.rate_limiter.read_size))
+            self.clock.advance(0.1)
+            self.assertTrue(self.two.reads)
+        self.assertTrue(0.95 < carried / 100 / 100_000 < 1.05, carried)
+        shares = [len(other.transport.value()) for other in (self.two, *(two for _, two in others))]
+        self.assertLess(max(shares), 1.2 * min(shares))
+
+    def test_throttled_and_blocked_end_resumes_only_when_both_conditions_clear(self) -> None:
+        self.begin(100_000)
+        self.one.handler.on_data(bytes(self.rate_limiter.read_size * 2))
+        self.two.handler.on_congested()
+        self.clock.advance(10)
+        self.assertFalse(self.one.reads)
+        self.two.handler.on_drained()
+        self.assertTrue(self.one.reads)
+
+    def test_idle_circuit_is_closed_but_an_active_one_is_not(self) -> None:
+        self.begin()
+        for _ in range(5):
+            self.clock.advance(CIRCUIT_IDLE_TIMEOUT - 1)
+            self.two.handler.on_data(b"more")
+        self.assertFalse(self.one.has_ended)
+        self.clock.pump([CIRCUIT_IDLE_TIMEOUT, CIRCUIT_IDLE_TIMEOUT])
+        self.assertTrue(self.one.has_ended and self.two.has_ended)
+        self.one.handler.on_connection_lost()
+        self.two.handler.on_connection_lost()
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_loss_of_one_end_closes_the_other_and_ignores_later_events(self) -> None:
+        self.begin(100_000)
+        self.one.handler.on_data(bytes(self.rate_limiter.read_size * 2))
+        self.one.handler.on_connection_lost()
+        self.assertTrue(self.two.has_ended)
+        self.two.handler.on_data(b"late")
+        self.two.handler.on_connection_lost()
+        self.clock.advance(10)
+        self.assertEqual((self.one.transport.take(), self.clock.getDelayedCalls()), (b"", []))
+
+
+class InnerProtocol(Protocol):
+    """The inner protocol of a tunnel. It records its events."""
+
+    def __init__(self) -> None:
+        self.received, self.is_lost = b"", False
+
+    def dataReceived(self, data: bytes) -> None:
+        self.received += data
+
+    def connectionLost(self, reason: Failure = Failure(ConnectionDone())) -> None:  # noqa: B008
+        self.is_lost = True
+
+
+class TunnelTests(SynchronousTestCase):
+    """A link tunnelled through a link to a relay."""
+
+    def setUp(self) -> None:
+        self.link, self.inside = Connection(), InnerProtocol()
+        self.tunnel = Tunnel(self.link)  # type: ignore[arg-type]
+        self.tunnel.connect_protocol(self.inside)
+
+    def test_tunnel_carries_bytes_both_ways_and_has_no_addresses(self) -> None:
+        self.tunnel.on_data(b"hello")
+        self.tunnel.writeSequence([b"good ", b"day"])
+        self.assertEqual((self.inside.received, self.link.transport.take()), (b"hello", b"good day"))
+        self.assertEqual((self.tunnel.getPeer().host, self.tunnel.getHost().host), ("", ""))
+
+    def test_tunnel_propagates_backpressure_in_both_directions(self) -> None:
+        calls = list[str]()
+
+        class Producer:
+            pauseProducing = staticmethod(lambda: calls.append("pause"))
+            resumeProducing = staticmethod(lambda: calls.append("go on"))
+
+        self.tunnel.on_congested()
+        self.tunnel.registerProducer(Producer(), True)
+        self.tunnel.on_congested()
+        self.tunnel.on_drained()
+        self.tunnel.unregisterProducer()
+        self.tunnel.on_congested()
+        self.assertEqual(calls, ["pause", "go on"])
+        self.tunnel.pauseProducing()
+        self.assertFalse(self.link.reads)
+        self.tunnel.resumeProducing()
+        self.assertTrue(self.link.reads)
+        self.tunnel.bufferSize = 7
+        self.assertEqual((self.link.transport.bufferSize, self.tunnel.bufferSize), (7, 7))  # type: ignore[attr-defined]
+
+    def test_closed_tunnel_notifies_its_protocol_and_drops_later_writes(self) -> None:
+        self.tunnel.loseConnection()
+        self.assertTrue(self.link.has_ended and self.tunnel.disconnecting)
+        self.tunnel.on_connection_lost()
+        self.assertTrue(self.inside.is_lost)
+        self.tunnel.write(b"late")
+        self.tunnel.abortConnection()
+        self.assertEqual(self.link.transport.take(), b"")
+
+
+class RelayedTransferTests(SynchronousTestCase):
+    """Three services: a relay, and two peers that are not publicly reachable."""
+
+    def test_piece_is_relayed_with_and_without_tls_and_all_links_close_afterwards(self) -> None:
+        self.patch(ReachabilityMonitor, "_is_from_outside", lambda reach, link: False)
+        for plaintext in (False, True):
+            net = Net()
+            relay, *nat_peers = (net.service(port, plaintext=plaintext) for port in (5050, 5051, 5052))
+            relay.start()
+            relay.join([], genesis=True)
+            for nat_peer in nat_peers:
+                nat_peer.start()
+                nat_peer.join([("127.0.0.1", 5050)])
+                net.run(3)
+            for nat_peer in nat_peers:
+                nat_peer.core.membership.set_reachability(behind_nat([relay.peer]), nat_peer.address)
+            for link in [*nat_peers[0].core.overlay.active.values()]:
+                if link.peer != relay.peer:
+                    nat_peers[0].connections.links[link.id].hang_up(abort=False)
+            net.run(5)
+            piece = bytes(range(256)) * 4_096
+            part = ServedPart(len(piece), lambda begin, most, piece=piece: succeed(piece[begin : begin + most]))
+            nat_peers[0].pieces.serve(lambda file, number, part=part: part)
+            opening = nat_peers[1].pieces.open(nat_peers[0].peer)
+            net.run(2)
+            link = self.successResultOf(opening)
+            asked = link.get("", 0, len(piece))
+            net.run(120)
+            self.assertTrue(self.successResultOf(asked) == piece)
+            self.assertGreater(relay.tally.relayed, len(piece))
+            link.end()
+            net.run(5)
+            self.assertEqual(
+                (relay.core.relay_server.circuit_count, [nat_peer.core.punching._attempts for nat_peer in nat_peers]),
+                (0, [{}, {}]),
+            )
+            for service in (*nat_peers, relay):
+                service.leave()
+            net.run(10)
+            self.assertEqual([service.connections.links for service in (*nat_peers, relay)], [{}] * 3)

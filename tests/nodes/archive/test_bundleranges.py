@@ -1,0 +1,41 @@
+"""Tests of the set operations on ranges of bundles."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.nodes.archive.bundleranges import BundlePosition, BundleRange, are_within, without
+
+PLACES = st.sets(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers(1, 12))).map(sorted)
+
+
+def places_in(ranges: list[BundleRange]) -> list[BundlePosition]:
+    """Return the position of each bundle in `ranges`."""
+    return [(each.origin, each.epoch, seq) for each in ranges for seq in range(each.first, each.last + 1)]
+
+
+def ranges_of(places: list[BundlePosition]) -> list[BundleRange]:
+    """Return the ranges that cover exactly these positions."""
+    whole = [BundleRange(origin, epoch, 1, 12) for origin in "ab" for epoch in (1, 2)]
+    return list(without(whole, [place for place in places_in(whole) if place not in places]))
+
+
+class RangesTests(SynchronousTestCase):
+    """Ranges are checked against sets of positions as a model."""
+
+    @given(PLACES, PLACES)
+    def test_without_equals_the_ordered_set_difference(
+        self, wanted: list[BundlePosition], found: list[BundlePosition]
+    ) -> None:
+        ranges, found = ranges_of(wanted), [place for place in found if place in wanted]
+        self.assertEqual(places_in(ranges), wanted)
+        self.assertEqual(places_in(list(without(ranges, found))), [place for place in wanted if place not in found])
+
+    @given(PLACES, st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers(0, 13)), max_size=4))
+    def test_are_within_rejects_outside_duplicate_and_unordered_positions(
+        self, wanted: list[BundlePosition], found: list[BundlePosition]
+    ) -> None:
+        is_right = sorted({*found}) == found and {*found} <= {*wanted}
+        self.assertEqual(are_within(found, ranges_of(wanted)), is_right)

@@ -1,0 +1,100 @@
+"""Reading ranges of bundles beside an archive that misbehaves only in its replies to such requests."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Callable
+from itertools import count
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted_p2p.nodes.archive.mending import START_DELAY
+
+from tests.nodes.archive.stage import ArchiveCase, dialect_of
+from twisted_p2p import NoAnswer
+from twisted_p2p.nodes.archive.archiveselection import TIMEOUT, ArchiveSelection
+from twisted_p2p.nodes.archive.bundleranges import BundleRange
+from twisted_p2p.nodes.archive.client import JOB, ArchiveClient, position_of
+from twisted_p2p.nodes.archive.missingbundlefetch import ArchiveMerger
+from twisted_p2p.nodes.archive.pages import BLOCK
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.timedwaits import pause
+
+COUNT = 40
+
+
+class RangeTests(ArchiveCase):
+    """The faulty archive is the current one, and a healthy one has all bundles."""
+
+    def setUp(self) -> None:
+        self.begin()
+        self.send(COUNT)
+        self.honest = dialect_of(self.history).honest
+        [self.whole] = self.history.inventory(("", 0, 0))
+
+    def fetch(self, reply: Callable[[Any], Any], ranges: list[BundleRange], limit: float) -> list[int]:
+        """Return the seqs that the merger delivers."""
+        faulty, _, node = self.mock(reply), self.mock(), self.network.node()
+        self.network.advance(2)
+        archives = ArchiveSelection(ArchiveClient(node))
+        archives.choose(faulty.peer)
+
+        async def collect() -> list[int]:
+            return [position_of(each)[2] async for part in ArchiveMerger(archives).fetch(ranges) for each in part]
+
+        seqs: list[int] = self.network.result(collect(), limit)
+        return seqs
+
+    def test_bundle_beyond_the_unfinished_range_is_rejected(self) -> None:
+        """The position of such a bundle must not move the start of the unfinished range."""
+
+        def skipping(request: Any) -> Any:
+            return self.honest({"ranges": request["ranges"][-1:]}).addCallback(lambda page: page | {"last": 0})
+
+        ranges = [self.whole._replace(first=1, last=2), self.whole._replace(first=5, last=6)]
+        source = self.sender.puller.source(JOB, self.mock(skipping).peer)
+        with self.assertRaises(BadReply):
+            self.network.result(ArchiveClient(self.sender).part(source, ranges))
+
+    def test_trickle_of_single_bundles_is_abandoned(self) -> None:
+        """Each reply is too quick to trigger hedging."""
+
+        def trickle(request: Any) -> Deferred[Any]:
+            origin, epoch, first, _ = request["ranges"][0]
+            page = self.honest({"ranges": [[origin, epoch, first, first]]})
+            return pause(self.network.world, 3).addCallback(lambda _: page).addCallback(lambda it: it | {"last": 0})
+
+        self.assertEqual(self.fetch(trickle, [self.whole], 15), [*range(1, COUNT + 1)])
+
+
+class ChangingPageTests(ArchiveCase):
+    """An archive announces another page size in every block, so none of its pages ever ends."""
+
+    def setUp(self) -> None:
+        self.begin()
+        self.send(10)
+        honest, sizes, block = dialect_of(self.history).honest, count(2 * BLOCK), base64.b64encode(bytes(BLOCK))
+
+        def changing(request: Any) -> Any:
+            if "behind" in request:
+                return honest(request)
+            return {"last": 1, "total": 1, "size": next(sizes), "data": block.decode()}
+
+        self.changing = changing
+
+    def test_reader_times_out_and_names_the_archive(self) -> None:
+        """Its blocks do not postpone the timeout for ever."""
+        faulty = self.mock(self.changing)
+        reading = self.read()
+        self.wait_for(lambda: reading.errors, TIMEOUT + 10)
+        self.assertIsInstance(reading.errors[0], NoAnswer)
+        self.assertIn(faulty.peer, str(reading.errors[0]))
+
+    def test_repair_reports_the_archive(self) -> None:
+        """Neither its blocks nor its repeated inventory count as progress."""
+        archive = self.archive()
+        self.network.advance(10)
+        faulty = self.mock(self.changing)
+        self.wait_for(lambda: archive.node.puller.health.counts["archive", "unknown"], START_DELAY + 80)
+        self.wait_for(archive.node.puller.health.problems, 300)
+        self.assertEqual([[*each.reasons] for each in archive.node.puller.health.problems()], [[faulty.peer]])

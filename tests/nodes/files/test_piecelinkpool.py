@@ -1,0 +1,106 @@
+"""Tests for the pool of piece links, and for which fetches share a link."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.errors import PeerAway
+from twisted_p2p.nodes.files.piecelinkpool import (
+    LINGER_TIME,
+    MAX_DEDICATED_LINKS,
+    MAX_LINKLESS_FETCHES,
+    MAX_SHARED_LINK_FILE_SIZE,
+    SMALL_FILE_SIZE,
+    PieceLinkPool,
+)
+
+PEER = "a" * 64
+
+
+class FakePieceLink:
+    """A fake piece link."""
+
+    def __init__(self) -> None:
+        self.has_ended = False
+        self.proposals = dict[str, int]()
+
+    def end(self) -> None:
+        self.has_ended = True
+
+
+class PieceLinkPoolTests(SynchronousTestCase):
+    """The test case acts as `PieceLinks`, and controls when each link opens."""
+
+    def setUp(self) -> None:
+        self.clock, self.opening = Clock(), list[Deferred[Any]]()
+        self.connections = PieceLinkPool(self.clock, self, self.ask, lambda peer: self.can_dial)  # type: ignore[arg-type]
+        self.can_dial = True
+
+    def ask(self, *_: Any) -> Deferred[Any]:
+        return succeed(True)
+
+    def open(self, peer: str, is_dialled: bool) -> Deferred[Any]:
+        """Stand in for `PieceLinks.open`."""
+        self.assertEqual(is_dialled, self.can_dial)
+        self.opening.append(Deferred())
+        return self.opening[-1]
+
+    def fetch(self, file: str, size: int | None) -> Deferred[Any]:
+        self.connections.acquire(PEER)
+        return Deferred.fromCoroutine(self.connections.open(PEER, file, size))
+
+    def test_medium_files_share_one_link_that_closes_after_the_linger_time(self) -> None:
+        for self.can_dial in (True, False):
+            waiting = [self.fetch(f"{number}", 3 * SMALL_FILE_SIZE) for number in range(30)]
+            self.opening.pop().callback(link := FakePieceLink())
+            self.assertEqual(self.opening, [])
+            self.assertEqual({self.successResultOf(each) for each in waiting}, {link})
+            for number in range(30):
+                self.connections.release(PEER, f"{number}", link)  # type: ignore[arg-type]
+            self.assertIs(self.successResultOf(self.fetch("x", 5)), link)
+            self.clock.advance(LINGER_TIME)
+            self.assertFalse(link.has_ended)
+            self.connections.release(PEER, "x", link)  # type: ignore[arg-type]
+            self.clock.advance(LINGER_TIME)
+            self.assertTrue(link.has_ended)
+            self.assertEqual((self.connections._peers, self.clock.getDelayedCalls()), ({}, []))
+
+    def test_small_files_get_a_link_only_when_many_are_fetched(self) -> None:
+        for _ in range(MAX_LINKLESS_FETCHES):
+            self.assertIsNone(self.successResultOf(self.fetch("f", SMALL_FILE_SIZE)))
+        waiting = self.fetch("f", SMALL_FILE_SIZE)
+        self.opening.pop().callback(link := FakePieceLink())
+        self.assertIs(self.successResultOf(waiting), link)
+
+    def test_large_files_get_dedicated_links_up_to_the_limit_and_then_share_one(self) -> None:
+        films = [self.fetch(f"{number}", 2 * MAX_SHARED_LINK_FILE_SIZE) for number in range(MAX_DEDICATED_LINKS + 2)]
+        links = list[FakePieceLink]()
+        for _ in range(MAX_DEDICATED_LINKS + 1):
+            # Links to one peer are opened one at a time.
+            [opening] = self.opening
+            self.opening.clear()
+            links.append(FakePieceLink())
+            opening.callback(links[-1])
+        self.assertEqual([self.successResultOf(film) for film in films], [*links, links[-1]])
+        self.connections.release(PEER, "0", links[0])  # type: ignore[arg-type]
+        self.assertEqual([link.has_ended for link in links], [True, False, False])
+
+    def test_cancelled_fetch_does_not_abort_the_link_that_others_wait_for(self) -> None:
+        """If the link fails to open, the waiting fetches continue without it, and a later fetch retries."""
+        first, second, film = (
+            self.fetch("a", 2 * SMALL_FILE_SIZE),
+            self.fetch("b", 2 * SMALL_FILE_SIZE),
+            self.fetch("c", None),
+        )
+        for each in (first, film):
+            each.cancel()
+            self.failureResultOf(each, CancelledError)
+        self.opening.pop().errback(PeerAway())
+        self.assertIsNone(self.successResultOf(second))
+        again = self.fetch("c", None)
+        self.opening.pop().callback(link := FakePieceLink())
+        self.assertIs(self.successResultOf(again), link)

@@ -1,0 +1,138 @@
+"""Tests for the registry of application callbacks."""
+
+from typing import Any
+
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.core.actions import Gap
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.callbackregistry import CallbackRegistry
+from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.node import Node
+from twisted_p2p.testing import MemoryNetwork
+
+A = "a" * 64
+GAP = Gap(A, 1, 2, 3, 4)
+
+
+class Panic(BaseException):
+    """A BaseException, like those of Rust extensions, test libraries and gevent timeouts."""
+
+
+def message(topic: str) -> Message:
+    return Message("text", 0.0, A, 1, 1, "0" * 64, topic=topic)
+
+
+class CallbacksTests(SynchronousTestCase):
+    """Each callback receives only the events for which it was registered."""
+
+    def setUp(self) -> None:
+        self.callbacks = CallbackRegistry()
+        self.received: list[Any] = []
+
+    def test_callbacks_are_filtered_by_event_class_and_topic(self) -> None:
+        self.callbacks.add(Message, lambda each: self.received.append(each.topic))
+        self.callbacks.add(Message, lambda each: self.received.append("only news"), "news")
+        self.callbacks.add(Gap, self.received.append)
+        for item in (message("news"), message("sport"), GAP, "something else"):
+            self.callbacks.call(item)
+        self.assertEqual(self.received, ["news", "only news", "sport", GAP])
+
+    def test_any_exception_is_logged_and_the_next_callback_runs(self) -> None:
+        for error in (ValueError, SystemExit, KeyboardInterrupt, Panic):
+
+            def fail(_: object, error: type[BaseException] = error) -> None:
+                raise error
+
+            self.callbacks.add(Gap, fail)
+        self.callbacks.add(Gap, self.received.append)
+        self.callbacks.call(GAP)
+        self.assertEqual(self.received, [GAP])
+        self.assertEqual(len(self.flushLoggedErrors(ValueError, SystemExit, KeyboardInterrupt, Panic)), 4)
+
+    def test_remove_unregisters_a_function_everywhere_and_keeps_the_rest(self) -> None:
+        hear = self.received.append
+        self.callbacks.add(Gap, hear)
+        self.callbacks.add(Message, hear, "news")
+        self.callbacks.add(Gap, lambda gap: self.received.append("other"))
+        self.callbacks.set_handler(hear, "price")
+        self.assertTrue(self.callbacks.remove(self.received.append))  # each access to a method makes a new object
+        self.assertFalse(self.callbacks.remove(hear))
+        self.callbacks.call(GAP)
+        self.callbacks.call(message("news"))
+        self.assertEqual(self.received, ["other"])
+        self.assertRaises(AskError, self.callbacks.handler_for, "price")
+
+    def test_callback_can_remove_itself_and_the_next_callback(self) -> None:
+
+        def once(gap: Gap) -> None:
+            self.callbacks.remove(once)
+            self.callbacks.remove(never)
+            self.received.append(gap)
+
+        def never(gap: Gap) -> None:
+            self.received.append("never")
+
+        for callback in (once, never):
+            self.callbacks.add(Gap, callback)
+        self.callbacks.call(GAP)
+        self.callbacks.call(GAP)
+        self.assertEqual(self.received, [GAP])
+
+
+class NodeCallbacksTests(SynchronousTestCase):
+    """The callbacks of a node."""
+
+    def setUp(self) -> None:
+        self.network = MemoryNetwork()
+        self.alice, self.bob = self.network.node(), self.network.node()
+        self.network.settle()
+        self.received: list[Any] = []
+
+    def broadcast(self, *values: Any) -> None:
+        self.alice.broadcast_all(values)
+        self.network.settle()
+
+    def test_base_exception_in_a_callback_does_not_drop_the_rest_of_the_batch(self) -> None:
+
+        def fail(message: Message) -> None:
+            self.received.append(message.message)
+            raise Panic
+
+        self.bob.on_message(fail)
+        self.broadcast(1, 2, 3)
+        self.assertEqual((self.received, len(self.flushLoggedErrors(Panic))), ([1, 2, 3], 3))
+
+    def test_subclass_attributes_do_not_clash_with_those_of_node(self) -> None:
+
+        class Game(Node):
+            """A subclass with commonly used private names."""
+
+            _callbacks = _files = _running = _stopping = _reactor = _date = None
+
+        names = [name for name in (*vars(self.bob), *vars(Node)) if name.startswith("_") and not name.endswith("__")]
+        self.assertEqual([name for name in names if not name.startswith(("_Node__", "_EventSubscriptions__"))], [])
+        game = Game(Clock())
+        game.on_message(self.received.append)
+        self.assertTrue(game.remove_callback(self.received.append))
+
+    def test_every_kind_of_callback_can_be_removed_even_within_a_batch(self) -> None:
+
+        def first(message: Message) -> None:
+            self.received.append(message.message)
+            self.assertTrue(self.bob.remove_callback(first))
+
+        lists, changes = list[Any](), list[Any]()
+        self.bob.on_message(first)
+        self.bob.on_messages(lists.append)
+        self.bob.on_change(changes.append)
+        self.bob.on_direct(self.received.append)
+        self.broadcast(1, 2)
+        for callback in (lists.append, changes.append, self.received.append):
+            self.assertTrue(self.bob.remove_callback(callback))
+        self.broadcast(3)
+        self.network.node()
+        self.network.settle()
+        self.assertRaises(AskError, self.network.result, self.alice.ask(self.bob.peer, 1))
+        self.assertEqual((self.received, len(lists), changes), ([1], 1, []))

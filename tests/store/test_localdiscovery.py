@@ -1,0 +1,59 @@
+"""Tests for the registry of the peers on this machine."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.forked import in_child
+from tests.systems import posix_only
+from twisted_p2p.store.localdiscovery import MAX_ADDRESSES, LocalPeerRegistry
+
+
+class LocalPeerRegistryTests(SynchronousTestCase):
+    """Each registry object stands for one peer. All of them share a folder."""
+
+    def setUp(self) -> None:
+        self.folder = Path(self.mktemp()).absolute() / "here"
+
+    def enter(self, port: int, network: str = "p2p", mark: str = "m") -> LocalPeerRegistry:
+        """Register a peer until the end of the test."""
+        here = LocalPeerRegistry(self.folder)
+        here.register(network, mark, ("127.0.0.1", port))
+        self.addCleanup(here.unregister)
+        return here
+
+    def test_finds_other_registered_peers_with_same_network_and_mark(self) -> None:
+        one, two = self.enter(1), self.enter(2)
+        for port, (network, mark) in enumerate((("p2p-1", "m"), ("P2P", "m"), ("p2p", "n"), ("p", "m")), 3):
+            self.enter(port, network, mark)
+        self.assertEqual(one.find_peers("p2p", ["m"]), [("127.0.0.1", 2)])
+        self.assertEqual(sorted(one.find_peers("p2p", ["n", "m"])), [("127.0.0.1", 2), ("127.0.0.1", 5)])
+        self.assertEqual(two.find_peers("p2p-1", ["m"]), [("127.0.0.1", 3)])
+        two.unregister()
+        self.assertEqual(one.find_peers("p2p", ["m"]), [])
+
+    def test_unlocked_file_of_killed_peer_is_removed(self) -> None:
+        one = self.enter(1)
+        left = self.folder / "p2p-7-00000000"
+        left.write_text("127.0.0.1 7 m")
+        self.assertEqual(one.find_peers("p2p", ["m"]), [])
+        self.assertFalse(left.exists())
+
+    def test_number_of_returned_peers_is_limited(self) -> None:
+        for port in range(1, MAX_ADDRESSES + 3):
+            self.enter(port)
+        self.assertEqual(len(self.enter(99).find_peers("p2p", ["m"])), MAX_ADDRESSES)
+
+    def test_unusable_folder_acts_as_empty_registry(self) -> None:
+        self.folder.parent.mkdir(parents=True, exist_ok=True)
+        self.folder.write_text("in the way")
+        self.assertEqual(self.enter(1).find_peers("p2p", ["m"]), [])
+
+    @posix_only("Windows has no fork")
+    def test_close_after_fork_leaves_parent_registered(self) -> None:
+        one, two = self.enter(1), self.enter(2)
+        self.assertEqual(in_child(two.close_after_fork, lambda: len(os.listdir(self.folder))), [None, 2])
+        self.assertEqual(one.find_peers("p2p", ["m"]), [("127.0.0.1", 2)])

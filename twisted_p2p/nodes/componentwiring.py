@@ -1,0 +1,207 @@
+"""Wires up the components of a node, starts and stops them in order, and routes the shell's events to them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred, succeed
+
+from twisted_p2p.core.actions import Changed, Deliver, DirectEvent, Gap, Kind, PollUpdate, ReceiptUpdate
+from twisted_p2p.core.shell import ApplicationEvent, IPeerShell
+from twisted_p2p.errors import NotRunning
+from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
+from twisted_p2p.net.clocks import wall_clock_of
+from twisted_p2p.net.directory import PeerDirectory
+from twisted_p2p.nodes.asynchandlers import AsyncHandlers
+from twisted_p2p.nodes.callbackregistry import CallbackRegistry, call
+from twisted_p2p.nodes.catchingup import CatchingUp
+from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, DirectMessaging
+from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
+from twisted_p2p.nodes.files.filemanager import FileManager
+from twisted_p2p.nodes.files.serving import FILE, FileServer
+from twisted_p2p.nodes.folders.manager import FolderManager
+from twisted_p2p.nodes.folders.versionlookup import FOLDER_TOPIC
+from twisted_p2p.nodes.messagecodec import MessageEncoder
+from twisted_p2p.nodes.messagedelivery import MessageDelivery
+from twisted_p2p.nodes.neighbourwait import NeighbourWait
+from twisted_p2p.nodes.outbox import Outbox
+from twisted_p2p.nodes.pendingqueries import PendingQueries
+from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.reader import LogWaiters
+from twisted_p2p.nodes.replies.client import StreamClient
+from twisted_p2p.nodes.replies.server import StreamServer
+from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
+from twisted_p2p.nodes.seedcontacts import Contacts
+from twisted_p2p.nodes.topology import MAP_TOPIC, TopologyReporter
+from twisted_p2p.nodes.waiters import Waiters
+from twisted_p2p.settings import Settings
+
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.dictionary.registry import DictionaryRegistry
+
+
+class NodeComponents:
+    """The components behind the methods of one `Node`.
+
+    Attributes:
+        date: returns the Unix time.
+        readers: wakes the readers of the log.
+        inquiries: the pending `who_has` and `ask_all` calls.
+        puller: requests data from other peers, for archives, dictionaries and files.
+        dictionaries: None until the first dictionary is opened.
+        listening, ready: the calls that wait until the node is listening, or has joined a network.
+    """
+
+    def __init__(self, reactor: Any, shell: IPeerShell, settings: Settings) -> None:
+        self._reactor, self.shell = reactor, shell
+        self.date = wall_clock_of(reactor)
+        self.directory = PeerDirectory()
+        self.contacts = Contacts(shell, settings.join, settings.discovers)
+        self.callbacks = CallbackRegistry()
+        self._listeners = MessageDelivery(shell.peer, self.callbacks)
+        self.encoder = MessageEncoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
+        self.readers = LogWaiters(shell)
+        self.outbox = Outbox(shell, self.encoder, self._wake_readers)
+        self.topology = TopologyReporter(shell)
+        self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
+        own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
+        self.directs = DirectMessaging(shell, self._answer, self.encoder.encode, self.date, own)
+        # A simulated reactor has no threads.
+        call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
+        self.stream_client = StreamClient(self.directs, self.encoder, shell.clock, self.check_running, call_soon)
+        self.stream_server = StreamServer(
+            shell.clock, self.directs.call_handler, self.encoder.encode, shell.core.config.message_max, call_soon
+        )
+        self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
+        self.async_handlers = AsyncHandlers(self.callbacks.call)
+        self.inquiries = PendingQueries(shell, call)
+        self.puller = Puller(shell, self.directs, self.inquiries)
+        self.files = FileManager(shell, self.puller, call, self.serving)
+        self.folders = FolderManager(self.files, self.date, settings.data_dir)
+        self.directs.set_internal_handler(FOLDER_TOPIC, self.folders.answer)
+        self.dictionaries: DictionaryRegistry | None = None
+        neighbours = NeighbourWait(
+            shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
+        )
+        self.catching_up = CatchingUp(shell, self.directs, self.puller, self.readers, neighbours)
+        self.listening, self.ready = Waiters(), Waiters()
+        self._genesis = settings.genesis
+        self.is_listening = self._is_stopping = False
+        self._runs_in_parent = False
+        """Whether this process is a forked child, and the node runs in the parent."""
+        shell.listeners.append(self.on_shell_event)
+        self.directory.subscribe(self._on_change)
+        register_fork_hook(self, NodeComponents._close_after_fork)
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether the node is trying to join a network, and is not a member yet."""
+        return self.shell.core.member_since is None and bool(self._genesis or self.contacts)
+
+    # --- start and stop
+
+    def listen(self) -> None:
+        """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
+        if not self.is_listening:
+            self.shell.start()
+            self.is_listening = True
+            self.directory.set_own(self.shell.peer, self.shell.address)
+            self.readers.open()
+            self.files.restore()
+            self.folders.restore()
+            self.listening.wake()
+
+    def begin(self) -> None:
+        """Start joining the network."""
+        self.directory.startService()
+        self.contacts.begin(self._genesis)
+
+    def end(self) -> Deferred[None]:
+        """Send all queued messages, leave the network, and stop all components."""
+        check_for_fork()
+        if self._runs_in_parent:
+            # Stopping anything here would affect the parent's connections.
+            return succeed(None)
+        # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
+        self._is_stopping = True
+        self.outbox.close()
+        self.async_handlers.end()
+        self.stream_server.end()
+        self.contacts.end()
+        self.folders.end()
+        self.files.end()
+        self.puller.stop()
+        self.inquiries.stop()
+        if self.dictionaries is not None:
+            self.dictionaries.end()
+        left = self.shell.leave()
+        self.directory.stopService()
+        return left.addBoth(self._on_left)
+
+    def _on_left(self, result: None) -> None:
+        self.readers.end()
+        self.catching_up.end()
+        self.directs.end()
+        self.listening.close()
+        self.ready.close()
+        return result
+
+    def _close_after_fork(self) -> None:
+        """Determine whether the node stays with the parent. Called in a forked child process."""
+        self._runs_in_parent = self.is_listening and stays_with_parent(self._reactor)
+
+    def check_not_forked(self) -> None:
+        """Raise NotRunning if this process is a forked child, and the node runs in the parent."""
+        check_for_fork()
+        if self._runs_in_parent:
+            raise NotRunning(FORKED_CHILD_ERROR)
+
+    def check_not_stopped(self) -> None:
+        """Raise NotRunning if the node has been stopped. A node that has not started yet passes."""
+        self.check_not_forked()
+        if self._is_stopping:
+            raise NotRunning()
+
+    def check_running(self) -> None:
+        """Raise NotRunning if the node has not started, or has been stopped."""
+        self.check_not_stopped()
+        if not self.is_listening:
+            raise NotRunning()
+
+    # --- events from the shell
+
+    def on_shell_event(self, event: ApplicationEvent) -> None:
+        """Route an event to the component that handles it."""
+        if isinstance(event, DirectEvent):
+            self.directs.on_core_event(event)
+            return
+        if isinstance(event, Deliver):
+            self._listeners.on_bundles(event.bundles)
+        elif isinstance(event, Changed):
+            self.directory.update(event)
+        elif isinstance(event, Gap):
+            self.async_handlers.on_gap_reported(event)
+            self.callbacks.call(event)
+        elif isinstance(event, ReceiptUpdate):
+            self.inquiries.on_receipt(event)
+        elif isinstance(event, PollUpdate):
+            self.inquiries.on_poll_update(event)
+        else:
+            self._listeners.on_fork(event)
+        self._wake_readers()
+
+    def _wake_readers(self) -> None:
+        if self.readers.waiting:
+            self.readers.wake()
+
+    def _on_change(self, changed: Changed) -> None:
+        self.contacts.on_change(changed)
+        if changed.kind is Kind.READY:
+            self.ready.wake()
+        elif changed.kind in (Kind.LEFT, Kind.FAILED):
+            self.stream_server.on_departed(changed.peer)
+        self.callbacks.call(changed)
+
+    def _answer(self, direct: Direct) -> Any:
+        """Call the application's handler for the topic of a direct message or request."""
+        return self.callbacks.handler_for(direct.topic).function(direct)

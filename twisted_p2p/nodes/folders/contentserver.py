@@ -1,0 +1,160 @@
+"""Serves the manifests, batches and large files of the folders that the local peer holds."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_p2p.core.folders.batches import parse_batch
+from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.net.pieceformat import ServedPart
+from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
+from twisted_p2p.store.folders.filehashing import LargeFolderFile, join, read_small_file
+from twisted_p2p.store.folders.servedfolders import HeldFolder, HeldFolderStore
+from twisted_p2p.store.sharedfiles import Offer
+
+_STORE_QUEUE = "\0folders"
+"""The `DiskThreadPool` queue for the store."""
+
+
+@attrs.define(eq=False, repr=False)
+class FolderOffers:
+    """The held folders of one node. It implements `FolderContents` for the file server.
+
+    Attributes:
+        store: None if the peer has no data directory.
+        current: The newest version of each folder, by `HeldFolder.key`.
+        downloading: The large files that running fetches are downloading, by file id.
+    """
+
+    log = Logger()
+    disks: DiskThreadPool
+    store: HeldFolderStore | None
+    current: dict[tuple[str, bool], HeldFolder] = attrs.field(factory=dict)
+    downloading: dict[str, Offer] = attrs.field(factory=dict)
+    _previous: dict[tuple[str, bool], HeldFolder] = attrs.field(factory=dict)
+    """The version before the newest one. It is still served, so that a download in progress can continue."""
+    _by_manifest: dict[str, list[HeldFolder]] = attrs.field(factory=dict)
+    _large_files: dict[str, dict[LargeFolderFile, None]] = attrs.field(factory=dict)
+    """The copies of each large file, by file id. The last one is served."""
+
+    async def restore(self) -> None:
+        """Serve the folders that were held before the last restart."""
+        store = self.store
+        if store is None or not store.directory.exists():
+            return
+        for held in await self.disks.submit(_STORE_QUEUE, lambda: [*store.load()]):
+            if isinstance(held, Path):
+                self.log.warn("{path} is unreadable or damaged. Share or fetch its folder again.", path=held)
+            else:
+                self._install(held)
+
+    def add(self, held: HeldFolder) -> Deferred[None]:
+        """Serve a version of a folder. The Deferred fires once it is persisted."""
+        self._install(held)
+        return self._persist(held, is_removal=False)
+
+    def remove(self, key: tuple[str, bool]) -> None:
+        """Stop serving all versions of a folder."""
+        self._unindex(self._previous.pop(key, None))
+        held = self.current.pop(key)
+        self._unindex(held)
+        self._persist(held, is_removal=True)
+
+    def _persist(self, held: HeldFolder, is_removal: bool) -> Deferred[None]:
+        def change() -> None:
+            if self.store is not None:
+                (self.store.remove if is_removal else self.store.save)(held)
+
+        def on_error(failure: Failure) -> None:
+            failure.trap(OSError)
+            self.log.warn(
+                "Cannot persist the state of the folder {root}; a restart will undo the last change: {error}",
+                root=held.root,
+                error=failure.value,
+            )
+
+        return self.disks.submit("" if self.store is None else _STORE_QUEUE, change).addErrback(on_error)
+
+    def _install(self, held: HeldFolder) -> None:
+        replaced, self.current[held.key] = self.current.get(held.key), held
+        # Files that were excluded just now must not stay available through the previous version.
+        is_restricted = replaced is not None and replaced.exclude != held.exclude
+        if replaced is None or replaced.offer.manifest == held.offer.manifest or is_restricted:
+            self._unindex(replaced)
+            self._unindex(self._previous.pop(held.key, None) if is_restricted else None)
+        else:
+            self._unindex(self._previous.get(held.key))
+            self._previous[held.key] = replaced
+        self._by_manifest.setdefault(held.offer.manifest.id, []).append(held)
+        for large in held.large_files:
+            self._large_files.setdefault(large.manifest.id, {})[large] = None
+
+    def _unindex(self, held: HeldFolder | None) -> None:
+        if held is None:
+            return
+        self._by_manifest[held.offer.manifest.id].remove(held)
+        if not self._by_manifest[held.offer.manifest.id]:
+            del self._by_manifest[held.offer.manifest.id]
+        for large in held.large_files:
+            del self._large_files[large.manifest.id][large]
+            if not self._large_files[large.manifest.id]:
+                del self._large_files[large.manifest.id]
+
+    # --- FolderContents
+
+    def offer_of(self, file: str) -> Offer | None:
+        """Return the offer of a manifest or a large file."""
+        if file in self._by_manifest:
+            return self._by_manifest[file][-1].offer
+        return next(reversed(self._large_files[file])) if file in self._large_files else self.downloading.get(file)
+
+    async def is_available(self, file: str) -> bool:
+        """Return whether `offer_of` has a readable offer. Of several copies, it then returns an unchanged one."""
+        if file in self._by_manifest:
+            return True
+        for large in reversed([*self._large_files.get(file, ())]):
+            if self.disks.is_stuck(large.place):
+                continue
+            if await self.disks.submit(large.place, partial(large.read, 0, 0)) is not None:
+                copies = self._large_files.get(file, {})
+                if large in copies:
+                    copies[large] = copies.pop(large)
+                    return True
+        return file in self.downloading and file not in self._large_files
+
+    def find_batch(self, file: str, name: str) -> ServedPart | None:
+        """Return a batch of small files, given the file id of the manifest and the name of the batch."""
+        folders = [held for held in reversed(self._by_manifest.get(file, ())) if not self.disks.is_stuck(held.root)]
+        entries = parse_batch(folders[0].manifest.entries, name) if folders else None
+        if entries is None:
+            return None
+
+        def read(offset: int, length: int) -> Deferred[bytes | None]:
+            return self.disks.submit(folders[0].root, lambda: _read_batch(folders, entries, offset, length))
+
+        return ServedPart(sum(entry.size for entry in entries), read)
+
+
+def _read_batch(folders: Sequence[HeldFolder], entries: Sequence[FolderEntry], offset: int, length: int) -> bytes:
+    """Read a range of a batch. A file that has changed reads as zeros, so that it does not affect the other files."""
+    chunks, end = list[bytes](), offset + length
+    for entry in entries:
+        if entry.size and offset < entry.size and end > 0:
+            chunks.append((_read_entry(folders, entry) or bytes(entry.size))[max(0, offset) : end])
+        offset, end = offset - entry.size, end - entry.size
+    return b"".join(chunks)
+
+
+def _read_entry(folders: Sequence[HeldFolder], entry: FolderEntry) -> bytes | None:
+    for held in folders:
+        known = held.files.get(entry.path)
+        if known and known.stamp.size == entry.size and (data := read_small_file(join(held.root, entry.path), known)):
+            return data
+    return None

@@ -1,0 +1,143 @@
+"""Resolves a folder name to its current version, and answers such look-ups from other peers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Annotated, Any
+
+import attrs
+import msgspec
+
+from twisted_p2p.core.actions import PollState
+from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.core.queries import verifier_of
+from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import AskError, FileError, NoAnswer
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.files.pulljobs import FEATURE
+from twisted_p2p.nodes.files.resulttypes import FileAbsent
+from twisted_p2p.nodes.folders.contentserver import FolderOffers
+from twisted_p2p.nodes.folders.referenceparsing import FolderReference
+from twisted_p2p.nodes.pull.failures import NotHeld, SourceError
+from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.timedwaits import pause
+
+FOLDER_TOPIC = "p2p-folder"
+NAME_UNKNOWN = "The peer has no folder with this name."
+MAX_VERSIONS_PER_REPLY = 4
+"""Keeps a reply within the size limit of polls."""
+CHECK_INTERVAL = 1.0
+"""Seconds between look-ups while a caller waits for a new version from a live publisher."""
+MAX_POLL_INTERVAL = 15.0
+"""The longest time between look-ups, in seconds. The time doubles while they need a poll, which is rate-limited."""
+
+NAME_LOOKUP = PullJob(
+    FEATURE, "folder name", FOLDER_TOPIC, {NAME_UNKNOWN: NotHeld}, is_lookup=True, retries=False, request_timeout=3.0
+)
+_Versions = Annotated[list[FolderVersion], msgspec.Meta(max_length=MAX_VERSIONS_PER_REPLY)]
+
+
+@attrs.define(eq=False, repr=False)
+class FolderNames:
+    """The name look-ups of one node."""
+
+    shell: IPeerShell
+    puller: Puller
+    offers: FolderOffers
+
+    def is_authentic(self, version: FolderVersion) -> bool:
+        """Return whether a version was signed by its publisher, for this network."""
+        return version.is_authentic(self.shell.core.network, verifier_of(self.shell.core))
+
+    def answer(self, direct: Direct) -> Any:
+        """Reply with the newest known version from each matching publisher, the local peer first. Raises AskError."""
+        request = direct.message if isinstance(direct.message, dict) else {}
+        name, publisher = request.get("name"), request.get("publisher", "")
+        is_valid = isinstance(name, str) and isinstance(publisher, str)
+        found = _newest(self._local(FolderReference(name=str(name), publisher=publisher))) if is_valid else []
+        if not found:
+            raise AskError(NAME_UNKNOWN)
+        found.sort(key=lambda version: version.publisher != self.shell.peer)
+        return msgspec.to_builtins(found[:MAX_VERSIONS_PER_REPLY])
+
+    def _local(self, wanted: FolderReference) -> list[FolderVersion]:
+        return [held.version for held in self.offers.current.values() if held.version and wanted.matches(held.version)]
+
+    async def resolve(
+        self, wanted: FolderReference, known: FolderVersion | None, newer_than: int | None, timeout: float | None
+    ) -> FolderVersion:
+        """Find the current version of a name.
+
+        Args:
+            known: The version that the target holds. It selects the publisher of a bare name, and prevents a rollback.
+            newer_than: Wait without a timeout until there is a version with a higher number.
+
+        Raises:
+            FileAbsent, NoAnswer: No version was found.
+            FileError: Several peers publish the name.
+        """
+        if known is None or not (wanted.matches(known) and self.is_authentic(known)):
+            known = None
+        else:
+            wanted = attrs.evolve(wanted, publisher=known.publisher)
+        clock, delay = self.shell.clock, CHECK_INTERVAL
+        began = clock.seconds()
+        while True:
+            found, state = await self._look_up(wanted)
+            current = _only(wanted, _newest([*found, *self._local(wanted), *([known] if known else [])]))
+            # If no other peer has replied, a local version may be outdated.
+            is_confirmed = bool(found) or state in (None, PollState.FINISHED)
+            if current is not None and is_confirmed and current.version > (newer_than or 0):
+                return current
+            if current is not None:
+                wanted = attrs.evolve(wanted, publisher=current.publisher)
+            if newer_than is None and state is PollState.FINISHED:
+                raise FileAbsent(
+                    f"No live peer has a folder named {wanted.name!r}. Check the name, and that its publisher is up."
+                )
+            if newer_than is None and timeout is not None and clock.seconds() - began >= timeout:
+                cause = "not all peers replied" if self.puller.members() else "no other peer is connected"
+                raise NoAnswer(f"The folder {wanted.name!r} was not found in {timeout:g} s: {cause}. Try again later.")
+            is_polled = state is not None and bool(self.puller.members())
+            delay = min(2 * delay, MAX_POLL_INTERVAL) if is_polled else CHECK_INTERVAL
+            await pause(clock, delay / 2 if is_polled else delay)
+
+    async def _look_up(self, wanted: FolderReference) -> tuple[list[FolderVersion], PollState | None]:
+        """Ask the publisher if it is live, and otherwise all peers. The state is None if the publisher has replied."""
+        request, members = {"name": wanted.name, "publisher": wanted.publisher}, self.puller.members()
+        own = [version for version in self._local(wanted) if version.publisher == self.shell.peer]
+        if own and (wanted.publisher or not members):
+            return own, None
+        publishers = [peer for peer in members if wanted.publisher and peer.startswith(wanted.publisher)]
+        if len(publishers) == 1:
+            try:
+                reply = await self.puller.source(NAME_LOOKUP, publishers[0]).ask(request, _Versions)
+            except SourceError:
+                reply = []
+            if found := self._accept(wanted, {publishers[0]: reply}):
+                return found, None
+        if not members:
+            return [], PollState.NOT_SENT
+        polled = await self.puller.poll(NAME_LOOKUP, request, _Versions)
+        return self._accept(wanted, polled.replies), polled.state
+
+    def _accept(self, wanted: FolderReference, replies: dict[str, list[FolderVersion]]) -> list[FolderVersion]:
+        """Return the authentic versions in replies, and let file look-ups try a sender of the newest ones first."""
+        senders = {version: peer for peer, reply in replies.items() for version in reply if wanted.matches(version)}
+        found = _newest(filter(self.is_authentic, senders))
+        for version in found:
+            self.puller.sources.promote(FEATURE, senders[version])
+        return found
+
+
+def _newest(versions: Iterable[FolderVersion]) -> list[FolderVersion]:
+    """Return the newest version from each publisher."""
+    return [*{each.publisher: each for each in sorted(versions, key=lambda each: (each.version, each.folder))}.values()]
+
+
+def _only(wanted: FolderReference, versions: list[FolderVersion]) -> FolderVersion | None:
+    if len(versions) > 1:
+        names = ", ".join(sorted(f"{each.name}@{each.publisher}" for each in versions)[:MAX_VERSIONS_PER_REPLY])
+        raise FileError(f"{len(versions)} peers publish a folder named {wanted.name!r}. Choose one: {names}")
+    return versions[0] if versions else None

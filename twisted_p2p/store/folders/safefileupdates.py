@@ -1,0 +1,194 @@
+"""The only code that replaces, moves or deletes files in a target. It never destroys a local edit."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import posixpath
+import stat
+from collections.abc import Container
+from itertools import count
+
+import attrs
+
+from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.filehashing import (
+    FileStamp,
+    HashedFile,
+    Steps,
+    T,
+    hash_path,
+    is_data_directory,
+    is_real_directory,
+    join,
+)
+from twisted_p2p.store.folders.targetstate import TargetState, TrackedFile
+from twisted_p2p.system import disk
+
+_MAX_STEM_BYTES, _MAX_SUFFIX_LENGTH = 180, 12
+"""Limits for the parts of the name of a conflict copy, which keep it within 255 bytes."""
+_ABSENT = errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG
+"""The errors for a path that does not exist, or cannot exist."""
+
+
+@attrs.define(eq=False, repr=False)
+class TargetEditor:
+    """Changes a target, and reports each change in `result`. Every method blocks on the disk, and may raise OSError.
+
+    Attributes:
+        reserved: The keys of the manifest's paths, which a conflict copy must not take.
+        is_dry_run: Only report the changes.
+    """
+
+    state: TargetState
+    result: FolderResult
+    reserved: Container[str]
+    is_dry_run: bool = False
+    _real_directories: set[str] = attrs.field(factory=set)
+
+    def locate(self, path: str) -> str:
+        """Return the local path of a manifest path. Raises NotADirectoryError if it leads through a link."""
+        parent = path.rpartition("/")[0]
+        if parent and parent not in self._real_directories:
+            if not is_real_directory(os.lstat(self.locate(parent))):
+                raise NotADirectoryError(errno.ENOTDIR, f"{parent} is not a directory")
+            self._real_directories.add(parent)
+        return join(self.state.root, path)
+
+    def run(self, steps: Steps[T]) -> Steps[T]:
+        """Run an operation. In each step, `locate` checks directories again, because they may have become links."""
+        with contextlib.closing(steps):
+            while True:
+                self._real_directories.clear()
+                try:
+                    next(steps)
+                except StopIteration as end:
+                    result: T = end.value
+                    return result
+                yield
+
+    def track(self, entry: FolderEntry, hashes: bytes, is_written: bool) -> None:
+        """Record that a file has the content of `entry`."""
+        full = join(self.state.root, entry.path)
+        hashed = HashedFile(entry.file, FileStamp.of(full, os.lstat(full)), hashes)
+        self.state.files[self.state.rules.key(entry.path)] = TrackedFile(entry.path, (entry.file,), is_written, hashed)
+
+    def place(self, entry: FolderEntry, staged: str, hashes: bytes) -> Steps[None]:
+        """Rename staged content to the path of `entry`."""
+        full = self.locate(entry.path)
+        set_metadata(staged, entry)
+        try:
+            disk.rename_new(staged, full)
+        except FileExistsError:
+            _copy_permissions(full, staged)
+            set_metadata(staged, entry)
+            if (yield from self.is_unedited(entry.path)):
+                disk.replace(staged, full)
+            else:
+                self.keep_as_conflict(entry.path)
+                disk.rename_new(staged, full)
+        self.track(entry, hashes, is_written=True)
+        self.result.written.append(entry.path)
+
+    def make_directory(self, path: str) -> None:
+        """Create a directory. A file or link at its path becomes a conflict copy."""
+        full = self.locate(path)
+        try:
+            os.mkdir(full)
+        except FileExistsError:
+            if not is_real_directory(os.lstat(full)):
+                self.keep_as_conflict(path)
+                os.mkdir(full)
+
+    def delete(self, path: str) -> Steps[None]:
+        """Delete a tracked file if a fetch wrote it. If it was edited since, it becomes a conflict copy."""
+        key = self.state.rules.key(path)
+        tracked = self.state.files[key]
+        try:
+            if (yield from self._has_content(path, tracked.written_ids)):
+                if not self.is_dry_run:
+                    os.unlink(self.locate(path))
+                self.result.deleted.append(path)
+            # Without `hashed`, the file was only announced, so it may always have been the user's own.
+            elif tracked.is_written and tracked.hashed and stat.S_ISREG(os.lstat(self.locate(path)).st_mode):
+                self.keep_as_conflict(path)
+        except OSError as error:
+            if error.errno not in _ABSENT:
+                raise
+        del self.state.files[key]
+
+    def delete_directory(self, path: str) -> None:
+        """Delete a directory that a fetch has created, if it is empty."""
+        try:
+            if not self.is_dry_run:
+                os.rmdir(self.locate(path))
+        except OSError as error:
+            if error.errno not in _ABSENT:
+                return
+        self._real_directories.discard(path)
+        del self.state.directories[self.state.rules.key(path)]
+
+    def is_unedited(self, path: str) -> Steps[bool]:
+        """Return whether a path holds content that was published for it."""
+        tracked = self.state.files.get(self.state.rules.key(path))
+        return tracked is not None and (yield from self._has_content(path, tracked.ids))
+
+    def _has_content(self, path: str, ids: Container[str]) -> Steps[bool]:
+        """Return whether a path is a regular file with one of these file ids.
+
+        The file is always hashed: a stamp can miss an edit, and the caller is about to destroy the file.
+        """
+        full = self.locate(path)
+        if not stat.S_ISREG(os.lstat(full).st_mode):
+            return False
+        hashed = yield from hash_path(full)
+        self.locate(path)  # A directory may have become a link during the hashing.
+        return hashed is not None and hashed.file in ids and hashed.stamp == FileStamp.of(full, os.lstat(full))
+
+    def keep_as_conflict(self, path: str) -> None:
+        """Rename a file, link or directory to NAME.conflict-N.EXT."""
+        full = self.locate(path)
+        is_directory = is_real_directory(os.lstat(full))
+        if is_directory and any(is_data_directory(each) for each, _, _ in os.walk(full)):
+            raise OSError(errno.EBUSY, "A directory that contains the data directory of a peer is in the way")
+        for number in count(1):
+            copy = _conflict_path(path, number)
+            if self.state.rules.key(copy) not in self.reserved and not os.path.lexists(self.locate(copy)):
+                break
+        if not self.is_dry_run:
+            self.state.announce_conflict(path, copy)
+            (os.rename if is_directory else disk.rename_new)(full, self.locate(copy))
+            self._real_directories.clear()
+        # A record for that name is obsolete, and would let `delete` mistake the copy for a fetched file.
+        self.state.files.pop(self.state.rules.key(copy), None)
+        self.result.conflicts[path] = copy
+
+
+def set_metadata(full: str, entry: FolderEntry) -> None:
+    """Set the mtime and the executable bits of a regular file, as far as its file system supports them."""
+    found = os.lstat(full)
+    if bool(found.st_mode & stat.S_IXUSR) != entry.executable:
+        mode = stat.S_IMODE(found.st_mode)
+        with contextlib.suppress(OSError):
+            os.chmod(full, mode | (mode & 0o444) >> 2 if entry.executable else mode & ~0o111)
+    if found.st_mtime_ns != entry.modified:
+        with contextlib.suppress(OSError, OverflowError):
+            os.utime(full, ns=(found.st_atime_ns, entry.modified))
+
+
+def _copy_permissions(old: str, new: str) -> None:
+    """Give a file the permissions of the regular file that it replaces, so that a private file stays private."""
+    with contextlib.suppress(OSError):
+        if stat.S_ISREG(mode := os.lstat(old).st_mode):
+            os.chmod(new, mode & 0o777 | 0o600)
+
+
+def _conflict_path(path: str, number: int) -> str:
+    directory, name = posixpath.split(path)
+    stem, suffix = posixpath.splitext(name)
+    if len(suffix) > _MAX_SUFFIX_LENGTH:
+        stem, suffix = name, ""
+    stem = stem.encode()[:_MAX_STEM_BYTES].decode(errors="ignore")
+    return posixpath.join(directory, f"{stem}.conflict-{number}{suffix}")

@@ -1,0 +1,112 @@
+"""The folders that a peer serves, and their persistence in its data directory."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+import attrs
+import msgspec
+
+from twisted_p2p.core.files.manifest import Manifest
+from twisted_p2p.core.folders.manifest import FolderManifest
+from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.errors import FileError
+from twisted_p2p.store.folders.filehashing import HashedFile, LargeFolderFile, join, replace_file
+from twisted_p2p.store.sharedfiles import BytesInMemory
+from twisted_p2p.system import disk
+
+
+class SourceSettings(msgspec.Struct, frozen=True):
+    """How a published folder is scanned. `mounts` is as in `FolderScan`."""
+
+    exclude: list[str]
+    watch: bool
+    mounts: list[str]
+
+
+@attrs.frozen(eq=False, repr=False)
+class HeldFolder:
+    """One version of a folder, as it is on the local disk.
+
+    Attributes:
+        offer: The manifest, as the file that other peers fetch.
+        files: The files that had the content of the manifest when they were last examined, by path.
+        version: The signed version, or None if the folder was fetched by id.
+        source: None unless the local peer publishes the folder.
+        large_files: The files that are too large for a batch.
+    """
+
+    root: str
+    manifest: FolderManifest
+    offer: BytesInMemory
+    files: dict[str, HashedFile]
+    version: FolderVersion | None = None
+    source: SourceSettings | None = None
+    large_files: list[LargeFolderFile] = attrs.field(init=False)
+
+    @large_files.default
+    def _find_large_files(self) -> list[LargeFolderFile]:
+        return [
+            LargeFolderFile(join(self.root, path), hashed.stamp, Manifest(hashed.stamp.size, hashed.hashes))
+            for path, hashed in self.files.items()
+            if hashed.hashes
+        ]
+
+    @property
+    def exclude(self) -> list[str]:
+        """The exclude patterns of a published folder."""
+        return [] if self.source is None else self.source.exclude
+
+    @property
+    def key(self) -> tuple[str, bool]:
+        """Identifies the folder across versions. A peer may both fetch to a path and publish it."""
+        return self.root, self.source is not None
+
+
+class _SavedFolder(msgspec.Struct):
+    """The first line of a saved folder. The manifest follows."""
+
+    root: bytes
+    files: dict[str, HashedFile]
+    version: FolderVersion | None
+    source: SourceSettings | None
+
+
+@attrs.frozen
+class HeldFolderStore:
+    """A directory with one file per held folder. Every method blocks on the disk, and may raise OSError."""
+
+    directory: Path
+
+    def _path(self, held: HeldFolder) -> Path:
+        name = hashlib.sha256(os.fsencode(held.root)).hexdigest()[:32]
+        return self.directory / f"{name}.{'target' if held.source is None else 'source'}"
+
+    def save(self, held: HeldFolder) -> None:
+        """Save a folder. Only a source is fsynced, because the next fetch recreates a target's file."""
+        disk.make_folder(self.directory)
+        head = msgspec.json.encode(_SavedFolder(os.fsencode(held.root), held.files, held.version, held.source))
+        replace_file(str(self._path(held)), b"\n".join([head, held.manifest.data]), held.source is not None)
+
+    def remove(self, held: HeldFolder) -> None:
+        """Forget a folder."""
+        self._path(held).unlink(missing_ok=True)
+
+    def load(self) -> Iterator[HeldFolder | Path]:
+        """Yield each saved folder, or the path of its file if that is unreadable or damaged."""
+        for path in sorted([*self.directory.glob("*.source"), *self.directory.glob("*.target")]):
+            yield _read(path) or path
+
+
+def _read(path: Path) -> HeldFolder | None:
+    with contextlib.suppress(OSError, FileError, ValueError, RecursionError, msgspec.DecodeError):
+        head, _, data = path.read_bytes().partition(b"\n")
+        saved, offer = msgspec.json.decode(head, type=_SavedFolder), BytesInMemory.of(data)
+        if saved.source is None if saved.version is None else saved.version.file == offer.manifest.id:
+            manifest = FolderManifest.parse(data)
+            return HeldFolder(os.fsdecode(saved.root), manifest, offer, saved.files, saved.version, saved.source)
+    return None

@@ -1,0 +1,109 @@
+"""The owner-only HTTP routes that publish and fetch folders on the peer's machine."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from twisted.web.server import NOT_DONE_YET, Request
+
+from twisted_p2p.nodes.files.resulttypes import Progress
+from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
+from twisted_p2p.nodes.folders.referenceparsing import parse_folder_reference
+from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, read_body
+from twisted_p2p.web.monitor.overview import JsonObject
+from twisted_p2p.web.taskprogress import TaskEventStream
+
+
+class ShareFolderBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of `POST /api/folders`. `path` is absolute, and the other fields are as for `Node.share`."""
+
+    path: str
+    name: str | None = None
+    exclude: list[str] = []
+    watch: bool = False
+
+
+class FetchFolderBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of `POST /api/folder-fetches`. `folder` may also be a bare name. The rest is as for `Node.fetch`."""
+
+    folder: Any
+    path: str
+    timeout: float = 60.0
+    delete: bool = False
+    dry_run: bool = False
+    newer_than: int | None = None
+
+
+def folder_routes(node: Node) -> dict[str, ApiEndpoint]:
+    """Return the folder endpoints, by their path below `/api`."""
+    return {
+        "folders": ApiEndpoint(
+            {
+                "GET": lambda request: _list_folders(node),
+                "POST": lambda request: _share(node, read_body(request, ShareFolderBody)),
+                "DELETE": lambda request: _unshare(node, b"/".join(request.postpath or ()).decode(errors="replace")),
+            }
+        ),
+        "folder-fetches": ApiEndpoint(
+            {"POST": lambda request: _fetch(node, read_body(request, FetchFolderBody), request)}
+        ),
+    }
+
+
+def _sendable(path: str) -> str:
+    """Replace the undecodable bytes of a path, which JSON cannot represent."""
+    return path.encode(errors="replace").decode()
+
+
+def _list_folders(node: Node) -> list[JsonObject]:
+    return [folder | {"path": _sendable(folder["path"])} for folder in node.shared_folders]
+
+
+async def _share(node: Node, body: ShareFolderBody) -> JsonObject:
+    return await node.share(body.path, body.name, exclude=body.exclude, watch=body.watch)
+
+
+def _unshare(node: Node, folder: str) -> JsonObject:
+    is_held = any(folder == each["path"] for each in node.shared_folders)
+    if not ((is_held or parse_folder_reference(folder)) and node.unshare(folder)):
+        raise PeerLookupError(f"The folder {folder!r} is not shared. Run p2p share to list the shared folders.")
+    return {"folder": folder}
+
+
+def _fetch(node: Node, body: FetchFolderBody, request: Request) -> Any:
+    """Fetch a folder, and report the progress as server-sent events.
+
+    The last event has the fields of `FolderResult`, or `error`, or both if only some files have failed.
+    """
+    folder = body.folder
+    if parse_folder_reference(folder) is None:
+        if not isinstance(folder, str):
+            raise BadRequest("The field folder must be a folder's id, name or descriptor.")
+        folder += "/"
+    reports = TaskEventStream(node.shell.clock, request)
+
+    def report_progress(progress: Progress) -> None:
+        reports.send({"done": progress.done, "size": progress.size, "peers": progress.peers})
+
+    def describe(result: FolderResult) -> JsonObject:
+        return msgspec.structs.asdict(result) | {"path": _sendable(result.path)}
+
+    def describe_incomplete(failure: Any) -> JsonObject:
+        failure.trap(FolderIncomplete)
+        return describe(failure.value.result) | {"error": _sendable(str(failure.value))}
+
+    fetching = node.fetch(
+        folder,
+        body.path,
+        body.timeout,
+        report_progress,
+        delete=body.delete,
+        dry_run=body.dry_run,
+        newer_than=body.newer_than,
+    )
+    reports.follow(fetching.addCallbacks(describe, describe_incomplete), lambda event: event)
+    return NOT_DONE_YET
