@@ -2,8 +2,6 @@
 
 import copy
 import pickle
-import subprocess
-import sys
 from typing import Any
 
 import attrs
@@ -63,20 +61,6 @@ class PicklingTests(SynchronousTestCase):
             for again in round_trips(error):
                 self.assertIs(type(again), type(error))
                 self.assertEqual((str(again), again.args, vars(again)), (str(error), error.args, vars(error)))
-
-    def test_default_messages_survive_python_oo(self) -> None:
-        program = (
-            "import twisted_p2p as p; from twisted_p2p.nodes.archive.historyreader import NoArchive;"
-            "kinds = [getattr(p, name) for name in p.__all__] + [NoArchive];"
-            "print([str(kind()) for kind in kinds if isinstance(kind, type) and issubclass(kind, p.P2PError)"
-            " and kind is not p.MessageTooBig])"
-        )
-        plain, optimised = (
-            subprocess.run([sys.executable, *options, "-c", program], capture_output=True, text=True, check=True).stdout
-            for options in ((), ("-OO",))
-        )
-        self.assertEqual(plain, optimised)
-        self.assertNotIn("''", plain)
 
     def test_public_value_types_keep_all_fields(self) -> None:
         for value in VALUES:

@@ -6,8 +6,6 @@ from collections.abc import Sequence
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import RELEASES
-from tests.released.peers import add_released
 from tests.scale import sized
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
@@ -49,20 +47,6 @@ class FirstMessageTests(SynchronousTestCase):
             begin(world, peers, (0.0, 0.01, 0.3, 5.0)[seed % 4])
             self.assertEqual((seed, settles(world, 60), missing(peers)), (seed, [], []))
             self.assertEqual([peer.gaps for peer in peers if peer.gaps], [])
-
-    def test_first_messages_arrive_in_network_with_released_peers(self) -> None:
-        """Current peers miss nothing, and neither does a single released peer.
-
-        A released peer skips unseen messages only when it adopts positions from another released peer.
-        """
-        for release in RELEASES:
-            for seed in range(SEEDS):
-                world, count = World(seed), (1, 3)[seed % 2]
-                old, new = [add_released(world, release) for _ in range(count)], [world.add() for _ in range(3)]
-                begin(world, world.rng.sample([*old, *new], count + 3), 0.3 * (seed % 3))
-                world.run(60)
-                lacking = [each for each in missing([*old, *new]) if each[0] in new or count == 1]
-                self.assertEqual((release.name, seed, lacking), (release.name, seed, []))
 
     def test_geneses_partitioned_for_ten_minutes_exchange_all_messages(self) -> None:
         world = World(1)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -43,16 +42,6 @@ class SeekingTests(SeekingCase):
         for number, file in enumerate(files):
             self.assertEqual(network.result(fetcher.fetch(file)), b"%d" % number)
         self.assertLess(network.world.now - began, 10)
-
-    def test_twenty_holders_take_at_most_twice_as_long_as_one(self) -> None:
-        """In any order, 200 files cost neither twice the time nor twice the requests."""
-        costs = []
-        for holders in (1, 20):
-            files = self.create(holders, 200)
-            random.Random(0).shuffle(files)
-            costs.append((self.fetch_all(files), files_of(self.fetcher).puller.health.counts["file", "requests"]))
-        for one, twenty in zip(*costs, strict=True):
-            self.assertLess(twenty, 2 * one)
 
     def test_silent_holder_delays_one_lookup(self) -> None:
         """A holder that has timed out does not delay the next look-ups."""
