@@ -38,8 +38,8 @@ def silent(what: str) -> None:
 
 
 def plain(text: str) -> str:
-    """Mask the numbers in `text`, which depend on the network size."""
-    return re.sub(r"\d[\d,.]*", "N", text)
+    """Mask the numbers in `text`, which depend on the network size, and undo line wrapping."""
+    return re.sub(r"\d[\d,.]*", "N", " ".join(text.split()))
 
 
 @cache
