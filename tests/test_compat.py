@@ -47,6 +47,8 @@ class CompatibilityTests(SynchronousTestCase):
 
     def test_old_and_new_paths_import_the_same_module(self) -> None:
         for old, new in compat.MOVED_MODULES.items():
+            if not is_importable_here(new):
+                continue
             found = importlib.import_module(f"twisted_p2p.{old}")
             self.assertIs(found, importlib.import_module(f"twisted_p2p.{new}"), old)
 

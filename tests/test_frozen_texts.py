@@ -28,17 +28,17 @@ LITERALS = {
     # Keys of values in the message log.
     "core/restartstate.py": ['"rests "', '"anchor "', '"had a key"', '"begun"', '"network "'],
     "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
-    "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
+    "store/log/uncleanshutdowndetection.py": ['"clean"', '"whole"', '"last"'],
     # Errors that the core sends itself.
     "core/direct/requestserver.py": ['"It has answered, but the answer is lost."', '"It does not admit this peer."'],
     "core/direct/requestclient.py": ['"It was restarted before this arrived. Try again in a moment."'],
     # Keys in a peer's signed record.
     "core/directory/reachabilityformat.py": ['"p2p-doors"', '"p2p-at"'],
     # Inputs of hashes, signatures and derived secrets.
-    "core/wire/signed.py": [
+    "core/wire/signedpayloads.py": [
         f'"p2p {kind}"' for kind in ("record", "claim", "proof", "question", "answer", "bundle", "letter")
     ],
-    "core/overlay/scheduledpunch.py": ['f"p2p slot {', 'f"p2p date\\n{'],
+    "core/overlay/scheduledholepunch.py": ['f"p2p slot {', 'f"p2p date\\n{'],
     "core/links/access.py": ['f"p2p network key\\n{', '"p2p admission"'],
     "core/files/manifest.py": ['f"p2p file\\n{'],
     "core/invitation.py": ['b"p2p invitation\\n"'],

@@ -11,7 +11,7 @@ from tests.net.memory import Net
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.entry import claim_order
+from twisted_p2p.core.directory.peerentry import claim_order
 from twisted_p2p.core.localhealth import LocalHealth
 from twisted_p2p.core.restartstate import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.timers import TimerHeap

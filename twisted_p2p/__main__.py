@@ -2,7 +2,7 @@
 
 import sys
 
-from twisted_p2p.cli.command import main
+from twisted_p2p.cli.entrypoint import main
 
 if __name__ == "__main__":
     sys.exit(main())

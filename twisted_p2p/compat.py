@@ -132,17 +132,24 @@ MOVED_MODULES: dict[str, str] = {
     "athome": "run.natstatus",
     "awaiting": "networks.asynciobridge",
     "backlog": "nodes.listenerqueue",
-    "bans": "cli.bans",
+    "bans": "cli.offlinebans",
     "blocking": "networks.network",
-    "catchingup": "nodes.catchingup",
+    "catchingup": "nodes.caughtupdetection",
     "children": "net.afterfork",
+    "cli.bans": "cli.offlinebans",
     "cli.client": "cli.controlsocketclient",
+    "cli.command": "cli.entrypoint",
+    "cli.dictionaries": "cli.dictionarycommands",
+    "cli.files": "cli.filecommands",
+    "cli.folders": "cli.foldercommands",
     "cli.foldersync": "cli.topicfilecomparison",
     "cli.identity": "cli.idcommand",
+    "cli.safeoutput": "cli.outputerrors",
     "cli.screen": "cli.stdio",
+    "cli.sending": "cli.sendcommands",
     "cli.show": "cli.formatting",
-    "cli.stdout": "cli.safeoutput",
-    "cli.streams": "cli.safeoutput",
+    "cli.stdout": "cli.outputerrors",
+    "cli.streams": "cli.outputerrors",
     "cli.subcommands": "cli.admincommands",
     "cli.tasks": "cli.admincommands",
     "cli.topicfetch": "cli.topicfilecomparison",
@@ -152,12 +159,17 @@ MOVED_MODULES: dict[str, str] = {
     "contacts": "nodes.seedcontacts",
     "core.absence": "core.downtime",
     "core.access": "core.links.access",
+    "core.addressgroups": "core.ipaddressranges",
     "core.antientropy": "core.broadcast.antientropy",
     "core.arrivals": "core.links.inboundlimits",
     "core.belonging": "core.joinstate",
-    "core.broadcast.bringers": "core.broadcast.deliveringlinks",
+    "core.broadcast.baseline": "core.broadcast.initialstatetransfer",
+    "core.broadcast.bringers": "core.broadcast.streamarrivallinks",
+    "core.broadcast.brokenpromises": "core.broadcast.unfulfilledannouncements",
     "core.broadcast.bundleevents": "core.broadcast.events",
-    "core.broadcast.delivered_questions": "core.broadcast.deliveredpolls",
+    "core.broadcast.delivered_questions": "core.broadcast.polldeduplication",
+    "core.broadcast.deliveredpolls": "core.broadcast.polldeduplication",
+    "core.broadcast.deliveringlinks": "core.broadcast.streamarrivallinks",
     "core.broadcast.early": "core.broadcast.reorderbuffer",
     "core.broadcast.flow": "core.broadcast.bundlesender",
     "core.broadcast.grafts": "core.broadcast.graftbatches",
@@ -165,18 +177,20 @@ MOVED_MODULES: dict[str, str] = {
     "core.broadcast.linkflow": "core.broadcast.linksendstate",
     "core.broadcast.polls": "core.broadcast.scattergather",
     "core.broadcast.positions": "core.broadcast.streampositions",
-    "core.broadcast.promises": "core.broadcast.brokenpromises",
+    "core.broadcast.promises": "core.broadcast.unfulfilledannouncements",
     "core.broadcast.push": "core.broadcast.bundleforwarding",
     "core.broadcast.refusals": "core.broadcast.refusedbundles",
     "core.broadcast.sent": "core.broadcast.ownmessageindex",
     "core.broadcast.sentindex": "core.broadcast.ownmessageindex",
     "core.broadcast.serving": "core.broadcast.graftserver",
-    "core.broadcast.sources": "core.broadcast.deliveringlinks",
+    "core.broadcast.sources": "core.broadcast.streamarrivallinks",
     "core.broadcast.speakers": "core.broadcast.newstreamlimits",
     "core.broadcast.streamlimits": "core.broadcast.newstreamlimits",
+    "core.broadcast.tombstones": "core.broadcast.forgottenstreams",
     "core.broadcast.waves": "core.broadcast.echoalgorithm",
     "core.buckets": "core.tokenbuckets",
     "core.catchup": "core.broadcast.catchup",
+    "core.components": "core.componentfactory",
     "core.conduct": "core.links.penalties",
     "core.detection": "core.overlay.failuredetector",
     "core.dials": "core.links.diallimits",
@@ -188,23 +202,29 @@ MOVED_MODULES: dict[str, str] = {
     "core.direct.relayed": "core.direct.relayedmessages",
     "core.direct.throttle": "core.direct.relaythrottle",
     "core.direct.transfers": "core.direct.piecelinksetup",
+    "core.directory.addressranges": "core.directory.sybilresistance",
     "core.directory.digest": "core.directory.hashtree",
     "core.directory.draw": "core.directory.samplingset",
+    "core.directory.entry": "core.directory.peerentry",
     "core.directory.facts": "core.directory.metadata",
     "core.directory.introduction": "core.directory.ownmetadata",
-    "core.directory.presence": "core.directory.membershiphistory",
-    "core.directory.ranges": "core.directory.addressranges",
+    "core.directory.membershiphistory": "core.directory.membersatbroadcast",
+    "core.directory.presence": "core.directory.membersatbroadcast",
+    "core.directory.ranges": "core.directory.sybilresistance",
     "core.directory.ratelimits": "core.directory.updateratelimits",
     "core.directory.rations": "core.directory.updateratelimits",
     "core.directory.reachability": "core.directory.reachabilityformat",
     "core.directory.standing": "core.directory.reachabilityformat",
     "core.directory.whereabouts": "core.directory.livepeers",
+    "core.dispatch": "core.framedispatch",
     "core.draw": "core.directory.samplingset",
     "core.early": "core.broadcast.reorderbuffer",
     "core.files.frames": "core.files.piecelinkframe",
     "core.files.swarm": "core.files.pieceselector",
     "core.flood": "core.overlay.membershipflood",
-    "core.groups": "core.addressgroups",
+    "core.folders.batches": "core.folders.smallfilebatches",
+    "core.folders.versions": "core.folders.signedversions",
+    "core.groups": "core.ipaddressranges",
     "core.health": "core.localhealth",
     "core.hosts": "core.addressparsing",
     "core.join": "core.overlay.join",
@@ -216,14 +236,17 @@ MOVED_MODULES: dict[str, str] = {
     "core.links.hints": "core.links.seedresolution",
     "core.links.link": "core.links.linkstate",
     "core.links.links": "core.links.linkmanager",
-    "core.links.pace": "core.links.throttle",
-    "core.links.screening": "core.links.networkcheck",
+    "core.links.networkcheck": "core.links.samenetworkcheck",
+    "core.links.pace": "core.links.inboundthrottle",
+    "core.links.screening": "core.links.samenetworkcheck",
     "core.links.seeds": "core.links.seedresolution",
+    "core.links.throttle": "core.links.inboundthrottle",
     "core.lives": "core.restartstate",
     "core.membership": "core.directory.membership",
-    "core.overlay.appointments": "core.overlay.scheduledpunch",
+    "core.overlay.appointments": "core.overlay.scheduledholepunch",
     "core.overlay.betweenhomes": "core.overlay.holepunchedlinks",
     "core.overlay.detection": "core.overlay.failuredetector",
+    "core.overlay.dialback": "core.overlay.reachabilitycheck",
     "core.overlay.directlinks": "core.overlay.holepunchedlinks",
     "core.overlay.doorkeeper": "core.overlay.relayserver",
     "core.overlay.flood": "core.overlay.membershipflood",
@@ -232,27 +255,33 @@ MOVED_MODULES: dict[str, str] = {
     "core.overlay.merge": "core.overlay.networkmerge",
     "core.overlay.overlay": "core.overlay.activeview",
     "core.overlay.punching": "core.overlay.holepunch",
-    "core.overlay.reach": "core.overlay.dialback",
-    "core.pace": "core.links.throttle",
+    "core.overlay.reach": "core.overlay.reachabilitycheck",
+    "core.overlay.scheduledpunch": "core.overlay.scheduledholepunch",
+    "core.pace": "core.links.inboundthrottle",
     "core.positions": "core.broadcast.streampositions",
-    "core.promises": "core.broadcast.brokenpromises",
-    "core.ranges": "core.directory.addressranges",
+    "core.promises": "core.broadcast.unfulfilledannouncements",
+    "core.ranges": "core.directory.sybilresistance",
     "core.restart": "core.restartstate",
-    "core.routes": "core.dispatch",
-    "core.runs": "store.log.gapranges",
+    "core.routes": "core.framedispatch",
+    "core.runs": "store.log.retentiongaps",
     "core.serving": "core.broadcast.graftserver",
     "core.shares": "store.log.quotas",
+    "core.shell": "core.shellinterface",
     "core.shuffle": "core.overlay.shuffle",
+    "core.snapshot": "core.statussnapshot",
     "core.speakers": "core.broadcast.newstreamlimits",
-    "core.state": "core.snapshot",
+    "core.state": "core.statussnapshot",
     "core.streamlog": "store.log.memorylog",
     "core.tree": "core.broadcast.tree",
+    "core.turn": "core.turncontext",
+    "core.wire.depth": "core.wire.nestingdepth",
+    "core.wire.signed": "core.wire.signedpayloads",
     "courier": "networks.asynciocallbacks",
-    "descriptors": "store.openfileinspection",
+    "descriptors": "store.lockholderlookup",
     "direct": "nodes.directmessaging",
     "ending": "networks.exithooks",
     "events": "run.eventswriter",
-    "eventsfile": "run.eventsfile",
+    "eventsfile": "run.eventsfileresume",
     "facts": "core.directory.metadata",
     "files": "nodes.files",
     "identity": "store.identity",
@@ -264,12 +293,16 @@ MOVED_MODULES: dict[str, str] = {
     "messages": "nodes.messagecodec",
     "net.admission": "net.accessrules",
     "net.boundedlog": "net.logratelimit",
-    "net.buffer": "net.buffersize",
+    "net.buffer": "net.adaptivebuffers",
+    "net.buffersize": "net.adaptivebuffers",
     "net.children": "net.afterfork",
+    "net.gateway": "net.defaultgateway",
     "net.interfaces": "net.netinterfaces",
     "net.kept": "net.storage",
-    "net.lans": "net.lanidentity",
+    "net.lanidentity": "net.lanfingerprint",
+    "net.lans": "net.lanfingerprint",
     "net.listening": "net.portbinding",
+    "net.logqueue": "net.nonblockinglog",
     "net.logrecovery": "net.messagelogrecovery",
     "net.misses": "net.dialerrors",
     "net.nearby": "net.landiscovery",
@@ -279,8 +312,9 @@ MOVED_MODULES: dict[str, str] = {
     "net.recovery": "net.messagelogrecovery",
     "net.refusals": "net.refusallog",
     "net.relay": "net.relaycircuits",
-    "net.retries": "net.retrylog",
-    "net.routers": "net.gateway",
+    "net.retries": "net.repeatedfailurelog",
+    "net.retrylog": "net.repeatedfailurelog",
+    "net.routers": "net.defaultgateway",
     "net.sharedports": "net.holepunchports",
     "net.stranger": "net.wrongprotocol",
     "net.surroundings": "net.discovery",
@@ -294,11 +328,14 @@ MOVED_MODULES: dict[str, str] = {
     "networks.dispatcher": "networks.callbackdispatcher",
     "networks.ending": "networks.exithooks",
     "networks.interruptible": "networks.interruptiblewaits",
-    "networks.iterators": "networks.logiterators",
+    "networks.iterators": "networks.messagelogiterators",
+    "networks.logiterators": "networks.messagelogiterators",
     "networks.loopcaller": "networks.asynciocallbacks",
     "networks.page": "networks.webui",
     "networks.publishing": "networks.broadcastqueue",
-    "networks.reading": "networks.logiterators",
+    "networks.reading": "networks.messagelogiterators",
+    "networks.replyproducers": "networks.streamedreplyrunners",
+    "networks.standardlog": "networks.stdliblogging",
     "networks.threadcaller": "networks.threadcallbacks",
     "networks.threadedpeer": "networks.peerlifecycle",
     "networks.waiting": "networks.blockingbridge",
@@ -308,6 +345,7 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.archive.mending": "nodes.archive.backfill",
     "nodes.archive.merging": "nodes.archive.missingbundlefetch",
     "nodes.archive.newcomer": "nodes.archive.historyreader",
+    "nodes.archive.pages": "nodes.archive.historypageserver",
     "nodes.archive.ranges": "nodes.archive.bundleranges",
     "nodes.archive.rows": "nodes.archive.bundlerows",
     "nodes.archive.selection": "nodes.archive.archiveselection",
@@ -317,12 +355,16 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.backlog": "nodes.listenerqueue",
     "nodes.bootstrap": "nodes.localdiscovery",
     "nodes.callbacks": "nodes.callbackregistry",
-    "nodes.completion": "nodes.completionwait",
+    "nodes.catchingup": "nodes.caughtupdetection",
+    "nodes.completion": "nodes.synccompletionwait",
+    "nodes.completionwait": "nodes.synccompletionwait",
     "nodes.components": "nodes.componentwiring",
     "nodes.contacts": "nodes.seedcontacts",
     "nodes.dictionary.answering": "nodes.dictionary.server",
     "nodes.dictionary.changes": "nodes.dictionary.changecallbacks",
     "nodes.dictionary.comparing": "nodes.dictionary.mergerounds",
+    "nodes.dictionary.entries": "nodes.dictionary.lwwmap",
+    "nodes.dictionary.exchange": "nodes.dictionary.entryexchange",
     "nodes.dictionary.following": "nodes.dictionary.logfollower",
     "nodes.dictionary.loaded": "nodes.dictionary.dictionarycomponents",
     "nodes.dictionary.opendictionary": "nodes.dictionary.dictionarycomponents",
@@ -331,17 +373,22 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.dictionary.pages": "nodes.dictionary.pagecodec",
     "nodes.dictionary.rounds": "nodes.dictionary.mergerounds",
     "nodes.direct": "nodes.directmessaging",
+    "nodes.eventlines": "nodes.eventtext",
+    "nodes.events": "nodes.eventjson",
     "nodes.files.asking": "nodes.pull.requestlimits",
     "nodes.files.candidates": "nodes.files.holdercandidates",
     "nodes.files.connections": "nodes.files.piecelinkpool",
     "nodes.files.disks": "nodes.files.diskthreads",
     "nodes.files.files": "nodes.files.filemanager",
     "nodes.files.holders": "nodes.files.partreaders",
-    "nodes.files.index": "nodes.files.indexhints",
-    "nodes.files.jobs": "nodes.files.pulljobs",
+    "nodes.files.index": "nodes.files.holderhints",
+    "nodes.files.indexhints": "nodes.files.holderhints",
+    "nodes.files.jobs": "nodes.files.pulljobtypes",
     "nodes.files.lookup": "nodes.files.holderlookup",
     "nodes.files.polling": "nodes.files.lookupbatches",
     "nodes.files.progress": "nodes.files.resulttypes",
+    "nodes.files.pulljobs": "nodes.files.pulljobtypes",
+    "nodes.files.receipts": "nodes.files.completecopyquery",
     "nodes.files.seeking": "nodes.files.holderlookup",
     "nodes.files.taking": "nodes.files.piecerequests",
     "nodes.files.waiting": "nodes.timedwaits",
@@ -354,25 +401,32 @@ MOVED_MODULES: dict[str, str] = {
     "nodes.folders.transfer": "nodes.folders.contentdownload",
     "nodes.inquiries": "nodes.pendingqueries",
     "nodes.listeners": "nodes.messagedelivery",
-    "nodes.logpositions": "nodes.positionsrequest",
+    "nodes.logpositions": "nodes.streampositionsrequest",
     "nodes.messages": "nodes.messagecodec",
-    "nodes.names": "nodes.peernames",
-    "nodes.outline": "nodes.topology",
+    "nodes.names": "nodes.peernameresolution",
+    "nodes.neighbourwait": "nodes.neighboursyncwait",
+    "nodes.outline": "nodes.topologyresponder",
     "nodes.parts": "nodes.componentwiring",
+    "nodes.peernames": "nodes.peernameresolution",
+    "nodes.positionsrequest": "nodes.streampositionsrequest",
     "nodes.pull.budget": "nodes.pull.requestlimits",
+    "nodes.pull.failures": "nodes.pull.sourcefailures",
     "nodes.pull.health": "nodes.pull.jobmonitor",
+    "nodes.pull.job": "nodes.pull.jobtypes",
     "nodes.pull.race": "nodes.pull.hedgedrequests",
     "nodes.pull.replies": "nodes.pull.replydecoding",
     "nodes.pull.round": "nodes.pull.allmemberspull",
     "nodes.pull.run": "nodes.pull.sourcerunner",
     "nodes.pull.source": "nodes.pull.sourceclient",
     "nodes.pull.sources": "nodes.pull.sourceranking",
+    "nodes.roundfirstrequest": "nodes.syncroundprobe",
     "nodes.search": "nodes.localdiscovery",
     "nodes.subscriptions": "nodes.subscriptionmethods",
-    "nodes.summaries": "nodes.roundfirstrequest",
-    "nodes.summaryrequests": "nodes.roundfirstrequest",
-    "nodes.syncwait": "nodes.completionwait",
+    "nodes.summaries": "nodes.syncroundprobe",
+    "nodes.summaryrequests": "nodes.syncroundprobe",
+    "nodes.syncwait": "nodes.synccompletionwait",
     "nodes.topics": "nodes.topicfilters",
+    "nodes.topology": "nodes.topologyresponder",
     "nodes.validators": "nodes.messagevalidators",
     "nodes.version": "nodes.packageversion",
     "nodes.wording": "nodes.usertext",
@@ -380,11 +434,11 @@ MOVED_MODULES: dict[str, str] = {
     "operate": "web",
     "operate.answers": "web.apibase",
     "operate.api": "web.routingtable",
-    "operate.archive": "run.archive",
+    "operate.archive": "run.archivecommand",
     "operate.bar": "cli.progressbar",
-    "operate.carrying": "cli.files",
+    "operate.carrying": "cli.filecommands",
     "operate.client": "cli.controlsocketclient",
-    "operate.command": "cli.command",
+    "operate.command": "cli.entrypoint",
     "operate.control": "web.controlsocket",
     "operate.doctor": "web.monitor.doctor",
     "operate.figures": "web.monitor.timeseries",
@@ -395,7 +449,7 @@ MOVED_MODULES: dict[str, str] = {
     "operate.letterbox": "web.monitor.directmessagefanout",
     "operate.map": "web.monitor.topologymap",
     "operate.metrics": "web.metrics",
-    "operate.names": "nodes.peernames",
+    "operate.names": "nodes.peernameresolution",
     "operate.overview": "web.monitor.overview",
     "operate.owner": "web.admin",
     "operate.places": "web.runningpeers",
@@ -406,7 +460,7 @@ MOVED_MODULES: dict[str, str] = {
     "operate.show": "cli.formatting",
     "operate.site": "web.server",
     "operate.stream": "web.eventstream",
-    "operate.streams": "cli.safeoutput",
+    "operate.streams": "cli.outputerrors",
     "operate.tasks": "cli.admincommands",
     "operate.trial": "cli.joindiagnosis",
     "operate.vitals": "web.monitor.vitals",
@@ -414,17 +468,20 @@ MOVED_MODULES: dict[str, str] = {
     "options": "run.options",
     "optionwords": "run.optionhints",
     "outbox": "nodes.outbox",
-    "outline": "nodes.topology",
+    "outline": "nodes.topologyresponder",
     "publishing": "networks.broadcastqueue",
     "reader": "nodes.reader",
     "run.application": "run.apploader",
+    "run.archive": "run.archivecommand",
     "run.athome": "run.natstatus",
     "run.connectionstrings": "run.dbconnectionstrings",
+    "run.eventsfile": "run.eventsfileresume",
     "run.greetings": "run.startupmessages",
     "run.interrupts": "run.startupsignals",
     "run.pasting": "run.invitationinput",
-    "run.process": "run.peerprocess",
-    "shell": "core.shell",
+    "run.peerprocess": "run.twistdservice",
+    "run.process": "run.twistdservice",
+    "shell": "core.shellinterface",
     "signals": "run.signals",
     "sim.answers": "sim.resultchecks",
     "sim.backlog": "sim.cpubacklog",
@@ -444,15 +501,16 @@ MOVED_MODULES: dict[str, str] = {
     "sim.signing": "sim.fakesignatures",
     "sim.stage": "sim.scenariohelpers",
     "sim.steadyclock": "sim.monotonicclock",
-    "sim.streams": "sim.streamindex",
+    "sim.streamindex": "sim.messageindex",
+    "sim.streams": "sim.messageindex",
     "sim.swarm": "sim.sybil",
     "sim.validation": "sim.validatorhelpers",
-    "standardlog": "networks.standardlog",
+    "standardlog": "networks.stdliblogging",
     "stdin": "run.stdin",
     "store.accessfiles": "store.accesscontrolfiles",
     "store.checkpoints": "store.log.backgroundsync",
     "store.database": "store.log.indexdatabase",
-    "store.descriptors": "store.openfileinspection",
+    "store.descriptors": "store.lockholderlookup",
     "store.entryrows": "store.dictionaryformat",
     "store.expiry": "store.log.expiry",
     "store.filenames": "store.safefilenames",
@@ -463,62 +521,73 @@ MOVED_MODULES: dict[str, str] = {
     "store.folders.target": "store.folders.applymanifest",
     "store.here": "store.localdiscovery",
     "store.holder": "store.dirlock",
-    "store.holdings": "store.log.streamsummary",
+    "store.holdings": "store.log.streamtotals",
     "store.invited": "store.invitationstore",
-    "store.keptdatabase": "store.sidedatabase",
+    "store.keptdatabase": "store.auxiliarydatabase",
     "store.keptentries": "store.dictionarydb",
     "store.keptoffers": "store.sharedfilesdb",
     "store.keptsalvage": "store.dbsalvage",
-    "store.life": "store.log.cleanshutdown",
+    "store.life": "store.log.uncleanshutdowndetection",
     "store.localpeers": "store.localdiscovery",
     "store.log.checkpoints": "store.log.backgroundsync",
+    "store.log.cleanshutdown": "store.log.uncleanshutdowndetection",
     "store.log.clearing": "store.log.compaction",
     "store.log.database": "store.log.indexdatabase",
+    "store.log.droppedranges": "store.log.retentiongaptable",
     "store.log.forgotten": "store.log.streampurge",
-    "store.log.holdings": "store.log.streamsummary",
-    "store.log.holes": "store.log.numberholes",
+    "store.log.gapranges": "store.log.retentiongaps",
+    "store.log.holdings": "store.log.streamtotals",
+    "store.log.holes": "store.log.entrynumberholes",
     "store.log.index": "store.log.metadatatables",
-    "store.log.jumps": "store.log.numberjumps",
+    "store.log.jumps": "store.log.entrynumberreuseguard",
     "store.log.late": "store.log.unindexedwrites",
-    "store.log.life": "store.log.cleanshutdown",
+    "store.log.life": "store.log.uncleanshutdowndetection",
+    "store.log.lookup": "store.log.indexsearch",
     "store.log.mending": "store.log.indexrepair",
     "store.log.newest": "store.log.linecache",
+    "store.log.numberholes": "store.log.entrynumberholes",
+    "store.log.numberjumps": "store.log.entrynumberreuseguard",
     "store.log.opening": "store.log.indexreconciliation",
     "store.log.reclaim": "store.log.fulldiskretention",
     "store.log.records": "store.log.segmentformat",
     "store.log.repair": "store.log.indexrepair",
     "store.log.replay": "store.log.crashrecovery",
     "store.log.reserve": "store.log.diskreserve",
-    "store.log.runs": "store.log.gapranges",
+    "store.log.runs": "store.log.retentiongaps",
     "store.log.said": "store.log.uncommittedwrites",
     "store.log.salvage": "store.log.indexrebuild",
     "store.log.shares": "store.log.quotas",
     "store.log.streamlog": "store.log.memorylog",
-    "store.log.summary": "store.log.streamsummary",
-    "store.log.taken": "store.log.droppedranges",
+    "store.log.streamsummary": "store.log.streamtotals",
+    "store.log.summary": "store.log.streamtotals",
+    "store.log.taken": "store.log.retentiongaptable",
     "store.log.turns": "store.log.writer",
     "store.log.uncommitted": "store.log.uncommittedwrites",
     "store.log.unindexed": "store.log.unindexedwrites",
-    "store.lookup": "store.log.lookup",
+    "store.lookup": "store.log.indexsearch",
     "store.networkstate": "store.networkstatefile",
     "store.newest": "store.log.linecache",
     "store.offers": "store.sharedfiles",
-    "store.openfiles": "store.openfileinspection",
+    "store.openfileinspection": "store.lockholderlookup",
+    "store.openfiles": "store.lockholderlookup",
     "store.partfiles": "store.partialdownloads",
     "store.parts": "store.partialdownloads",
     "store.paths": "store.pathvalidation",
     "store.permissions": "store.keyfilepermissions",
     "store.privacy": "store.keyfilepermissions",
-    "store.runs": "store.log.gapranges",
+    "store.runs": "store.log.retentiongaps",
     "store.salvage": "store.log.indexrebuild",
     "store.shares": "store.log.quotas",
+    "store.sidedatabase": "store.auxiliarydatabase",
     "store.sqlitelog": "store.log.sqlitelog",
     "store.streamlog": "store.log.memorylog",
-    "store.taken": "store.log.droppedranges",
+    "store.taken": "store.log.retentiongaptable",
     "store.textinput": "store.textdecoding",
     "subscriptions": "nodes.callbackregistry",
-    "supervisor": "run.peerprocess",
-    "tap": "run.peerprocess",
+    "supervisor": "run.twistdservice",
+    "system.resources": "system.resourceusage",
+    "system.winrights": "system.winacl",
+    "tap": "run.twistdservice",
     "textinput": "store.textdecoding",
     "waiters": "nodes.waiters",
     "web.announcements": "web.fileversions",
@@ -561,20 +630,20 @@ RENAMED: dict[str, str] = {
         "DONE=EXIT_SUCCESS NO=EXIT_FAILURE NO_PEER=run.exitcodes:EXIT_NO_PEER WRONG_USE=run.exitcodes:EXIT_USAGE "
         "WrongUse=CommandLineError"
     ),
-    "cli.command": "Task=SubcommandHandler",
     "cli.controlsocketclient": (
         "PATIENCE=RESPONSE_TIMEOUT SILENCE=STREAM_IDLE_TIMEOUT AGAIN=RECONNECT_DELAY NoPeer=PeerUnavailable "
         "Ended=PeerStopped Refused=RequestRejected TooBig=RequestTooLarge StandsStill=PeerStalled Peer=ControlClient "
         "ControlClient.place=last_event_id ControlClient.ask=request"
     ),
-    "cli.files": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
-    "cli.formatting": "trip_text=format_rtt Paint=TerminalColours event_line=nodes.eventlines:event_line",
+    "cli.entrypoint": "Task=SubcommandHandler",
+    "cli.filecommands": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
+    "cli.formatting": "trip_text=format_rtt Paint=TerminalColours event_line=nodes.eventtext:event_line",
     "cli.joindiagnosis": "PATIENCE=JOIN_TIMEOUT findings_of=check_steps",
-    "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
-    "cli.safeoutput": (
+    "cli.outputerrors": (
         "Unread=OutputClosed Unwritable=OutputError fill_streams=open_missing_streams abandon=redirect_to_devnull"
     ),
-    "cli.sending": "whole=read_single_message",
+    "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
+    "cli.sendcommands": "whole=read_single_message",
     "cli.stdio": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
     "core.actions": (
         "cursor_behind=cursor_after Met=DialFailure Objection=RefusalReason Write=WriteLines Pause=PauseReading "
@@ -583,27 +652,12 @@ RENAMED: dict[str, str] = {
         "Talked=DirectEvent Last=Notification Connect=ConnectionAction around_commit=split_at_commit "
         "WriteLines.passed_on=forwarded Dial.besides=excluded Dial.answers=as_server OpenTunnel.answers=as_server"
     ),
-    "core.addressgroups": (
-        "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
-        "is_nobodys=is_unusable_address in_zone=with_zone"
-    ),
     "core.addressparsing": "plain_subject=canonical_ban_subject",
     "core.broadcast": "Flow=core.broadcast.linksendstate:LinkFlow",
     "core.broadcast.antientropy": (
         "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
         "Comparison.looks=rounds Comparison.told=received GossipAntiEntropy.spread=push "
         "GossipAntiEntropy.lost=on_link_lost GossipAntiEntropy.neighbour_up=on_neighbour_up"
-    ),
-    "core.broadcast.baseline": (
-        "TOGETHER=SIMULTANEOUS_START_WINDOW facts=membership_frame Phase=BaselinePhase Baseline.spread=push "
-        "Baseline.is_there=is_ready Baseline.be_alone=start_alone Baseline.be_equal=start_as_founder "
-        "Baseline.met=mark_shared Baseline.give_up=discard Baseline.lost=on_link_lost Baseline.ask=request_from "
-        "Baseline.take_page=apply_page"
-    ),
-    "core.broadcast.brokenpromises": (
-        "Score=PromiseScore Promises.are_open=has_outstanding Promises.serves=on_any_bundle Promises.void=cancel "
-        "Promises.kept=mark_kept Promises.doubted=penalise Promises.doubt=penalty Promises.lost=on_link_lost "
-        "Promises.judge=close_offenders"
     ),
     "core.broadcast.bundleforwarding": (
         "EagerPush.unheard=undistributed EagerPush.early=reorder_buffer EagerPush.met_twin=on_duplicate_identity "
@@ -621,11 +675,6 @@ RENAMED: dict[str, str] = {
         "Want=WantedStream CatchUp.spread=push CatchUp.lateness=graft_timeout CatchUp.bringers=sources "
         "CatchUp.behind=on_remote_position CatchUp.progressed=on_progress CatchUp.lost=on_link_lost "
         "CatchUp.arrived_early=on_out_of_order Lateness=GraftTimeout"
-    ),
-    "core.broadcast.deliveredpolls": "DeliveredQuestions=DeliveredPolls",
-    "core.broadcast.deliveringlinks": (
-        "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
-        "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
     ),
     "core.broadcast.echoalgorithm": (
         "TICK=ECHO_INTERVAL SHARE=CHILD_TIMEOUT_FRACTION BURST=WAVE_BURST RATE=WAVE_RATE KEPT=MAX_WAVES "
@@ -648,10 +697,17 @@ RENAMED: dict[str, str] = {
         "GraftTimeout.made_eager=on_made_eager GraftTimeout.asked=on_request GraftTimeout.came_again=on_duplicate "
         "GraftTimeout.lost=on_link_lost"
     ),
+    "core.broadcast.initialstatetransfer": (
+        "TOGETHER=SIMULTANEOUS_START_WINDOW facts=membership_frame Phase=BaselinePhase Baseline.spread=push "
+        "Baseline.is_there=is_ready Baseline.be_alone=start_alone Baseline.be_equal=start_as_founder "
+        "Baseline.met=mark_shared Baseline.give_up=discard Baseline.lost=on_link_lost Baseline.ask=request_from "
+        "Baseline.take_page=apply_page"
+    ),
     "core.broadcast.newstreamlimits": (
         "NewStreamLimit.displaced=evicted_epoch NewStreamLimit.begins=on_stream_started"
     ),
     "core.broadcast.ownmessageindex": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
+    "core.broadcast.polldeduplication": "DeliveredQuestions=DeliveredPolls",
     "core.broadcast.receipts": (
         "AGAIN=FIRST_RETRY_DELAY LONGEST=MAX_RETRY_DELAY BELIEVED=LOSS_CONFIRMATIONS Receipts.spread=push "
         "Receipts.published=on_published Receipts.opened=on_link_opened"
@@ -665,6 +721,10 @@ RENAMED: dict[str, str] = {
         "WAVES=POLL_NUMBER_OFFSET AT_ONCE=POLL_BURST PAUSE=POLL_INTERVAL BORNE=FORWARDED_POLL_BURST "
         "REMEMBERED=MAX_SEEN_POLLS REPEATS=MAX_WAVES_PER_POLL"
     ),
+    "core.broadcast.streamarrivallinks": (
+        "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
+        "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
+    ),
     "core.broadcast.streampositions": (
         "Positions=StreamPositions StreamPositions.rested=idle_changed StreamPositions.take_rested=take_idle_changed "
         "StreamPositions.rests_since=idle_since StreamPositions.displace=evict"
@@ -673,6 +733,11 @@ RENAMED: dict[str, str] = {
         "Tree=BroadcastTree BroadcastTree.spread=push BroadcastTree.accepted=on_accepted "
         "BroadcastTree.duplicate=on_duplicate BroadcastTree.give_back=undo_graft BroadcastTree.congested=on_congested "
         "BroadcastTree.lost=on_link_lost BroadcastTree.moved=announce BroadcastTree.drained=on_drained"
+    ),
+    "core.broadcast.unfulfilledannouncements": (
+        "Score=PromiseScore Promises.are_open=has_outstanding Promises.serves=on_any_bundle Promises.void=cancel "
+        "Promises.kept=mark_kept Promises.doubted=penalise Promises.doubt=penalty Promises.lost=on_link_lost "
+        "Promises.judge=close_offenders"
     ),
     "core.direct.piecelinksetup": (
         "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
@@ -701,11 +766,6 @@ RENAMED: dict[str, str] = {
         "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel SendQueues.say=send "
         "SendQueues.pass_on=forward SendQueues.drained=flush SendQueues.lost=on_link_lost"
     ),
-    "core.directory.addressranges": (
-        "Ranges=RangeIndex Ladder=SizeRanking SizeRanking.move=resize RangeIndex.most=largest_size "
-        "RangeIndex.beside=count_in_wide_group RangeIndex.crowd=oversized_group"
-    ),
-    "core.directory.entry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
     "core.directory.livepeers": (
         "Whereabouts=LivePeerIndex LivePeerIndex.home=public_ip LivePeerIndex.guests=relay_clients "
         "LivePeerIndex.moved=clear_dial_results LivePeerIndex.not_found=mark_unreached "
@@ -714,28 +774,32 @@ RENAMED: dict[str, str] = {
         "LivePeerIndex.drawn_hidden=draw_hidden LivePeerIndex.drawn_by_range=draw_by_range "
         "LivePeerIndex.mixed=draw_mixed LivePeerIndex.last=choose_eviction"
     ),
+    "core.directory.membersatbroadcast": (
+        "Presence=PresenceHistory PresenceHistory.said=bundle_count PresenceHistory.came=record_arrival "
+        "PresenceHistory.went=record_departure PresenceHistory.is_there=is_present"
+    ),
     "core.directory.membership": (
         "Membership.standing=reachability Membership.where=live_peers Membership.is_ahead=is_far_future "
         "Membership.kept=stored_entry Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
         "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates "
         "Fact=MembershipUpdate"
     ),
-    "core.directory.membershiphistory": (
-        "Presence=PresenceHistory PresenceHistory.said=bundle_count PresenceHistory.came=record_arrival "
-        "PresenceHistory.went=record_departure PresenceHistory.is_there=is_present"
-    ),
     "core.directory.metadata": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
     "core.directory.ownmetadata": "Introduction=MetadataPublisher",
+    "core.directory.peerentry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
     "core.directory.reachabilityformat": (
         "Standing=Reachability PROTOCOL_ROOM=PROTOCOL_FIELDS_LENGTH DOORS=MAX_NAMED_RELAYS TALKS=DIRECT_LEVEL "
         "PUNCHES=PUNCH_LEVEL OPEN=REACHABLE door_name=relay_name hidden=behind_nat standing_of=parse_reachability "
         "more_of=encode_reachability Reachability.doors=relays Reachability.at=public_ip Reachability.names=has_relay"
     ),
+    "core.directory.sybilresistance": (
+        "Ranges=RangeIndex Ladder=SizeRanking SizeRanking.move=resize RangeIndex.most=largest_size "
+        "RangeIndex.beside=count_in_wide_group RangeIndex.crowd=oversized_group"
+    ),
     "core.directory.updateratelimits": (
         "Rations=DirectoryRateLimits DirectoryRateLimits.of=bucket_for DirectoryRateLimits.accused=charge_claim "
         "DirectoryRateLimits.may_answer_twin=may_refute_duplicate"
     ),
-    "core.dispatch": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line",
     "core.downtime": (
         "Absence=DowntimeEstimator DowntimeEstimator.is_believed=is_confirmed DowntimeEstimator.has_begun=has_started "
         "DowntimeEstimator.has_met=has_linked DowntimeEstimator.begin=start "
@@ -759,8 +823,13 @@ RENAMED: dict[str, str] = {
         "PieceSelector.is_liar=is_rejected PieceSelector.has=set_holder PieceSelector.gone=remove_holder "
         "PieceSelector.came=on_piece"
     ),
+    "core.framedispatch": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line",
     "core.interfaces": "Saved=SavedState",
     "core.invitation": "Invitation.check_day=check_expiry",
+    "core.ipaddressranges": (
+        "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
+        "is_nobodys=is_unusable_address in_zone=with_zone"
+    ),
     "core.joinstate": (
         "Belonging=JoinState JoinState.be_alone=create_network JoinState.met=on_merged "
         "JoinState.baseline_adopted=on_baseline_adopted JoinState.live=on_synchronised"
@@ -786,6 +855,10 @@ RENAMED: dict[str, str] = {
         "InboundLimiter.came=register InboundLimiter.make_room=choose_eviction InboundLimiter.opened=on_opened "
         "InboundLimiter.gone=on_closed"
     ),
+    "core.links.inboundthrottle": (
+        "Pace=LinkThrottle LinkThrottle.read=count_lines LinkThrottle.control=count_control "
+        "LinkThrottle.talk=count_direct"
+    ),
     "core.links.linkmanager": (
         "Links=LinkManager IS_THERE=PEER_ALIVE_REASONS NOT_TRIED=LOCAL_FAILURE_REASONS LinkManager.arrivals=inbound "
         "LinkManager.conduct=penalties LinkManager.hints=seeds LinkManager.dial_at_once=dial_simultaneously "
@@ -810,10 +883,6 @@ RENAMED: dict[str, str] = {
         "Hints=SeedTracker SeedTracker.besides=excluded_hosts SeedTracker.ended=on_link_closed "
         "SeedTracker.why=failure_reason"
     ),
-    "core.links.throttle": (
-        "Pace=LinkThrottle LinkThrottle.read=count_lines LinkThrottle.control=count_control "
-        "LinkThrottle.talk=count_direct"
-    ),
     "core.localhealth": (
         "Health=LocalHealth LocalHealth.most=max_score LocalHealth.woke=record_lag LocalHealth.worse=degrade "
         "LocalHealth.better=improve LocalHealth.stood_still=record_stall "
@@ -824,12 +893,6 @@ RENAMED: dict[str, str] = {
         "Overlay.stand_still=set_leaving Overlay.guests=nat_neighbours Overlay.is_guest=is_nat_neighbour "
         "Overlay.look_soon=refill_soon Overlay.room=capacity Overlay.ask=request_neighbour "
         "Overlay.opened=on_link_opened Overlay.dial_failed=on_dial_failed Overlay.lost=on_link_lost"
-    ),
-    "core.overlay.dialback": (
-        "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
-        "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
-        "ReachabilityMonitor.moved=on_address_changed ReachabilityMonitor.neighbour_up=on_neighbour_up "
-        "ReachabilityMonitor.neighbour_down=on_neighbour_down ReachabilityMonitor.back_failed=on_dial_back_failed"
     ),
     "core.overlay.failuredetector": (
         "Detection=FailureDetector Suspicion.ours=failed_dials Suspicion.theirs=confirmations "
@@ -857,6 +920,12 @@ RENAMED: dict[str, str] = {
         "Meeting=NetworkMerge NetworkMerge.done=finish NetworkMerge.joined=on_neighbour_up "
         "NetworkMerge.opened=on_link_opened NetworkMerge.failed=on_dial_failed"
     ),
+    "core.overlay.reachabilitycheck": (
+        "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
+        "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
+        "ReachabilityMonitor.moved=on_address_changed ReachabilityMonitor.neighbour_up=on_neighbour_up "
+        "ReachabilityMonitor.neighbour_down=on_neighbour_down ReachabilityMonitor.back_failed=on_dial_back_failed"
+    ),
     "core.overlay.relayserver": (
         "PATIENCE=PUNCH_TIMEOUT CALLS=MAX_RENDEZVOUS ASKED_BURST=PUNCH_REQUEST_BURST "
         "ASKED_INTERVAL=PUNCH_REQUEST_INTERVAL RELAYS=MAX_CIRCUITS RELAYS_OF=MAX_CIRCUITS_PER_PEER "
@@ -864,7 +933,7 @@ RENAMED: dict[str, str] = {
         "RelayServer.asked=on_punch_request RelayServer.declined=on_declined RelayServer.lost=on_link_lost"
     ),
     "core.overlay.relayslots": "Guests=RelaySlots RelaySlots.takes=accepts RelaySlots.gives_way=choose_eviction",
-    "core.overlay.scheduledpunch": (
+    "core.overlay.scheduledholepunch": (
         "SLOT=SLOT_SECONDS FEW=MEAN_PARTNERS MOST=MAX_PARTNERS dates=choose_partners port_of=punch_port "
         "Appointments=PunchScheduler PunchScheduler.between_homes=direct_links PunchScheduler.begin=schedule"
     ),
@@ -881,8 +950,8 @@ RENAMED: dict[str, str] = {
         "RestartState.absence=downtime RestartState.meet=confirm_clock RestartState.keep=persist "
         "RestartState.keep_anchors=persist_anchors"
     ),
-    "core.shell": "Told=ApplicationEvent Tally=ShellCounters",
-    "core.snapshot": (
+    "core.shellinterface": "Told=ApplicationEvent Tally=ShellCounters",
+    "core.statussnapshot": (
         "State=PeerSnapshot is_told=is_synchronised PeerSnapshot.is_told=is_synchronised "
         "PeerSnapshot.in_vain=failed_dial_backs"
     ),
@@ -892,19 +961,24 @@ RENAMED: dict[str, str] = {
     "core.tokenbuckets": (
         "Bucket=OverdraftBucket OverdraftBucket.missing=seconds_overdrawn TokenBuckets.give_back=refund"
     ),
-    "core.turn": (
+    "core.turncontext": (
         "Turn=TurnContext TurnContext.tell=notify TurnContext.pass_on=forward TurnContext.room=payload_budget "
         "TurnContext.now_and_then=after_about"
     ),
     "core.wire": "Admission=AdmissionProof BUNDLE=BUNDLE_PREFIX Bucket=BucketIndex Word=ReasonCode",
     "core.wire.bundles": "BUNDLE=BUNDLE_PREFIX",
     "core.wire.codec": "TALK=DIRECT_PREFIXES",
-    "core.wire.depth": "DEPTH=BUNDLE_DEPTH is_deep=exceeds_depth",
     "core.wire.fields": "Admission=AdmissionProof Seen=ObservedHost Word=ReasonCode Bucket=BucketIndex",
     "core.wire.frames": "MARK=SIGNATURE_PREFIX_LENGTH Place=BundleRef Names=ShortPeerIds QUESTION_MAX=INQUIRY_MAX",
-    "core.wire.signed": "letter_head=relayed_header read_letter=parse_relayed",
+    "core.wire.nestingdepth": "DEPTH=BUNDLE_DEPTH is_deep=exceeds_depth",
+    "core.wire.signedpayloads": "letter_head=relayed_header read_letter=parse_relayed",
     "errors": "FIND_OWN=FIND_RUNNING_ADVICE",
     "net.accessrules": "Admission=NetworkAdmission",
+    "net.adaptivebuffers": (
+        "LITTLE=MIN_BUFFER_SIZE LONG=LONG_LINE_BYTES SOON=FAST_DRAIN_SECONDS LATE=SLOW_DRAIN_SECONDS "
+        "Buffer=AdaptiveBuffer AdaptiveBuffer.of=for_transport AdaptiveBuffer.read=on_read "
+        "AdaptiveBuffer.filled=on_full AdaptiveBuffer.emptied=on_drained"
+    ),
     "net.afterfork": (
         "ELSEWHERE=FORKED_CHILD_ERROR in_children=register_fork_hook is_left_behind=stays_with_parent "
         "notice=check_for_fork keep_for_ever=leak_object"
@@ -912,11 +986,6 @@ RENAMED: dict[str, str] = {
     "net.banlist": (
         "BanList.standing=active_bans BanList.times=expiry_times BanList.use=replace_all "
         "BanList.clock_set=on_clock_step"
-    ),
-    "net.buffersize": (
-        "LITTLE=MIN_BUFFER_SIZE LONG=LONG_LINE_BYTES SOON=FAST_DRAIN_SECONDS LATE=SLOW_DRAIN_SECONDS "
-        "Buffer=AdaptiveBuffer AdaptiveBuffer.of=for_transport AdaptiveBuffer.read=on_read "
-        "AdaptiveBuffer.filled=on_full AdaptiveBuffer.emptied=on_drained"
     ),
     "net.clocks": (
         "STEP=MIN_CLOCK_STEP PERIOD=CHECK_INTERVAL steady=monotonic_time boot=boot_number make_steady=make_monotonic "
@@ -934,6 +1003,10 @@ RENAMED: dict[str, str] = {
         "ConnectionManager.explain=add_dial_error ConnectionManager.cut=abort_all "
         "ConnectionManager.forsake=close_after_fork"
     ),
+    "net.defaultgateway": (
+        "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway "
+        "address_towards=net.netinterfaces:source_address"
+    ),
     "net.dialer": (
         "AT_ONCE=MAX_CONCURRENT_DIALS HEAD_START=ATTEMPT_DELAY Race=ConnectionRace ConnectionRace.over=result"
     ),
@@ -944,10 +1017,6 @@ RENAMED: dict[str, str] = {
         "Surroundings=PeerDiscovery PeerDiscovery.enter=register PeerDiscovery.open=start_lan_discovery "
         "PeerDiscovery.be_at=set_hosts PeerDiscovery.look_around=discover PeerDiscovery.leave=stop "
         "PeerDiscovery.forsake=close_after_fork"
-    ),
-    "net.gateway": (
-        "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway "
-        "address_towards=net.netinterfaces:source_address"
     ),
     "net.landiscovery": (
         "PAUSE=POLL_INTERVAL TIMES=MAX_POLLS AGAIN=RESEND_AT_POLL MOST=MAX_REPLIES LONGEST=MAX_DATAGRAM_BYTES "
@@ -991,8 +1060,9 @@ RENAMED: dict[str, str] = {
         "NEWS_PORT=ANNOUNCEMENT_PORT SOON=MAX_RENEWAL_DELAY NONCE=NONCE_BYTES TRIES=ATTEMPT_TIMEOUTS "
         "AGAIN=RETRY_INTERVAL SHORTEST=MIN_RENEWAL_INTERVAL NotMapped=PortMappingError Silent=RouterTimeout "
         "Mapped=PortMapping OldRouter=PcpUnsupported Asker=PortMappingClient News=AnnouncementListener "
-        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram find_router=net.gateway:find_router "
-        "router_in=net.gateway:parse_linux_gateway router_said=net.gateway:parse_bsd_gateway"
+        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram "
+        "find_router=net.defaultgateway:find_router router_in=net.defaultgateway:parse_linux_gateway "
+        "router_said=net.defaultgateway:parse_bsd_gateway"
     ),
     "net.refusallog": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
     "net.relaycircuits": (
@@ -1002,10 +1072,10 @@ RENAMED: dict[str, str] = {
         "CircuitRateLimiter.carried=charge CircuitEnd.watch=start_idle_timer CircuitEnd.hold=set_blocked "
         "Tunnel.begin=connect_protocol"
     ),
-    "net.resolver": "AT_ONCE=MAX_CONCURRENT_LOOKUPS PATIENCE=LOOKUP_TIMEOUT",
-    "net.retrylog": (
+    "net.repeatedfailurelog": (
         "FIRST=UNTHROTTLED_FAILURES PERIOD=REPEAT_INTERVAL RetryLog.failed=on_failure RetryLog.joined=on_joined"
     ),
+    "net.resolver": "AT_ONCE=MAX_CONCURRENT_LOOKUPS PATIENCE=LOOKUP_TIMEOUT",
     "net.service": (
         "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS MEMORY_COUNT=net.storage:MAX_MEMORY_BUNDLES "
         "RECOVER_FIRST=net.messagelogrecovery:INITIAL_RETRY_DELAY"
@@ -1037,7 +1107,7 @@ RENAMED: dict[str, str] = {
     "networks.joining": (
         "Joining=PendingJoin Joins=JoinTracker PendingJoin.finds=uses_discovery JoinTracker.changed=on_change"
     ),
-    "networks.logiterators": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
+    "networks.messagelogiterators": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
     "networks.network": (
         "DELIVER_TIMEOUT=networks.nodethread:DELIVER_TIMEOUT STOP_TIMEOUT=networks.nodethread:STOP_TIMEOUT "
         "UNACCEPTED_BYTES=networks.broadcastqueue:UNACCEPTED_BYTES "
@@ -1053,7 +1123,7 @@ RENAMED: dict[str, str] = {
         "Begun=PendingCall ReactorThread.over=make_stopped_error ReactorThread.is_own=is_current "
         "ReactorThread.do=call_sync ReactorThread.ask=call_cancellable ReactorThread.forsake=close_after_fork"
     ),
-    "networks.standardlog": "NAME=LOGGER_NAME",
+    "networks.stdliblogging": "NAME=LOGGER_NAME",
     "networks.threadcallbacks": "THREADS=MAX_HANDLER_THREADS FOR_EACH=MAX_THREADS_PER_PEER AGAIN=THREAD_RETRY_DELAY",
     "nodes.archive.backfill": "Mender=ArchiveBackfill",
     "nodes.archive.bundleranges": (
@@ -1072,13 +1142,13 @@ RENAMED: dict[str, str] = {
     "nodes.archive.drivers": (
         "DatabaseAway=DatabaseUnavailable Driver=DatabaseDriver DatabaseDriver.is_there=is_same_file"
     ),
-    "nodes.archive.historyreader": "LATE=MAX_ARCHIVE_LAG Signed=SignedBundle",
-    "nodes.archive.missingbundlefetch": "Merger=ArchiveMerger",
-    "nodes.archive.pages": (
+    "nodes.archive.historypageserver": (
         "FILLING=nodes.wireerrors:ARCHIVE_FILLING WRONG=nodes.wireerrors:ARCHIVE_BAD_REQUEST Answer=PageBlock "
         "Held=InventoryReply PageQuestion=PageRequest RangesQuestion=RangesRequest HeldQuestion=InventoryRequest "
         "AT_ONCE=MAX_CONCURRENT_PEERS read_held=read_inventory read_answer=read_block"
     ),
+    "nodes.archive.historyreader": "LATE=MAX_ARCHIVE_LAG Signed=SignedBundle",
+    "nodes.archive.missingbundlefetch": "Merger=ArchiveMerger",
     "nodes.archive.peertable": "Census=PeerTableWriter EVERY=SCAN_INTERVAL",
     "nodes.archive.schema": (
         "PATIENCE=DATABASE_TIMEOUT Dialect=SqlDialect SqlDialect.hopeless=fatal_errors "
@@ -1097,8 +1167,9 @@ RENAMED: dict[str, str] = {
         "NOBODY=nodes.wireerrors:NO_HANDLER Callbacks=CallbackRegistry CallbackRegistry.answer_by=set_handler "
         "CallbackRegistry.answering=handler_for"
     ),
-    "nodes.catchingup": (
-        "LINKED_WITHIN=FIRST_LINK_TIMEOUT PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=nodes.neighbourwait:POSITIONS_TIMEOUT"
+    "nodes.caughtupdetection": (
+        "LINKED_WITHIN=FIRST_LINK_TIMEOUT PERIOD=CHECK_INTERVAL "
+        "ANSWERED_WITHIN=nodes.neighboursyncwait:POSITIONS_TIMEOUT"
     ),
     "nodes.componentwiring": (
         "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
@@ -1111,13 +1182,13 @@ RENAMED: dict[str, str] = {
         "LoadedDictionary.is_kept=is_pinned LoadedDictionary.keep=pin LoadedDictionary.face=facade "
         "LoadedDictionary.has_faces=has_facades"
     ),
-    "nodes.dictionary.entries": (
+    "nodes.dictionary.entryexchange": "Page=PageReply Sums=HashesReply Exchange=ReplicaExchange",
+    "nodes.dictionary.logfollower": "Batch=WriteBatch",
+    "nodes.dictionary.lwwmap": (
         "Entries=LwwMap LAST=MAX_STAMP ROOM=MEMORY_LIMIT sum_of=entry_hash LwwMap.take=merge LwwMap.sums=part_hashes"
     ),
-    "nodes.dictionary.exchange": "Page=PageReply Sums=HashesReply Exchange=ReplicaExchange",
-    "nodes.dictionary.logfollower": "Batch=WriteBatch",
     "nodes.dictionary.mergerounds": (
-        "check_progress=nodes.dictionary.exchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
+        "check_progress=nodes.dictionary.entryexchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
         "NO_ROOM=REPLICA_FULL DictionaryRounds.know=add_holder"
     ),
     "nodes.dictionary.pagecodec": "Packer=PageBuilder",
@@ -1139,8 +1210,12 @@ RENAMED: dict[str, str] = {
         "DirectMessaging.answer_by=set_handler DirectMessaging.answer_own=set_internal_handler "
         "DirectMessaging.answer_prefix=set_prefix_handler DirectMessaging.remove_own=remove_internal_handler"
     ),
-    "nodes.eventlines": "Paint=TerminalColours news_line=notice_line",
-    "nodes.events": "TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS",
+    "nodes.eventjson": "TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS",
+    "nodes.eventtext": "Paint=TerminalColours news_line=notice_line",
+    "nodes.files.completecopyquery": (
+        "AGAIN_FIRST=INITIAL_POLL_DELAY AGAIN_MAX=MAX_POLL_DELAY TOLD_MAX=MAX_NOTICES FileReceipts.seeking=finder "
+        "FileReceipts.has_all=on_completion_notice"
+    ),
     "nodes.files.diskthreads": (
         "THREADS=MAX_THREADS IDLE=THREAD_IDLE_TIMEOUT STUCK=STUCK_TIMEOUT STUCK_MAX=STUCK_FOLDER_THRESHOLD "
         "Disks=DiskThreadPool DiskThreadPool.do=submit DiskThreadPool.run=submit_steps "
@@ -1156,10 +1231,10 @@ RENAMED: dict[str, str] = {
         "listed=listing_entry place_of=destination_path begin_part=open_part_file"
     ),
     "nodes.files.holdercandidates": "HUGE=HUGE_FILE_SIZE WASTED_MAX=MAX_WASTED_TRANSFERS Candidates=HolderCandidates",
-    "nodes.files.holderlookup": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
-    "nodes.files.indexhints": (
+    "nodes.files.holderhints": (
         "PREFIX=PREFIX_LENGTH ENTRIES=MAX_INDEX_ENTRIES BEFORE=ENTRIES_BEFORE Indexes=IndexCache"
     ),
+    "nodes.files.holderlookup": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
     "nodes.files.partreaders": "LINK_AGAIN=LINK_RETRY_DELAY Own=LocalPartReader Holder=RemotePartReader",
     "nodes.files.piecelinkpool": (
         "SMALL=SMALL_FILE_SIZE FEW=MAX_LINKLESS_FETCHES SHARED_MAX=MAX_SHARED_LINK_FILE_SIZE "
@@ -1172,11 +1247,7 @@ RENAMED: dict[str, str] = {
         "Target=DownloadTarget Keep=StorePieceFunction Taking=PieceRequester PieceRequester.keep=store_piece "
         "PieceRequester.swarm=selector"
     ),
-    "nodes.files.pulljobs": "HOLDERS=MAX_ACTIVE_HOLDERS",
-    "nodes.files.receipts": (
-        "AGAIN_FIRST=INITIAL_POLL_DELAY AGAIN_MAX=MAX_POLL_DELAY TOLD_MAX=MAX_NOTICES FileReceipts.seeking=finder "
-        "FileReceipts.has_all=on_completion_notice"
-    ),
+    "nodes.files.pulljobtypes": "HOLDERS=MAX_ACTIVE_HOLDERS",
     "nodes.files.resulttypes": "Wanted=FileDescriptor read_sent=parse_receipt_id read_wanted=parse_file_descriptor",
     "nodes.files.serving": (
         "BUSY=nodes.wireerrors:FILE_SERVER_BUSY NOT_HELD=nodes.wireerrors:FILE_NOT_HELD BLOCK=BLOCK_SIZE "
@@ -1199,43 +1270,47 @@ RENAMED: dict[str, str] = {
     "nodes.messagedelivery": (
         "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
     ),
-    "nodes.neighbourwait": "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT",
+    "nodes.neighboursyncwait": (
+        "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT"
+    ),
     "nodes.node": "DAYS_MAX=nodes.argumentchecks:DAYS_MAX",
     "nodes.outbox": "WINDOW=SEND_WINDOW TURN=MAX_BYTES_PER_TURN PAUSE=BACKPRESSURE_DELAY",
-    "nodes.peernames": "NobodyCalled=PeerLookupError",
+    "nodes.peernameresolution": "NobodyCalled=PeerLookupError",
     "nodes.pendingqueries": (
         "Inquiries=PendingQueries PendingQueries.seen=on_receipt PendingQueries.polled=on_poll_update "
         "PendingQueries.begin=who_has"
     ),
-    "nodes.pull.failures": "Unsupported=UnsupportedRequest",
     "nodes.pull.hedgedrequests": "Race=SourceRace",
-    "nodes.pull.job": "Job=PullJob",
     "nodes.pull.jobmonitor": "Running=RunningJob Problem=JobProblem",
+    "nodes.pull.jobtypes": "Job=PullJob",
     "nodes.pull.requestlimits": "Budget=RequestBudget Slot=RequestSlot",
     "nodes.pull.sourceclient": "Context=PullContext",
+    "nodes.pull.sourcefailures": "Unsupported=UnsupportedRequest",
     "nodes.pull.sourcerunner": "Run=JobRunner",
     "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
     "nodes.seedcontacts": "Contacts.told=on_change",
     "nodes.timedwaits": "Bell=WakeupEvent in_steps=run_in_steps WakeupEvent.ring=notify",
-    "nodes.topology": (
+    "nodes.topologyresponder": (
         "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source "
-        "BEHIND_MAX=core.snapshot:BEHIND_MAX is_told=core.snapshot:is_synchronised"
+        "BEHIND_MAX=core.statussnapshot:BEHIND_MAX is_told=core.statussnapshot:is_synchronised"
     ),
     "nodes.usertext": (
         "LONGEST=MAX_SHOWN_CHARACTERS why_not_joined=explain_join_failure who_can_use=invitation_notice "
         "ONE_WAY=LOOPBACK_WARNING nobody_here=explain_alone composed=normalise_name is_same=is_same_name "
         "readable=sanitise_text"
     ),
-    "run.archive": "FILE=DEFAULT_DATABASE_FILE",
+    "run.archivecommand": "FILE=DEFAULT_DATABASE_FILE",
     "run.console": (
         "Name=NameLookup short=short_id News=MembershipReporter Style=ConsoleStyle "
         "MembershipReporter.change=on_change Lines=InputLineDecoder Source=InputSource Stdin=run.stdin:StdinReader "
         "readable=sanitise_text why_not_joined=nodes.usertext:explain_join_failure"
     ),
     "run.datadirchoice": "VARIABLE=DATA_DIR_VARIABLE",
-    "run.eventsfile": "BLOCK=BLOCK_SIZE BOOKMARK=BOOKMARK_FILE whole_size=complete_lines_size Bookmark.note=save",
+    "run.eventsfileresume": (
+        "BLOCK=BLOCK_SIZE BOOKMARK=BOOKMARK_FILE whole_size=complete_lines_size Bookmark.note=save"
+    ),
     "run.eventswriter": (
-        "Output=LineWriter TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS escaped=nodes.events:escaped"
+        "Output=LineWriter TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS escaped=nodes.eventjson:escaped"
     ),
     "run.exitcodes": (
         "DONE=EXIT_SUCCESS NO=EXIT_FAILURE WRONG_USE=EXIT_USAGE NO_PEER=EXIT_NO_PEER INTERRUPTED=EXIT_INTERRUPTED"
@@ -1246,14 +1321,15 @@ RENAMED: dict[str, str] = {
     ),
     "run.optionhints": "Known=KnownOptions check_words=check_arguments KnownOptions.meant_by=suggest",
     "run.options": "ACCESS=ACCESS_OPTIONS ONCE=SINGLE_USE_OPTIONS",
-    "run.peerprocess": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
     "run.signals": "Signals=SignalHandlers SignalHandlers.end_once=install_shutdown_guard",
     "run.startupsignals": (
         "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt INTERRUPTED=EXIT_INTERRUPTED"
     ),
     "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
+    "run.twistdservice": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
     "settings": "ALL=ALL_INTERFACES",
     "store.accesscontrolfiles": "KEY_BYTES=store.networkkeys:MIN_KEY_BYTES",
+    "store.auxiliarydatabase": "KeptDatabase=SideDatabase",
     "store.bans": "ban_line=format_ban banned_as=match_banned",
     "store.datadir": (
         "Step=MigrationStep STEPS=MIGRATIONS ours=data_dir_errors DataDir.say_pid=write_pid "
@@ -1276,21 +1352,15 @@ RENAMED: dict[str, str] = {
         "Checkpoints=Checkpointer Checkpointer.sound=first_unsynced Checkpointer.committed=on_commit "
         "Checkpointer.end=wait"
     ),
-    "store.log.cleanshutdown": "JUMP=LOSS_JUMP begin=mark_open end=mark_closed doubt=mark_possible_loss",
     "store.log.compaction": (
         "SPARE=SPARE_SEGMENTS Dropped=DroppedEntry drop=drop_entries list_files=rebuild_segment_table "
         "empty_ones=pop_empty_segments make_room=compact_sparsest"
     ),
     "store.log.crashrecovery": "take_over=replay_segments",
     "store.log.diskreserve": "Reserve=DiskReserve STEP=GROWTH_BYTES",
-    "store.log.droppedranges": "pass_front=trim_front is_any=has_ranges",
     "store.log.expiry": (
         "Expiry=RetentionEnforcer RetentionEnforcer.has_runs=has_dropped_ranges SLICE=MAX_DROPS_PER_TURN "
         "SLICE_BYTES=MAX_DROP_BYTES_PER_TURN"
-    ),
-    "store.log.gapranges": (
-        "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
-        "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
     ),
     "store.log.indexdatabase": (
         "JOURNAL_LEAST=MIN_JOURNAL_BYTES JOURNAL_PART=JOURNAL_DIVISOR STEPS=MIGRATIONS is_lost=is_index_unusable "
@@ -1309,6 +1379,11 @@ RENAMED: dict[str, str] = {
         "OriginShares.grew=mark_grown OriginShares.payers=over_share OriginUsage.is_over=exceeds_share"
     ),
     "store.log.reading": "Open=OpenIndex Reading=LogReader",
+    "store.log.retentiongaps": (
+        "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
+        "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
+    ),
+    "store.log.retentiongaptable": "pass_front=trim_front is_any=has_ranges",
     "store.log.segmentformat": (
         "Turn=TurnChanges Record=SegmentRecord Entry=EntryRow Peer=StoredPeer sum_of=line_checksum "
         "is_whole=is_line_intact packed=encode_record records=parse_records"
@@ -1324,11 +1399,12 @@ RENAMED: dict[str, str] = {
     "store.log.streampurge": (
         "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN"
     ),
-    "store.log.streamsummary": (
+    "store.log.streamtotals": (
         "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
         "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
         "LogSummary.name=stream_by_id"
     ),
+    "store.log.uncleanshutdowndetection": "JUMP=LOSS_JUMP begin=mark_open end=mark_closed doubt=mark_possible_loss",
     "store.log.uncommittedwrites": "Said=UncommittedWrites UncommittedWrites.is_any=has_changes",
     "store.log.unindexedwrites": (
         "Late=UnindexedWrites Placed=LocatedEntry placed=locate_entries insert=insert_entries "
@@ -1348,7 +1424,6 @@ RENAMED: dict[str, str] = {
         "FileStat.proves=proves_unchanged FileOnDisk.now=current_state FileOnDisk.is_as_it_was=is_unchanged"
     ),
     "store.sharedfilesdb": "KeptOffers=SharedFilesDatabase",
-    "store.sidedatabase": "KeptDatabase=SideDatabase",
     "store.textdecoding": (
         "MARK=BOM as_typed=decode_argument Recoder=Utf8Transcoder Line=InputLine Lines=InputLineDecoder "
         "FOREIGN=NOT_UTF8 ZEROS=HAS_ZERO_BYTES UNMARKED=UTF16_WITHOUT_BOM faults_text=describe_faults "
@@ -1364,6 +1439,7 @@ RENAMED: dict[str, str] = {
         "CONVERT=CONVERT_HINT CONVERT_FOREIGN=CONVERT_UNKNOWN_HINT SPLIT_ZEROS=SPLIT_NUL_HINT"
     ),
     "system.posixdisk": "changed=change_time user=user_id",
+    "system.winacl": "user_alone=private_attributes Right=AclEntry strangers=untrusted_readers",
     "system.windisk": "changed=change_time user=user_id",
     "system.windows": (
         "steady=monotonic_time hold=block_signals let_in=unblock_signals before_close=on_console_close "
@@ -1372,7 +1448,6 @@ RENAMED: dict[str, str] = {
         "FILES_LIMIT=FILES_LIMIT_HINT LOCAL_NETWORK=LAN_PERMISSION_HINT PORT_REFUSED=PORT_DENIED_HINT "
         "CONVERT=CONVERT_HINT CONVERT_FOREIGN=CONVERT_UNKNOWN_HINT SPLIT_ZEROS=SPLIT_NUL_HINT"
     ),
-    "system.winrights": "user_alone=private_attributes Right=AclEntry strangers=untrusted_readers",
     "web.accesscontrol": (
         "HEADERS=SECURITY_HEADERS Refusal=HttpRefusal Guard=HttpGuard Guarded=GuardedResource "
         "Preflight=PreflightResource Refused=RefusalResource HttpGuard.judge=check HttpGuard.permits=allows_origin"

@@ -16,10 +16,10 @@ from typing import Any, TypedDict, TypeVar, get_type_hints
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.core.addressgroups import is_this_machine
 from twisted_p2p.core.addressparsing import as_address, check_reachable, read_contacts, read_host, read_port
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.metadata import write_about
+from twisted_p2p.core.ipaddressranges import is_this_machine
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, BadAddress, BadNetworkName, DataDirError
 from twisted_p2p.store.pathvalidation import BadPath, find_data_dir, find_path, unexpanded_path

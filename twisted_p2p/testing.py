@@ -25,7 +25,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_p2p.core import queries
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.wire import History
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings

@@ -289,7 +289,7 @@ def interactive(node):
 
 
 if __name__ == "__main__":
-    from twisted_p2p.cli.command import main as p2p
+    from twisted_p2p.cli.entrypoint import main as p2p
 
     if len(sys.argv) not in (3, 4):
         sys.exit(__doc__)

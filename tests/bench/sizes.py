@@ -43,7 +43,7 @@ from tests.live.processes import Peers, Process, TwistdPeer, wait_until
 from tests.live.talk import LinePublisher
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.core.wire import Record, record_bytes
 from twisted_p2p.errors import MessageTooBig
 from twisted_p2p.net.link import LinkProtocol

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
 from twisted_p2p.cli import controlsocketclient
-from twisted_p2p.cli.command import main, make_parser
+from twisted_p2p.cli.entrypoint import main, make_parser
 from twisted_p2p.run.exitcodes import EXIT_USAGE
 
 

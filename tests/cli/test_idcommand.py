@@ -9,7 +9,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.cli.command import main
+from twisted_p2p.cli.entrypoint import main
 from twisted_p2p.store.datadir import DataDir
 
 

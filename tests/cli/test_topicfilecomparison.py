@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.cli.test_command import CommandCase
+from tests.cli.test_entrypoint import CommandCase
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.web.monitor.overview import NodeOverview

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import BEGINNING
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.downtime import DowntimeEstimator
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 HOUR, DAY = 3600.0, 86_400.0

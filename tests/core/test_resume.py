@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage, message
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Kind
-from twisted_p2p.core.broadcast.baseline import BaselinePhase
+from twisted_p2p.core.broadcast.initialstatetransfer import BaselinePhase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import SavedState
 from twisted_p2p.errors import LogError

@@ -16,7 +16,7 @@ from tests.fuzz.mutation import mutated
 from tests.nodes.archive.test_database import ANN, BOB, US, bundle
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.archive.database import open_sqlite
-from twisted_p2p.nodes.archive.pages import (
+from twisted_p2p.nodes.archive.historypageserver import (
     PACKED_MAX,
     PAGE_BYTES,
     TOPIC,
@@ -26,7 +26,7 @@ from twisted_p2p.nodes.archive.pages import (
     unpack,
 )
 from twisted_p2p.nodes.directmessaging import Direct
-from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 
 PEER = f'"{ANN}"'
 REQUESTS = (

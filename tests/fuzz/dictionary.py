@@ -16,7 +16,7 @@ from tests.fuzz.mutation import mutated
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.dictionarycomponents import LoadedDictionary
-from twisted_p2p.nodes.dictionary.exchange import check_progress
+from twisted_p2p.nodes.dictionary.entryexchange import check_progress
 from twisted_p2p.nodes.dictionary.pagecodec import unpack
 from twisted_p2p.nodes.dictionary.replica import row_of
 from twisted_p2p.nodes.directmessaging import Direct

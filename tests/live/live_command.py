@@ -171,7 +171,7 @@ def test_error_suggests_starting_a_peer_only_if_the_port_is_free(
 
 def test_command_imports_neither_twisted_nor_the_core(tmp_path: Path) -> None:
     """These imports would slow down its start."""
-    code = "import sys, twisted_p2p.cli.command; print(*sys.modules)"
+    code = "import sys, twisted_p2p.cli.entrypoint; print(*sys.modules)"
     loaded = subprocess.run(
         [sys.executable, "-c", code], env=python_environment(tmp_path), capture_output=True, text=True, check=True
     ).stdout.split()

@@ -76,7 +76,7 @@ class Finder:
 
 sys.meta_path.insert(0, Finder())
 if program == "p2p":
-    from twisted_p2p.cli.command import main
+    from twisted_p2p.cli.entrypoint import main
     sys.exit(main(["run", "--genesis", "--port", "0"]))
 from twisted.scripts.twistd import run
 sys.argv[:] = ["twistd", "-n", "--pidfile=", "p2p", "--genesis", "--port", "0"]
@@ -89,9 +89,9 @@ run()
     ("program", "module", "code"),
     [
         ("p2p", "twisted_p2p.run.foreground", 130),
-        ("p2p", "twisted_p2p.run.peerprocess", 130),
+        ("p2p", "twisted_p2p.run.twistdservice", 130),
         ("p2p", "twisted.internet.reactor", 0),
-        ("twistd", "twisted_p2p.run.peerprocess", 130),
+        ("twistd", "twisted_p2p.run.twistdservice", 130),
         ("twistd", "twisted.internet.reactor", -signal.SIGINT),
     ],
 )

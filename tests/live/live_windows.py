@@ -167,7 +167,7 @@ def test_binary_files_transfer_intact_in_both_directions(peers: Peers, run_windo
 
 CLOSED = """
 import ctypes, sys, threading
-from twisted_p2p.cli.command import main
+from twisted_p2p.cli.entrypoint import main
 
 def close():
     # Windows calls this in a new thread when the console window is closed.

@@ -35,13 +35,13 @@ from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import CannotListen, DataDirError, LogError, PeerAway
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory
 from twisted_p2p.net.messagelogrecovery import INITIAL_RETRY_DELAY, MAX_RETRY_DELAY
-from twisted_p2p.net.retrylog import UNTHROTTLED_FAILURES
+from twisted_p2p.net.repeatedfailurelog import UNTHROTTLED_FAILURES
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.settings import Settings

@@ -13,8 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Transport
 from twisted_p2p.core.directory.reachabilityformat import behind_nat
-from twisted_p2p.core.overlay.dialback import ReachabilityMonitor
-from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.core.overlay.reachabilitycheck import ReachabilityMonitor
+from twisted_p2p.core.shellinterface import ShellCounters
 from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.net.relaycircuits import CIRCUIT_IDLE_TIMEOUT, CircuitRateLimiter, Tunnel, splice
 

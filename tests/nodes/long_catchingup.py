@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.nodes.test_catchingup import MANY, SLOW, CatchingUpCase
+from tests.nodes.test_caughtupdetection import MANY, SLOW, CatchingUpCase
 
 
 class CatchingUpTests(CatchingUpCase):

@@ -101,8 +101,9 @@ def _parameters(function: Any) -> list[list[str]]:
 
 def _events() -> dict[str, list[str]]:
     """Return the fields of each event."""
-    from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
     from twisted_p2p.nodes.events import events_of
+
+    from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
     from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
     from twisted_p2p.nodes.messagecodec import Message
 

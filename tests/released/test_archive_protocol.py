@@ -10,7 +10,7 @@ from tests.nodes.archive.stage import ArchiveCase
 from tests.released import RELEASES
 from tests.released.peers import released
 from twisted_p2p.nodes.archive.backfill import START_DELAY
-from twisted_p2p.nodes.archive.pages import TOPIC
+from twisted_p2p.nodes.archive.historypageserver import TOPIC
 from twisted_p2p.nodes.directmessaging import Direct
 
 COUNT = 60

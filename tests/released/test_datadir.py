@@ -15,7 +15,7 @@ from tests.released import RELEASES, unpack
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.run.eventsfile import last_cursor
+from twisted_p2p.run.eventsfileresume import last_cursor
 
 Item = Message | Gap
 

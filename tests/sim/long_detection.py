@@ -14,11 +14,11 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN, TEST
 from twisted_p2p.sim.corechecks import directories_equal
 from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.messageindex import delivered
 from twisted_p2p.sim.paper import failuredetection
 from twisted_p2p.sim.paper.failuredetection import DetectionWorld, PauseSchedule
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
-from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.world import World
 
 

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from twisted_p2p.core.actions import Deliver, Reason, WriteLines
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.sim.corechecks import eager_neighbours
 from twisted_p2p.sim.invariants import settles, violations
 from twisted_p2p.sim.peer import SimPeer

@@ -15,7 +15,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Kind
 from twisted_p2p.core.overlay.holepunchedlinks import DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS
 from twisted_p2p.core.overlay.relayserver import PUNCH_TIMEOUT
-from twisted_p2p.core.overlay.scheduledpunch import SLOT_SECONDS
+from twisted_p2p.core.overlay.scheduledholepunch import SLOT_SECONDS
 from twisted_p2p.core.wire import Frame, Punch
 from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.natscenarios import broadcast_and_check, build

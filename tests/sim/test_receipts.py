@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import RELEASES
 from tests.released.peers import add_released, released
 from twisted_p2p.core.actions import Receipt, WriteLines
-from twisted_p2p.sim import resultchecks, streamindex
+from twisted_p2p.sim import messageindex, resultchecks
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -123,4 +123,4 @@ class ReleasedTests(ReceiptCase):
             self.assertEqual(str(receipt), "7 of 15 have it, 8 silent" if is_first else "15 of 15 have it")
             for peer in old:
                 self.assertEqual(peer.core.turn.counts["unknown_title"], 0)
-                self.assertIn(peers[0].sent[-1][1], streamindex.delivered(peer)[peers[0].stream])
+                self.assertIn(peers[0].sent[-1][1], messageindex.delivered(peer)[peers[0].stream])

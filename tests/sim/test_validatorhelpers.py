@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.invariants import UNDER_ATTACK, settles
+from twisted_p2p.sim.messageindex import delivered
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_for, broadcast_from, build
-from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.validatorhelpers import INVALID_TEXT, invalid_contained, is_valid
 from twisted_p2p.sim.world import World
 

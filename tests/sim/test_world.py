@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
 from twisted_p2p.core.actions import Dial, Hangup, Reason, WriteLines
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.sim.hostile import MAX_QUEUED, make_hostile
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.store.sqlitepages import live_cells
 from tests.store.test_sharedfiles import hashed
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store import sidedatabase
+from twisted_p2p.store import auxiliarydatabase
 from twisted_p2p.store.dictionarydb import DictionaryDatabase, DictionaryRow
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
@@ -102,7 +102,7 @@ class DamagedEntriesTests(SynchronousTestCase):
             raise OSError("No space left on device")
 
         data, page = self.zeroed(b"p0150")
-        full = self.patch(sidedatabase, "open_damaged", refuse)
+        full = self.patch(auxiliarydatabase, "open_damaged", refuse)
         with contextlib.closing(self.open(data)) as kept:
             self.assertRaises(DataDirError, read_all, kept, "prices")
         full.restore()

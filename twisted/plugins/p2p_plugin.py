@@ -15,4 +15,4 @@ class PeerMaker(ServiceMaker):
         return super().options
 
 
-p2p = PeerMaker("p2p", "twisted_p2p.run.peerprocess", "Run a peer of a peer-to-peer messaging network.", "p2p")
+p2p = PeerMaker("p2p", "twisted_p2p.run.twistdservice", "Run a peer of a peer-to-peer messaging network.", "p2p")

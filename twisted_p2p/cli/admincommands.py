@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
-from twisted_p2p.cli import formatting, safeoutput
+from twisted_p2p.cli import formatting, outputerrors
 from twisted_p2p.cli.controlsocketclient import (
     RECONNECT_DELAY,
     ControlClient,
@@ -22,7 +22,7 @@ from twisted_p2p.cli.controlsocketclient import (
 )
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes import usertext
-from twisted_p2p.nodes.eventlines import event_line
+from twisted_p2p.nodes.eventtext import event_line
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.store.dirlock import lock_holder_pid
 
@@ -131,7 +131,7 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
         if not is_disconnected:
             screen.print_error("The peer has stopped. Waiting for it to restart.")
             is_disconnected = True
-        safeoutput.wait(RECONNECT_DELAY, screen.out)
+        outputerrors.wait(RECONNECT_DELAY, screen.out)
 
 
 def _show_progress(screen: Screen, event: Mapping[str, Any]) -> None:
@@ -175,7 +175,7 @@ def bans(peer: ControlClient, screen: Screen, options: Namespace) -> int:
 
 def _stored_bans(folder: Path, lift: str | None) -> list[dict[str, Any]]:
     """Return the bans of a stopped peer, after lifting the ban on `lift` if given. Raises RequestRejected."""
-    from twisted_p2p.cli.bans import lift_stored, stored_bans
+    from twisted_p2p.cli.offlinebans import lift_stored, stored_bans
     from twisted_p2p.errors import DataDirError
 
     try:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TextIO
 
-from twisted_p2p.cli.safeoutput import WatchedSocket
+from twisted_p2p.cli.outputerrors import WatchedSocket
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.pathvalidation import BadPath, find_data_dir
 from twisted_p2p.system import machine
@@ -336,7 +336,7 @@ def _port_of(entry: Path) -> int:
 
 def _describe_peer(entry: Path) -> str:
     """Return a peer's name and network, if it responds within a second."""
-    from twisted_p2p.nodes.peernames import short_name
+    from twisted_p2p.nodes.peernameresolution import short_name
 
     try:
         status = ControlClient(entry, timeout=1.0).request("GET", "/api/status")

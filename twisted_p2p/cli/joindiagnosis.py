@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
-from twisted_p2p.core.addressgroups import is_this_machine
 from twisted_p2p.core.addressparsing import address_text, read_contact
 from twisted_p2p.core.invitation import is_invitation, read_invitation
-from twisted_p2p.core.links.networkcheck import is_on_lan
+from twisted_p2p.core.ipaddressranges import is_this_machine
+from twisted_p2p.core.links.samenetworkcheck import is_on_lan
 from twisted_p2p.errors import JoinError, NotRunning
 from twisted_p2p.net.ownaddress import address_towards
 from twisted_p2p.networks.network import Network

@@ -7,10 +7,10 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, BinaryIO, TextIO
 
-from twisted_p2p.cli import safeoutput
+from twisted_p2p.cli import outputerrors
 from twisted_p2p.cli.controlsocketclient import RequestRejected
 from twisted_p2p.cli.progressbar import ProgressBar
-from twisted_p2p.nodes.eventlines import TerminalColours
+from twisted_p2p.nodes.eventtext import TerminalColours
 from twisted_p2p.nodes.usertext import MAX_SHOWN_CHARACTERS, sanitise_text
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
@@ -81,7 +81,7 @@ class Screen:
     def print(self, lines: Iterable[str]) -> None:
         """Write lines to standard output and flush it. Raises OutputClosed, OutputError."""
         with self.bar.suspended() if self._is_terminal else contextlib.nullcontext():
-            safeoutput.write(self._out, "".join(f"{line}\n" for line in lines))
+            outputerrors.write(self._out, "".join(f"{line}\n" for line in lines))
 
     def print_json(self, values: Iterable[Any]) -> None:
         """Write each value to standard output as one line of JSON. Raises OutputClosed, OutputError."""
@@ -90,5 +90,5 @@ class Screen:
 
     def print_error(self, text: str) -> None:
         """Write a line to standard error. Write errors are ignored; the exit code still reports the failure."""
-        with self.bar.suspended(), contextlib.suppress(safeoutput.OutputClosed, safeoutput.OutputError):
-            safeoutput.write(self._err, f"p2p: {sanitise_text(redact(text, self.arguments))}\n")
+        with self.bar.suspended(), contextlib.suppress(outputerrors.OutputClosed, outputerrors.OutputError):
+            outputerrors.write(self._err, f"p2p: {sanitise_text(redact(text, self.arguments))}\n")

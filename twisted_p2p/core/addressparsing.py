@@ -9,7 +9,7 @@ import ipaddress
 import re
 from collections.abc import Iterable
 
-from twisted_p2p.core.addressgroups import NUMERIC_HOST, is_unusable_address
+from twisted_p2p.core.ipaddressranges import NUMERIC_HOST, is_unusable_address
 from twisted_p2p.core.redaction import redact
 from twisted_p2p.errors import BadAddress
 

@@ -18,7 +18,7 @@ from collections.abc import Mapping
 import attrs
 
 from twisted_p2p.core.interfaces import IMessageLog
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 _LAST_UP_KEY = "seen"
 """Log key: when the peer was last up, in monotonic seconds that continue across restarts."""

@@ -8,7 +8,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.broadcast.events import BundleEvents, CarriedRequest
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
-from twisted_p2p.core.components import CoreComponents
+from twisted_p2p.core.componentfactory import CoreComponents
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.interfaces import Stream

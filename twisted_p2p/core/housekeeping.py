@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted_p2p.core.components import CoreComponents
+from twisted_p2p.core.componentfactory import CoreComponents
 from twisted_p2p.core.restartstate import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.timers import Timer
 

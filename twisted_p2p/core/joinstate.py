@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twisted_p2p.core.actions import Changed, Kind, ReplaceCore
-from twisted_p2p.core.components import CoreComponents
+from twisted_p2p.core.componentfactory import CoreComponents
 from twisted_p2p.core.links.linkstate import Address
 
 

@@ -6,13 +6,13 @@ import attrs
 
 from twisted_p2p.core.actions import Finished, Reason
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
-from twisted_p2p.core.directory.entry import LEFT
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.peerentry import LEFT
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.membershipflood import MembershipFlood
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 _POLL_INTERVAL = 0.05
 

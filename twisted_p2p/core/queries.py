@@ -1,4 +1,4 @@
-"""Read-only queries about a core. Outside the core, these and `core.snapshot` replace any access to its components."""
+"""Read-only queries about a core. Other layers use these and `core.statussnapshot`, never the core's components."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import Protocol
 
 from twisted_p2p.core.broadcast.validation import ValidationRule
-from twisted_p2p.core.directory.entry import FAILED, PeerEntry
+from twisted_p2p.core.directory.peerentry import FAILED, PeerEntry
 from twisted_p2p.core.interfaces import ISigner, IVerifier, Stream
 from twisted_p2p.core.links.linkstate import Address
 from twisted_p2p.core.peer import PeerCore

@@ -10,14 +10,14 @@ from collections.abc import Mapping
 import attrs
 import msgspec
 
-from twisted_p2p.core.broadcast.baseline import Baseline
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
+from twisted_p2p.core.broadcast.initialstatetransfer import Baseline
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.downtime import DowntimeEstimator
 from twisted_p2p.core.interfaces import IMessageLog, SavedState, Stream
 from twisted_p2p.core.links.linkstate import Address
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Number, Position
 from twisted_p2p.errors import LogError
 

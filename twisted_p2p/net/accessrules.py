@@ -15,7 +15,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
 from twisted_p2p.core.links.access import AccessRules
-from twisted_p2p.core.links.networkcheck import Screening
+from twisted_p2p.core.links.samenetworkcheck import Screening
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import has_shared_baseline, known_peers
 from twisted_p2p.errors import JoinError

@@ -20,7 +20,7 @@ from twisted_p2p.core.actions import (
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import is_link_congested, is_link_open
-from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.core.shellinterface import ShellCounters
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.dialerrors import DialErrorHistory
 from twisted_p2p.net.link import LinkFactory, LinkProtocol

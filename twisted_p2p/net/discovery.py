@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.links.access import derive_key
 from twisted_p2p.net.landiscovery import LanDiscovery, discovery_mac
-from twisted_p2p.net.lanidentity import Lan, attached_lans
+from twisted_p2p.net.lanfingerprint import Lan, attached_lans
 from twisted_p2p.net.ownaddress import own_addresses
 from twisted_p2p.store.localdiscovery import LocalPeerRegistry
 

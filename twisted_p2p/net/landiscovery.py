@@ -20,8 +20,8 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import DatagramProtocol
 from twisted.logger import Logger
 
-from twisted_p2p.core.addressgroups import is_public
 from twisted_p2p.core.addressparsing import PORT
+from twisted_p2p.core.ipaddressranges import is_public
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.net.multicast import GroupMemberships
 from twisted_p2p.net.ownaddress import DISCOVERY_GROUP

@@ -17,7 +17,7 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twisted_p2p.net.buffersize import AdaptiveBuffer
+from twisted_p2p.net.adaptivebuffers import AdaptiveBuffer
 from twisted_p2p.net.tls import WholeReadProtocol, authenticated_peer, binding, loss_reason
 from twisted_p2p.net.wrongprotocol import detect_protocol
 

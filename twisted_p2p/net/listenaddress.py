@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from twisted_p2p.core.addressgroups import is_this_machine, parse_ip_address
+from twisted_p2p.core.ipaddressranges import is_this_machine, parse_ip_address
 from twisted_p2p.errors import CannotListen
 from twisted_p2p.net.discovery import Address, PeerDiscovery
 from twisted_p2p.net.ownaddress import OFFLINE_ADDRESS, AddressMonitor

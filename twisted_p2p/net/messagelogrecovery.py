@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
 from twisted_p2p.errors import LogError
-from twisted_p2p.net.retrylog import repeated_failure_filter
+from twisted_p2p.net.repeatedfailurelog import repeated_failure_filter
 
 INITIAL_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 30.0
 """The initial and the maximum delay, in seconds, before a failed log is retried."""

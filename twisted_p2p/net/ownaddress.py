@@ -12,7 +12,7 @@ from typing import Any
 
 from twisted.internet.interfaces import IDelayedCall
 
-from twisted_p2p.core.addressgroups import is_this_machine
+from twisted_p2p.core.ipaddressranges import is_this_machine
 from twisted_p2p.net.netinterfaces import DISCARD_PORT, interface_addresses, source_address
 
 OFFLINE_ADDRESS = "127.0.0.1"

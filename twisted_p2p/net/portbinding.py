@@ -15,7 +15,7 @@ from twisted.internet.tcp import Port
 from zope.interface import implementer
 
 from twisted_p2p.errors import FIND_RUNNING_ADVICE, CannotListen
-from twisted_p2p.store.openfileinspection import is_listening
+from twisted_p2p.store.lockholderlookup import is_listening
 from twisted_p2p.system import machine
 
 BACKLOG = 1024

@@ -14,7 +14,7 @@ from twisted.internet.interfaces import IConsumer, IDelayedCall, IPushProducer, 
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.core.shellinterface import ShellCounters
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE
 

@@ -32,10 +32,10 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.invitation import Invitation
-from twisted_p2p.core.links.networkcheck import is_on_lan
+from twisted_p2p.core.links.samenetworkcheck import is_on_lan
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import ban_expiries, neighbour_ids
-from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
+from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
 from twisted_p2p.net.accessrules import NetworkAdmission
 from twisted_p2p.net.afterfork import leak_object, register_fork_hook, stays_with_parent

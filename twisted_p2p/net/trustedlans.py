@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from twisted_p2p.core.addressgroups import parse_ip_address
-from twisted_p2p.net.lanidentity import Lan
+from twisted_p2p.core.ipaddressranges import parse_ip_address
+from twisted_p2p.net.lanfingerprint import Lan
 from twisted_p2p.store.networkstatefile import NetworkStateFile
 
 CACHE_SECONDS = 5.0

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Action, Actions, WriteLines, split_at_commit
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.core.shellinterface import ShellCounters
 from twisted_p2p.errors import LogError
 from twisted_p2p.net.clocks import PeerClock
 

@@ -18,7 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
-from twisted_p2p.networks.replyproducers import produce_in_loop
+from twisted_p2p.networks.streamedreplyrunners import produce_in_loop
 from twisted_p2p.nodes.callbackregistry import Callback
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER

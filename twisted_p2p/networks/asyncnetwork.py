@@ -13,7 +13,7 @@ from twisted_p2p.errors import LogError
 from twisted_p2p.networks.asynciobridge import follow, in_loop, in_thread, outcome
 from twisted_p2p.networks.asynciocallbacks import AT_ONCE as AT_ONCE  # re-exported for compatibility
 from twisted_p2p.networks.asynciocallbacks import LoopCaller
-from twisted_p2p.networks.logiterators import AsyncMessages, ThreadSafeReader
+from twisted_p2p.networks.messagelogiterators import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.networkbase import NetworkBase
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer

@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.net.afterfork import check_for_fork
 from twisted_p2p.networks.blockingbridge import follow, outcome
-from twisted_p2p.networks.logiterators import Messages, ThreadSafeReader
+from twisted_p2p.networks.messagelogiterators import Messages, ThreadSafeReader
 from twisted_p2p.networks.networkbase import NetworkBase
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer, running
 from twisted_p2p.networks.replystreams import BlockingReplyStream

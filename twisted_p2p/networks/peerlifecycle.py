@@ -15,7 +15,7 @@ from twisted_p2p.errors import LogError, NotRunning, P2PError
 from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook
 from twisted_p2p.networks.exithooks import call_at_exit
 from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
-from twisted_p2p.networks.standardlog import use_standard_log
+from twisted_p2p.networks.stdliblogging import use_standard_log
 from twisted_p2p.nodes.callbackregistry import CallbackRegistry
 from twisted_p2p.nodes.messagevalidators import Validators
 from twisted_p2p.nodes.node import Node

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
-from twisted_p2p.networks.replyproducers import produce_in_thread
+from twisted_p2p.networks.streamedreplyrunners import produce_in_thread
 from twisted_p2p.nodes.callbackregistry import Callback
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER

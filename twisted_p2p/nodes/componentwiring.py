@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 
 from twisted_p2p.core.actions import Changed, Deliver, DirectEvent, Gap, Kind, PollUpdate, ReceiptUpdate
-from twisted_p2p.core.shell import ApplicationEvent, IPeerShell
+from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
 from twisted_p2p.nodes.asynchandlers import AsyncHandlers
 from twisted_p2p.nodes.callbackregistry import CallbackRegistry, call
-from twisted_p2p.nodes.catchingup import CatchingUp
+from twisted_p2p.nodes.caughtupdetection import CatchingUp
 from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, DirectMessaging
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.filemanager import FileManager
@@ -23,7 +23,7 @@ from twisted_p2p.nodes.folders.manager import FolderManager
 from twisted_p2p.nodes.folders.versionlookup import FOLDER_TOPIC
 from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.messagedelivery import MessageDelivery
-from twisted_p2p.nodes.neighbourwait import NeighbourWait
+from twisted_p2p.nodes.neighboursyncwait import NeighbourWait
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pendingqueries import PendingQueries
 from twisted_p2p.nodes.pull.puller import Puller
@@ -32,7 +32,7 @@ from twisted_p2p.nodes.replies.client import StreamClient
 from twisted_p2p.nodes.replies.server import StreamServer
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
 from twisted_p2p.nodes.seedcontacts import Contacts
-from twisted_p2p.nodes.topology import MAP_TOPIC, TopologyReporter
+from twisted_p2p.nodes.topologyresponder import MAP_TOPIC, TopologyReporter
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
 

@@ -18,7 +18,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import DirectEvent, RequestCancelled, RequestFault, RequestOutcome, RequestReceived
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, MessageTooBig, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost

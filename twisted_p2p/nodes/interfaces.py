@@ -8,7 +8,7 @@ from typing import Any, Protocol
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.actions import Changed, Receipt
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.nodes.messagecodec import Prepared
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import MessageReader

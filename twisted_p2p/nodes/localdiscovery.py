@@ -10,9 +10,9 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.addressparsing import PORT, address_text
-from twisted_p2p.core.directory.entry import LEFT, PeerEntry
+from twisted_p2p.core.directory.peerentry import LEFT, PeerEntry
 from twisted_p2p.core.queries import directory_of, has_links_or_dials, has_member_at, is_unreachable
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.usertext import explain_alone
 

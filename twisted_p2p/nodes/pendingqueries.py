@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.actions import PollState, PollUpdate, Receipt, ReceiptUpdate
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning, P2PError, UnknownMessage
 
 Progress = Callable[[Receipt], object]

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import CURSOR_BITS, Bundle, Gap, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.net.logratelimit import RateLimitedLog

@@ -9,9 +9,9 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.net.retrylog import RetryLog
+from twisted_p2p.net.repeatedfailurelog import RetryLog
 from twisted_p2p.nodes.localdiscovery import DEFAULT_ADDRESS, NetworkBootstrap
 from twisted_p2p.nodes.usertext import explain_join_failure
 

@@ -135,7 +135,7 @@ def explain_join_failure(address: str, reason: str, network: str, met: str = "",
         met: the dial error of that event.
         is_invited: whether the address comes from an invitation.
     """
-    from twisted_p2p.core.addressgroups import is_public  # imported lazily: the `p2p` command must start quickly
+    from twisted_p2p.core.ipaddressranges import is_public  # imported lazily: the `p2p` command must start quickly
 
     host, _, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
@@ -155,7 +155,7 @@ def explain_join_failure(address: str, reason: str, network: str, met: str = "",
 
 def invitation_notice(addresses: Sequence[str]) -> str:
     """Return the notice about who can use an invitation with these HOST:PORT addresses."""
-    from twisted_p2p.core.addressgroups import is_address, is_public  # imported lazily: `p2p` must start quickly
+    from twisted_p2p.core.ipaddressranges import is_address, is_public  # imported lazily: `p2p` must start quickly
 
     where = ""
     hosts = [address.rpartition(":")[0].strip("[]") for address in addresses if not is_local(address)]

@@ -22,9 +22,9 @@ from twisted_p2p.core.actions import Changed, Gap, Kind
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.nodes.directmessaging import Direct
-from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
+from twisted_p2p.nodes.eventjson import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint, EventBacklog
-from twisted_p2p.run.eventsfile import Bookmark, complete_lines_size, last_cursor, open_to_append
+from twisted_p2p.run.eventsfileresume import Bookmark, complete_lines_size, last_cursor, open_to_append
 from twisted_p2p.system import machine
 
 if TYPE_CHECKING:

@@ -26,9 +26,9 @@ from twisted_p2p.net.reactorselection import install_reactor
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.logstream import non_blocking
-from twisted_p2p.run.peerprocess import Options, PeerProcess, makeService
 from twisted_p2p.run.startupmessages import greeting, has_console
 from twisted_p2p.run.startupsignals import hold_signals
+from twisted_p2p.run.twistdservice import Options, PeerProcess, makeService
 from twisted_p2p.system import machine
 
 

@@ -11,7 +11,7 @@ from typing import Any, TextIO, cast
 
 from twisted.logger import ILogObserver, textFileLogObserver
 
-from twisted_p2p.net.logqueue import LogQueue
+from twisted_p2p.net.nonblockinglog import LogQueue
 from twisted_p2p.run.eventswriter import LineWriter
 
 

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine
-from twisted_p2p.net.gateway import find_router
+from twisted_p2p.core.ipaddressranges import is_address, is_public, is_this_machine
+from twisted_p2p.net.defaultgateway import find_router
 from twisted_p2p.net.netinterfaces import source_address
 from twisted_p2p.net.portmap import NONCE_BYTES, PORT, Address, PortMapper
 

@@ -1,4 +1,4 @@
-"""The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `peerprocess.py` builds a peer from them."""
+"""The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `twistdservice.py` builds a peer from them."""
 
 from __future__ import annotations
 

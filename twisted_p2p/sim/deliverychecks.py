@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.sim.messageindex import SentStream, delivered, sent_streams
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.streamindex import SentStream, delivered, sent_streams
 from twisted_p2p.sim.world import World
 
 # Safety properties, which hold for every honest peer at all times.

@@ -10,7 +10,7 @@ import attrs
 
 from twisted_p2p.core.actions import PollUpdate
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.sim.fakesignatures import CheapSigner
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
-from twisted_p2p.core.shell import ApplicationEvent, IPeerShell
+from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell
 from twisted_p2p.sim.peer import SimPeer
 
 if TYPE_CHECKING:

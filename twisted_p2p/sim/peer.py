@@ -47,7 +47,7 @@ from twisted_p2p.core.interfaces import ISigner, IVerifier, LogEntry, Stream
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
+from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.connection import SimConnection
 from twisted_p2p.sim.cpubacklog import ReadBacklog

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from functools import partial
 
 from twisted_p2p.core.actions import PollUpdate, RequestReceived
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.core.wire import GROUP_ID
+from twisted_p2p.sim.messageindex import delivered
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.streamindex import delivered
 from twisted_p2p.sim.world import World
 
 RESPONSE_TIMEOUT = 10.0

@@ -10,8 +10,8 @@ import attrs
 
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import dictionaryformat
+from twisted_p2p.store.auxiliarydatabase import SideDatabase, transaction
 from twisted_p2p.store.dictionaryformat import STORE_CURSOR, STORE_ENTRY, seal, verify
-from twisted_p2p.store.sidedatabase import SideDatabase, transaction
 
 DictionaryRow = tuple[int, str, int, str, bytes]
 """The key's part, the key, the timestamp, the writer, and the value as JSON. The value b"" is a tombstone."""

@@ -25,9 +25,9 @@ NO_PERMISSIONS_ADVICE = (
 def is_public(file: int) -> bool:
     """Return whether users other than its owner have access to an open file."""
     if sys.platform == "win32":
-        from twisted_p2p.system import winrights
+        from twisted_p2p.system import winacl
 
-        return bool(winrights.untrusted_readers(file))
+        return bool(winacl.untrusted_readers(file))
     return bool(os.fstat(file).st_mode & (_GROUP | _OTHERS))
 
 
@@ -62,9 +62,9 @@ def permission_advice(file: int, path: str | os.PathLike[str], user: int | None 
         user: Our user id. The default is the user of this process.
     """
     if sys.platform == "win32":
-        from twisted_p2p.system import winrights
+        from twisted_p2p.system import winacl
 
-        return winrights.advice(file, os.path.abspath(path))
+        return winacl.advice(file, os.path.abspath(path))
     found = os.fstat(file)
     mode = stat.S_IMODE(found.st_mode)
     if mode & _OTHERS and lacks_permissions(file, path):

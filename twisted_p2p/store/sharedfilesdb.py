@@ -12,9 +12,9 @@ from typing import Any
 import attrs
 
 from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
+from twisted_p2p.store.auxiliarydatabase import SideDatabase
 from twisted_p2p.store.dbsalvage import DamagedDatabase, DamagedRow
 from twisted_p2p.store.sharedfiles import FileOnDisk, FileStat
-from twisted_p2p.store.sidedatabase import SideDatabase
 
 FILES_MAX = 100_000
 """Maximum number of stored offers. Beyond it, the oldest are deleted."""

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from ctypes import wintypes
 from pathlib import Path
 
-from twisted_p2p.system import winrights
+from twisted_p2p.system import winacl
 
 assert sys.platform == "win32"  # makes the type checker skip this file on other systems
 
@@ -41,7 +41,7 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
     with contextlib.ExitStack() as stack:
         is_private = flags & os.O_CREAT and not mode & _GROUP_AND_OTHERS
         # An address does not keep a ctypes object alive, so this variable must refer to it until CreateFile returns.
-        attributes = stack.enter_context(winrights.private_attributes()) if is_private else None
+        attributes = stack.enter_context(winacl.private_attributes()) if is_private else None
         rights = 0 if attributes is None else ctypes.addressof(attributes)
         try:
             handle = _winapi.CreateFile(os.fspath(path), access, _SHARE_ALL, rights, disposition, options, 0)
@@ -79,7 +79,7 @@ def make_folder(folder: Path) -> None:
     if not folder.is_dir():
         folder.parent.mkdir(parents=True, exist_ok=True)
         try:
-            winrights.make_folder(folder)
+            winacl.make_folder(folder)
         except FileExistsError:
             # Another process may have just created the directory. Otherwise the path is a file.
             if not folder.is_dir():

@@ -12,7 +12,7 @@ from twisted.web.server import Request
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.queries import is_leave_acknowledged
-from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.store.bans import match_banned
 from twisted_p2p.web.apibase import ApiEndpoint, read_body
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview

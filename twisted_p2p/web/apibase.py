@@ -23,8 +23,8 @@ from twisted_p2p.errors import (
     PeerLost,
 )
 from twisted_p2p.net.logratelimit import RateLimitedLog
-from twisted_p2p.nodes.events import escaped
-from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.eventjson import escaped
+from twisted_p2p.nodes.peernameresolution import PeerLookupError
 
 RequestHandler = Callable[[Request], Any]
 """A request handler. Returns bytes, a value to send as JSON, or a coroutine that returns either.

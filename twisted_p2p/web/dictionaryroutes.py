@@ -12,14 +12,14 @@ import msgspec
 from twisted.web.server import Request
 
 from twisted_p2p.errors import NotCaughtUp
-from twisted_p2p.nodes.completionwait import RETRY_ADVICE
 from twisted_p2p.nodes.dictionary.changecallbacks import Change
 from twisted_p2p.nodes.dictionary.dictionarycomponents import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.events import escaped
+from twisted_p2p.nodes.eventjson import escaped
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.peernameresolution import PeerLookupError
+from twisted_p2p.nodes.synccompletionwait import RETRY_ADVICE
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, query_flag, read_body
 from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL, EventWriter, ResponseFlowControl

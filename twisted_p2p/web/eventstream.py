@@ -15,7 +15,7 @@ from twisted_p2p.errors import LogDamaged, P2PError
 from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
 from twisted_p2p.nodes.argumentchecks import read_topic_filter
 from twisted_p2p.nodes.directmessaging import Direct
-from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, events_of
+from twisted_p2p.nodes.eventjson import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, events_of
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node

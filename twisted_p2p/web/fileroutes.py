@@ -17,7 +17,7 @@ from twisted_p2p.nodes.files.filemanager import listing_entry
 from twisted_p2p.nodes.files.resulttypes import FileDescriptor, Progress, parse_file_descriptor
 from twisted_p2p.nodes.messagecodec import Message, decode
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.nodes.reader import BATCH_BYTES
 from twisted_p2p.nodes.timedwaits import run_in_steps
 from twisted_p2p.nodes.usertext import is_same_name

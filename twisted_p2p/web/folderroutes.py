@@ -11,7 +11,7 @@ from twisted_p2p.nodes.files.resulttypes import Progress
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.nodes.folders.referenceparsing import parse_folder_reference
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.peernames import PeerLookupError
+from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.store.folders.changereport import FolderResult
 from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, read_body
 from twisted_p2p.web.monitor.overview import JsonObject

@@ -14,7 +14,7 @@ from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 MAX = 8
 SIZE = len(Puppet(0x10).bundle(10))

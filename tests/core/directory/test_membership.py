@@ -14,10 +14,10 @@ from tests.core.puppet import BEGINNING, NETWORK, OWN, CountingVerifier, Puppet,
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, claim_order, record_order
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.peerentry import ALIVE, FAILED, LEFT, MembershipUpdate, claim_order, record_order
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Claim, Record
 from twisted_p2p.sim.fakesignatures import CheapSigner, disputed_signature
 

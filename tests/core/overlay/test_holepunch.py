@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.core.natpuppet import NATPuppet
-from tests.core.overlay.test_dialback import ROUTER, ReachCase, public
+from tests.core.overlay.test_reachabilitycheck import ROUTER, ReachCase, public
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, OpenTunnel, Reason

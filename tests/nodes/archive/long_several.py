@@ -9,7 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.nodes.archive.test_several import Archive, MultipleArchiveCase, boastful, empty, endless
-from twisted_p2p.nodes.archive.pages import TOPIC
+from twisted_p2p.nodes.archive.historypageserver import TOPIC
 from twisted_p2p.nodes.directmessaging import Direct
 
 

@@ -15,9 +15,9 @@ from twisted_p2p import NoAnswer
 from twisted_p2p.nodes.archive.archiveselection import TIMEOUT, ArchiveSelection
 from twisted_p2p.nodes.archive.bundleranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient, position_of
+from twisted_p2p.nodes.archive.historypageserver import BLOCK
 from twisted_p2p.nodes.archive.missingbundlefetch import ArchiveMerger
-from twisted_p2p.nodes.archive.pages import BLOCK
-from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 from twisted_p2p.nodes.timedwaits import pause
 
 COUNT = 40

@@ -14,9 +14,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.archive.test_historyreader import HistoryCollector
 from twisted_p2p import LAN, AskError, Node
-from twisted_p2p.nodes.archive import pages
+from twisted_p2p.nodes.archive import historypageserver
 from twisted_p2p.nodes.archive.database import open_sqlite
-from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack
+from twisted_p2p.nodes.archive.historypageserver import TOPIC, PageServer, pack
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.testing import MemoryNetwork
@@ -67,7 +67,7 @@ class Archive:
 
         def answer(direct: Direct) -> Any:
             if self.is_old and "after" not in direct.message:
-                raise AskError(pages.ARCHIVE_BAD_REQUEST)
+                raise AskError(historypageserver.ARCHIVE_BAD_REQUEST)
             return server.answer(direct)
 
         self.node.directs.set_internal_handler(TOPIC, answer)
@@ -92,7 +92,7 @@ class MultipleArchiveCase(SynchronousTestCase):
     """The set-up and helpers of the quick and the long `MultipleArchiveTests`."""
 
     def setUp(self) -> None:
-        self.patch(pages, "PAGE_BYTES", 2_000)
+        self.patch(historypageserver, "PAGE_BYTES", 2_000)
         self.sent = 0
 
     def begin(self, seed: int = 0) -> None:

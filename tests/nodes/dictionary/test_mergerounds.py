@@ -12,7 +12,7 @@ from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import LAN, WAN, AskError, NotCaughtUp, NotRunning
 from twisted_p2p.core.direct import relayedmessages, requestserver
 from twisted_p2p.core.links.diallimits import _DialBackoff
-from twisted_p2p.nodes import positionsrequest
+from twisted_p2p.nodes import streampositionsrequest
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.pull import allmemberspull as round_module
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, HANDLER_FAILED
@@ -89,8 +89,10 @@ class MisbehaviourTests(MisbehaviourCase):
                 sender.broadcast("missed")
                 network.advance(1)
                 dialect = Dialect(
-                    positionsrequest.TOPIC,
-                    lambda request, core=sender.shell.core: positionsrequest.answer_positions(core, request, True),
+                    streampositionsrequest.TOPIC,
+                    lambda request, core=sender.shell.core: streampositionsrequest.answer_positions(
+                        core, request, True
+                    ),
                     nothing=lambda request: [True, False, []],
                     everything=lambda request: [True, False, [["e" * 64, 1, 2**50]]],
                     endless=lambda request: [True, True, [["e" * 64, request[2] + 1, 1]]],
@@ -117,7 +119,7 @@ class RoundTests(SynchronousTestCase):
     def test_silent_member_is_skipped_and_listed_beside_a_complete_holder(self):
         """The caller can see whose state is missing, until a later round includes it."""
         silence(self.other, TOPIC)
-        silence(self.other, positionsrequest.TOPIC)
+        silence(self.other, streampositionsrequest.TOPIC)
         copy = self.node.dictionary("d")
         self.network.result(copy.when_complete())
         self.network.result(self.node.when_caught_up())
@@ -137,7 +139,7 @@ class RoundTests(SynchronousTestCase):
     def test_catching_up_names_the_silent_members(self):
         """The same holds for messages."""
         for node in (self.holder, self.other):
-            silence(node, positionsrequest.TOPIC)
+            silence(node, streampositionsrequest.TOPIC)
         with self.assertRaises(NotCaughtUp) as caught:
             self.network.result(self.node.when_caught_up())
         self.assertEqual({*caught.exception.unknown}, {self.holder.peer, self.other.peer})
@@ -155,7 +157,7 @@ class RoundTests(SynchronousTestCase):
         ):
             self.other.directs.set_internal_handler("p2p.dictionary.unknown", failing(AskError(text)))
             self.assertRaises(NotCaughtUp, self.network.result, copy.when_complete(3))
-        for topic in ("p2p.dictionary.unknown", positionsrequest.TOPIC):
+        for topic in ("p2p.dictionary.unknown", streampositionsrequest.TOPIC):
             self.other.directs.set_internal_handler(topic, failing(AskError("no such topic")))
         self.network.result(copy.when_complete(10))
         self.network.result(self.node.when_caught_up(3))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.nodes.files.peers import files_of
 from tests.nodes.files.test_misbehaving import DATA, STAGES, MisbehavingHolderCase
 from tests.nodes.pull.misbehaviours import CASES
-from twisted_p2p.nodes.files.pulljobs import FEATURE
+from twisted_p2p.nodes.files.pulljobtypes import FEATURE
 
 
 class MisbehavingHolderTests(MisbehavingHolderCase):

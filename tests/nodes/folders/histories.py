@@ -14,7 +14,7 @@ from typing import Any
 from unittest import mock
 
 from tests.nodes.folders.trees import metadata, read_files, read_tree
-from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
+from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES
 from twisted_p2p.errors import P2PError
 from twisted_p2p.testing import MemoryNetwork
 

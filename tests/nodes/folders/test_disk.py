@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.folders.trees import apply_manifest, apply_tree, finish, manifest_for, read_files, write_tree
 from tests.systems import posix_only
 from twisted_p2p.core.folders import manifest
-from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES, batch_name, parse_batch, split_into_batches
 from twisted_p2p.core.folders.manifest import HEADER, MAX_DEPTH, FolderEntry, FolderManifest
+from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES, batch_name, parse_batch, split_into_batches
 from twisted_p2p.errors import FileError
 from twisted_p2p.net.piecelinks import LINE_MAX
 from twisted_p2p.store.folders import scanning

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.replydecoding import DEPTH_MAX, Count, decode, decompress, is_deeper_than
 from twisted_p2p.nodes.pull.requestlimits import BULK_MAX, BYTES_MAX, REQUESTS_MAX, RequestBudget
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 from twisted_p2p.nodes.pull.sourceranking import PAGE_FIRST, PAGE_MAX, PENALTY_MAX, RECORDS_MAX, SourceTable
 
 BULK, LOOKUP = PullJob("f", "bulk", "t"), PullJob("f", "look-up", "t", is_lookup=True)

@@ -16,10 +16,10 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.baseline import Baseline, membership_frame
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
+from twisted_p2p.core.broadcast.initialstatetransfer import Baseline, membership_frame
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.directory.hashtree import BUCKETS, differing
@@ -27,7 +27,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Digest, NodesInNetwork, Position, Roots
 
 Hashes = dict[int, str]

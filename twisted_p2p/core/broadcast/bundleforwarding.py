@@ -23,7 +23,7 @@ from twisted_p2p.core.broadcast.validation import BundleFilter, FilterOutcome
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Broadcast, Unreadable
 
 _REPLAY_KEY_PREFIX = "replay "

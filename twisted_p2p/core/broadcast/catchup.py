@@ -7,20 +7,20 @@ from collections.abc import Container, Iterable
 import attrs
 
 from twisted_p2p.core.boundeddict import put_bounded
-from twisted_p2p.core.broadcast.brokenpromises import Promises
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
-from twisted_p2p.core.broadcast.deliveringlinks import StreamSources
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.graftbatches import GraftBatcher
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
+from twisted_p2p.core.broadcast.streamarrivallinks import StreamSources
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
+from twisted_p2p.core.broadcast.unfulfilledannouncements import Promises
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Floor
 
 _UNHELPFUL_FLOOR_PENALTY = 2.0

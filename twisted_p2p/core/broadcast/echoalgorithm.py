@@ -14,14 +14,14 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
-from twisted_p2p.core.broadcast.deliveredpolls import DeliveredPolls
 from twisted_p2p.core.broadcast.events import BundleEvents, CarriedRequest
+from twisted_p2p.core.broadcast.polldeduplication import DeliveredPolls
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 ECHO_INTERVAL = 0.25
 """The seconds after which partial results are sent up."""

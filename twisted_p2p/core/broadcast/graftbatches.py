@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.broadcast.brokenpromises import Promises
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
+from twisted_p2p.core.broadcast.unfulfilledannouncements import Promises
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Graft, Position
 
 

@@ -7,7 +7,7 @@ import attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkstate import Link
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 _MIN_FACTOR, _MAX_FACTOR = 0.25, 8.0
 """The bounds of the graft timeout, as multiples of its initial value."""

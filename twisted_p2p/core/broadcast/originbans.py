@@ -16,7 +16,7 @@ from twisted_p2p.core.directory.hashtree import bucket_of
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Broadcast
 
 INVALID_MESSAGE = "invalid-message"

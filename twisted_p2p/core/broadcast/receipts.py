@@ -13,14 +13,14 @@ from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.echoalgorithm import ECHO_INTERVAL, WAVE_BURST, WAVE_RATE, Waves, short_id
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.ownmessageindex import SentMessages
+from twisted_p2p.core.directory.membersatbroadcast import PresenceHistory
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.membershiphistory import PresenceHistory
 from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 FIRST_RETRY_DELAY = 0.5
 """The seconds before the first repeat of a wave if a peer has not responded. Each further delay is twice as long."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Broadcast
 
 

@@ -21,7 +21,7 @@ from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 POLL_NUMBER_OFFSET = 2**64
 """The application sees a poll's name plus this offset as the request number. All other request numbers are lower."""

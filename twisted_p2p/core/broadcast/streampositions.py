@@ -7,7 +7,7 @@ from heapq import nsmallest
 
 import attrs
 
-from twisted_p2p.core.broadcast.tombstones import Tombstones
+from twisted_p2p.core.broadcast.forgottenstreams import Tombstones
 from twisted_p2p.core.directory.hashtree import BucketDigest, bucket_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 

@@ -20,7 +20,7 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 _PUNCHED_INTERVAL_FACTOR = 5
 """The factor by which announcements are less frequent on a hole-punched link. A peer behind NAT has several such links,

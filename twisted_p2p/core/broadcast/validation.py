@@ -10,7 +10,7 @@ import attrs
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.interfaces import IMessageLog, Stream
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Broadcast
 
 

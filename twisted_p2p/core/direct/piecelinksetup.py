@@ -17,7 +17,7 @@ from twisted_p2p.core.links.inboundlimits import oldest_of_largest_group
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import PIECE_PURPOSES, Link, LinkPurpose
 from twisted_p2p.core.overlay.holepunch import HolePuncher
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 MAX_INBOUND_TRANSFERS, MAX_INBOUND_PER_PEER = 64, 4
 """The maximum number of inbound transfer links, in total and per peer. Keys are free to create (Sybil attack), so when

@@ -25,7 +25,7 @@ from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reacha
 from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import DialAttempt, Link, LinkPurpose
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel, Letter, Returned
 
 _MAX_ROUTES = 1_000

@@ -12,7 +12,7 @@ from twisted_p2p.core.direct.sendqueues import SendQueues
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 SHORT_MESSAGE_BYTES = 4_096
 """The size in bytes up to which a relayed message is neither counted nor delayed by the relay rate."""

@@ -21,7 +21,7 @@ from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import DEDICATED_PURPOSES, Link, LinkPurpose
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel, Record
 
 MAX_IN_FLIGHT = 64

@@ -14,7 +14,7 @@ from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, QueuedFrame, SendQueues
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 
 MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS, MAX_OPEN_BYTES = 64, 1_000, 64 * 2**20

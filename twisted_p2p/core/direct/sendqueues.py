@@ -13,7 +13,7 @@ from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 
 LINK_LINGER = 30.0

@@ -12,11 +12,11 @@ from itertools import chain, zip_longest
 
 import attrs
 
-from twisted_p2p.core.addressgroups import is_this_machine
-from twisted_p2p.core.directory.addressranges import RangeIndex
-from twisted_p2p.core.directory.membershiphistory import PresenceHistory
+from twisted_p2p.core.directory.membersatbroadcast import PresenceHistory
 from twisted_p2p.core.directory.reachabilityformat import Reachability, parse_reachability, relay_name
 from twisted_p2p.core.directory.samplingset import DrawSet
+from twisted_p2p.core.directory.sybilresistance import RangeIndex
+from twisted_p2p.core.ipaddressranges import is_this_machine
 from twisted_p2p.core.wire import Record
 
 _NAT_PORT = -1

@@ -14,11 +14,18 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.addressgroups import is_public, is_this_machine
-from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, PeerEntry, claim_order, record_order
 from twisted_p2p.core.directory.events import DirectoryEvents
 from twisted_p2p.core.directory.hashtree import BucketDigest, bucket_of
 from twisted_p2p.core.directory.livepeers import LivePeerIndex
+from twisted_p2p.core.directory.peerentry import (
+    ALIVE,
+    FAILED,
+    LEFT,
+    MembershipUpdate,
+    PeerEntry,
+    claim_order,
+    record_order,
+)
 from twisted_p2p.core.directory.reachabilityformat import (
     REACHABLE,
     Reachability,
@@ -27,7 +34,8 @@ from twisted_p2p.core.directory.reachabilityformat import (
 )
 from twisted_p2p.core.directory.updateratelimits import DirectoryRateLimits
 from twisted_p2p.core.interfaces import ISigner, IVerifier
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.ipaddressranges import is_public, is_this_machine
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Claim, Record
 
 _encode = msgspec.json.encode

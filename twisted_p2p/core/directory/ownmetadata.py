@@ -8,7 +8,7 @@ import attrs
 
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 _PUBLISH_INTERVAL = 10.0
 """The minimum interval between changes, in seconds, because each change is flooded to all peers."""

@@ -12,7 +12,7 @@ from functools import lru_cache
 
 import attrs
 
-from twisted_p2p.core.addressgroups import is_public
+from twisted_p2p.core.ipaddressranges import is_public
 
 PROTOCOL_FIELDS_LENGTH = 128
 """The characters of `more` that are reserved for the protocol. The rest are for application metadata."""

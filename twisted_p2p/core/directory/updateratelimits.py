@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Claim, Record
 
 

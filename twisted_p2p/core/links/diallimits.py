@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.addressgroups import is_address, is_public, is_this_machine, is_unusable_address
-from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.sybilresistance import range_of
+from twisted_p2p.core.ipaddressranges import is_address, is_public, is_this_machine, is_unusable_address
 from twisted_p2p.core.links.linkstate import Address, DialAttempt
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Record
 
 

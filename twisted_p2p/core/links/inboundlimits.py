@@ -12,11 +12,11 @@ from itertools import chain
 
 import attrs
 
-from twisted_p2p.core.addressgroups import group_of
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.ipaddressranges import group_of
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 
 @attrs.define(eq=False, repr=False)

@@ -10,20 +10,20 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import AdmissionRefused, Dial, Hangup, OpenTunnel, PauseReading, Reason, RefusalReason
-from twisted_p2p.core.addressgroups import is_this_machine, with_zone, zone_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import ISigner, IVerifier
+from twisted_p2p.core.ipaddressranges import is_this_machine, with_zone, zone_of
 from twisted_p2p.core.links.access import AccessRules, Role, admission_proof
 from twisted_p2p.core.links.diallimits import DialTracker, FailedDialLimiter
 from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.inboundlimits import InboundLimiter
+from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose
-from twisted_p2p.core.links.networkcheck import Screening
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.links.pings import PingMonitor
+from twisted_p2p.core.links.samenetworkcheck import Screening
 from twisted_p2p.core.links.seedresolution import SeedTracker
-from twisted_p2p.core.links.throttle import LinkThrottle
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Bye, Frame, Hello, Proof, Record
 
 PEER_ALIVE_REASONS = (Reason.TOO_MANY, Reason.LEAVING, Reason.BANNED, Reason.WRONG_CLOCK)

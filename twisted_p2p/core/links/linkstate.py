@@ -7,7 +7,7 @@ import enum
 import attrs
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.links.throttle import LinkThrottle
+from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.wire import Record
 

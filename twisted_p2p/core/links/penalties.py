@@ -15,7 +15,7 @@ from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.links.linkstate import Link, LinkPurpose
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 PENALTY_POINTS = {
     Reason.BAD_FRAME: 40.0,

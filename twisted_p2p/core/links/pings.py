@@ -16,7 +16,7 @@ from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Frame, Ping, Pong
 
 _IDLE_PING_INTERVALS = 4

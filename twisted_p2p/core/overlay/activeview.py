@@ -15,15 +15,15 @@ from math import ceil, log10
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
-from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.sybilresistance import range_of
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.relayslots import RelaySlots
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import NodeConnAddr, NodeConnAnswer, Record
 
 _FAULTS = (Reason.BAD_FRAME, Reason.BAD_SIGNATURE, Reason.LINE_TOO_LONG, Reason.BROKEN_PROMISE, Reason.ASKS_AGAIN)

@@ -20,7 +20,7 @@ from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPur
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Record, Suspect, Verdict
 
 _MAX_SUSPECTS = 100

@@ -21,7 +21,7 @@ from twisted_p2p.core.links.linkstate import PIECE_PURPOSES, DialAttempt, Link, 
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.relayserver import PUNCH_REQUEST_BURST, PUNCH_REQUEST_INTERVAL, PUNCH_TIMEOUT
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Punch, Record
 
 _REDIAL_DELAY = 0.1

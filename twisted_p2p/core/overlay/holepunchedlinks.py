@@ -14,7 +14,7 @@ from twisted_p2p.core.links.linkstate import LinkPurpose
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.holepunch import HolePuncher
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS = 3, 6
 """The number of direct links that a peer behind NAT seeks, and the number that it accepts. With three each, the peers

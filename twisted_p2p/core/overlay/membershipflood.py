@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import attrs
 
-from twisted_p2p.core.directory.entry import LEFT, MembershipUpdate
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.peerentry import LEFT, MembershipUpdate
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.overlay.activeview import Overlay

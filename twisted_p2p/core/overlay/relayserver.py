@@ -18,7 +18,7 @@ from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Punch
 
 PUNCH_TIMEOUT = 12.0

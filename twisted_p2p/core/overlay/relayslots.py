@@ -11,11 +11,11 @@ from collections.abc import Sequence
 
 import attrs
 
-from twisted_p2p.core.directory.addressranges import range_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
+from twisted_p2p.core.directory.sybilresistance import range_of
 from twisted_p2p.core.links.linkstate import Link
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 
 _SPARE_SLOTS = 8
 """The number of clients that a relay accepts beyond twice the average."""

@@ -17,7 +17,7 @@ from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.core.turn import TurnContext
+from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Record, Shuffle, Shuffled
 
 _WALKS_MAX = 1_000

@@ -8,7 +8,7 @@ This package re-exports all public names of its modules.
 
 from twisted_p2p.core.wire.bundles import *
 from twisted_p2p.core.wire.codec import *
-from twisted_p2p.core.wire.depth import *
 from twisted_p2p.core.wire.fields import *
 from twisted_p2p.core.wire.frames import *
-from twisted_p2p.core.wire.signed import *
+from twisted_p2p.core.wire.nestingdepth import *
+from twisted_p2p.core.wire.signedpayloads import *

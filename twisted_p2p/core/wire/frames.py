@@ -26,7 +26,7 @@ from twisted_p2p.core.wire.fields import (
     Seq,
     Signature,
 )
-from twisted_p2p.core.wire.signed import Claim, Record
+from twisted_p2p.core.wire.signedpayloads import Claim, Record
 
 # --- links
 

@@ -19,7 +19,7 @@ from twisted_p2p.nodes.archive.bundleranges import (
     are_within,
     split,
 )
-from twisted_p2p.nodes.archive.pages import (
+from twisted_p2p.nodes.archive.historypageserver import (
     ARCHIVE,
     BLOCK,
     RANGES_MAX,
@@ -31,9 +31,9 @@ from twisted_p2p.nodes.archive.pages import (
     read_inventory,
     unpack,
 )
-from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, UnsupportedRequest
-from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.sourceclient import Source
+from twisted_p2p.nodes.pull.sourcefailures import BadReply, Unavailable, UnsupportedRequest
 from twisted_p2p.nodes.pull.sourceranking import PAGE_MAX
 from twisted_p2p.nodes.timedwaits import pause, run_in_steps
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST

@@ -20,12 +20,12 @@ from twisted_p2p.errors import NoAnswer, P2PError
 from twisted_p2p.nodes.archive.archiveselection import BACKFILL, TIMEOUT, ArchiveSelection, BadArchive, NoArchive
 from twisted_p2p.nodes.archive.bundleranges import BundleRange
 from twisted_p2p.nodes.archive.client import RANGE_BYTES, ArchiveClient, SignedBundle, size_of
+from twisted_p2p.nodes.archive.historypageserver import PageBlock
 from twisted_p2p.nodes.archive.missingbundlefetch import ArchiveMerger
-from twisted_p2p.nodes.archive.pages import PageBlock
 from twisted_p2p.nodes.messagecodec import Message, decode, visible
-from twisted_p2p.nodes.pull.failures import BadReply, UnsupportedRequest
-from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
+from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.sourceclient import Source
+from twisted_p2p.nodes.pull.sourcefailures import BadReply, UnsupportedRequest
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 

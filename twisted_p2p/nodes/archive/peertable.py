@@ -7,7 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.directory.entry import ALIVE
+from twisted_p2p.core.directory.peerentry import ALIVE
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.database import ArchiveDatabase

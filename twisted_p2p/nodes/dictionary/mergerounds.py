@@ -16,16 +16,16 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.nodes.completionwait import Completion
-from twisted_p2p.nodes.dictionary.entries import LwwMap
-from twisted_p2p.nodes.dictionary.exchange import ReplicaExchange, job_for
+from twisted_p2p.nodes.dictionary.entryexchange import ReplicaExchange, job_for
+from twisted_p2p.nodes.dictionary.lwwmap import LwwMap
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
-from twisted_p2p.nodes.neighbourwait import NeighbourWait
+from twisted_p2p.nodes.neighboursyncwait import NeighbourWait
 from twisted_p2p.nodes.pull.allmemberspull import Round
-from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.sourceclient import Source
-from twisted_p2p.nodes.roundfirstrequest import ask_summary
+from twisted_p2p.nodes.pull.sourcefailures import NotHeld
+from twisted_p2p.nodes.synccompletionwait import Completion
+from twisted_p2p.nodes.syncroundprobe import ask_summary
 
 BACKGROUND_STALL = 30.0
 """Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""

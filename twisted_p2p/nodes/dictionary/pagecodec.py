@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, Entry
+from twisted_p2p.nodes.dictionary.lwwmap import MAX_STAMP, Entry
 
 KEY_MAX, VALUE_MAX = 1_024, 65_536
 """The maximum size in bytes of a key as UTF-8, and of a value as JSON."""

@@ -12,10 +12,10 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import CURSOR_BITS
 from twisted_p2p.errors import DataDirError, DictionaryFull, LogError
-from twisted_p2p.nodes.dictionary.entries import MEMORY_LIMIT, Entry, LwwMap, part_of
+from twisted_p2p.nodes.dictionary.lwwmap import MEMORY_LIMIT, Entry, LwwMap, part_of
 
 if TYPE_CHECKING:
-    from twisted_p2p.core.shell import IPeerShell
+    from twisted_p2p.core.shellinterface import IPeerShell
     from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 RETRY_INTERVAL = 5.0

@@ -26,7 +26,7 @@ from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
 if TYPE_CHECKING:
     from twisted_p2p.nodes.directmessaging import Direct
     from twisted_p2p.nodes.interfaces import LocalNode
-    from twisted_p2p.nodes.neighbourwait import NeighbourWait
+    from twisted_p2p.nodes.neighboursyncwait import NeighbourWait
     from twisted_p2p.nodes.reader import LogWaiters
 
 ANTI_ENTROPY_INTERVAL = 60.0

@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.wire.depth import exceeds_depth
+from twisted_p2p.core.wire.nestingdepth import exceeds_depth
 from twisted_p2p.errors import DictionaryFull, KeyLocked, MessageTooBig, NotRunning
 from twisted_p2p.nodes.dictionary.changecallbacks import Change, ChangeQueue, change_of
-from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, MEMORY_LIMIT, Entry, LwwMap
+from twisted_p2p.nodes.dictionary.lwwmap import MAX_STAMP, MEMORY_LIMIT, Entry, LwwMap
 from twisted_p2p.nodes.dictionary.pagecodec import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
 from twisted_p2p.nodes.dictionary.persistence import ReplicaPersistence
 from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH

@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.dictionary.entries import PARTS
+from twisted_p2p.nodes.dictionary.lwwmap import PARTS
 from twisted_p2p.nodes.dictionary.pagecodec import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.directmessaging import Direct

@@ -15,19 +15,19 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
 from twisted_p2p.core.files.pieceselector import PieceSelector
 from twisted_p2p.core.queries import directory_of
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
 from twisted_p2p.nodes.files.holdercandidates import HolderCandidates
 from twisted_p2p.nodes.files.holderlookup import HolderFinder, repeat
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader, PieceRequester, StorePieceFunction
-from twisted_p2p.nodes.files.pulljobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
+from twisted_p2p.nodes.files.pulljobtypes import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
 from twisted_p2p.nodes.files.resulttypes import FileAbsent, FileDescriptor, Progress
 from twisted_p2p.nodes.files.serving import LIST
-from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.hedgedrequests import NOT_ASKED
-from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown, describe
+from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained, PullJob, Unknown, describe
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.sourceclient import Source
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 from twisted_p2p.nodes.timedwaits import pause
 
 INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY = 0.5, 30.0

@@ -15,10 +15,11 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.queries import are_transfer_links_full, can_dial_transfer_link, has_open_request_from
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import FileError, NotRunning, P2PError
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.piecelinks import PieceLinks
+from twisted_p2p.nodes.files.completecopyquery import FileReceipts
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.fetching import FileDownload
 from twisted_p2p.nodes.files.holderlookup import HolderFinder
@@ -26,8 +27,7 @@ from twisted_p2p.nodes.files.lookupbatches import FilePolls
 from twisted_p2p.nodes.files.partreaders import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piecelinkpool import PieceLinkPool
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader
-from twisted_p2p.nodes.files.pulljobs import DIAL, NOTICE, REQUEST, Holding
-from twisted_p2p.nodes.files.receipts import FileReceipts
+from twisted_p2p.nodes.files.pulljobtypes import DIAL, NOTICE, REQUEST, Holding
 from twisted_p2p.nodes.files.resulttypes import FileDescriptor, Progress, as_manifest_file, parse_file_descriptor
 from twisted_p2p.nodes.files.serving import WHOLE, FileServer
 from twisted_p2p.nodes.pull.puller import Puller

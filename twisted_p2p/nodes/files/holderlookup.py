@@ -9,13 +9,21 @@ from typing import Any
 import attrs
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
-from twisted_p2p.nodes.files.indexhints import IndexCache
+from twisted_p2p.nodes.files.holderhints import IndexCache
 from twisted_p2p.nodes.files.lookupbatches import FilePolls, OnHolder
-from twisted_p2p.nodes.files.pulljobs import DIRECT_MAX, FEATURE, LOOKUP, LOOKUP_TIMEOUT, Holding, LookupReply, job_for
+from twisted_p2p.nodes.files.pulljobtypes import (
+    DIRECT_MAX,
+    FEATURE,
+    LOOKUP,
+    LOOKUP_TIMEOUT,
+    Holding,
+    LookupReply,
+    job_for,
+)
 from twisted_p2p.nodes.files.serving import INDEX
-from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
+from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.sourceclient import Source
 from twisted_p2p.nodes.timedwaits import pause

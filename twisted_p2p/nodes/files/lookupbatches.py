@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_p2p.nodes.files.pulljobs import FEATURE, LOOKUP, Holding, LookupReply
+from twisted_p2p.nodes.files.pulljobtypes import FEATURE, LOOKUP, Holding, LookupReply
 from twisted_p2p.nodes.files.serving import MORE, MORE_MAX
 from twisted_p2p.nodes.pendingqueries import PollResult
 from twisted_p2p.nodes.pull.puller import Puller

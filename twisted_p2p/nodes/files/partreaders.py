@@ -13,8 +13,8 @@ from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.piecelinks import PieceLink
 from twisted_p2p.nodes.files.piecelinkpool import PieceLinkPool
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE, HELD, FileServer
-from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, Unavailable
 from twisted_p2p.nodes.pull.replydecoding import REPLY_MAX
+from twisted_p2p.nodes.pull.sourcefailures import BadReply, NotHeld, Unavailable
 
 LINK_RETRY_DELAY = 10.0
 """The initial delay in seconds before a failed attempt to open a link is retried. It doubles each time."""

@@ -14,7 +14,7 @@ from twisted_p2p.core.files.manifest import bits_from_bytes
 from twisted_p2p.core.files.pieceselector import MAX_BAD_PIECES, PieceSelector
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.nodes.files.serving import HELD
-from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.store.sharedfiles import Offer
 

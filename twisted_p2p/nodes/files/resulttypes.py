@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from twisted_p2p.core.files.manifest import FILE_MAX
-from twisted_p2p.core.folders.versions import FOLDER_PREFIX
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX
 from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.argumentchecks import read_id
 

@@ -20,7 +20,7 @@ from twisted_p2p.errors import AskError, DataDirError
 from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
-from twisted_p2p.nodes.files.indexhints import encode_index
+from twisted_p2p.nodes.files.holderhints import encode_index
 from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
 from twisted_p2p.store.sharedfiles import BytesInMemory, FileOnDisk, FileStat, Offer
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase

@@ -9,13 +9,13 @@ from typing import Any, TypeVar
 import attrs
 
 from twisted_p2p.core.files.manifest import Manifest
-from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
 from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES
 from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.files.fetching import PROGRESS_INTERVAL
 from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget
-from twisted_p2p.nodes.files.pulljobs import Holding
+from twisted_p2p.nodes.files.pulljobtypes import Holding
 from twisted_p2p.nodes.files.resulttypes import FileAbsent, FileDescriptor, Progress
 from twisted_p2p.nodes.folders.batchpull import BatchPull
 from twisted_p2p.nodes.folders.concurrency import run_together

@@ -11,8 +11,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.folders.batches import parse_batch
 from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.core.folders.smallfilebatches import parse_batch
 from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.store.folders.filehashing import LargeFolderFile, join, read_small_file

@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.folders.manifest import MAX_MANIFEST_BYTES, FolderManifest
-from twisted_p2p.core.folders.versions import FOLDER_PREFIX, FolderVersion
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion
 from twisted_p2p.errors import FileError, NoAnswer
 from twisted_p2p.nodes.files.filemanager import FileManager, MemoryTarget
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget

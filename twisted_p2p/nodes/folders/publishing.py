@@ -12,9 +12,9 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.logger import Logger
 
 from twisted_p2p.core.folders.manifest import FolderManifest
-from twisted_p2p.core.folders.versions import FOLDER_PREFIX, FolderVersion, is_folder_name
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion, is_folder_name
 from twisted_p2p.core.queries import signer_of
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import FileError
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.timedwaits import pause

@@ -8,7 +8,7 @@ from typing import Any
 import attrs
 import msgspec
 
-from twisted_p2p.core.folders.versions import FOLDER_PREFIX, MAX_NAME_BYTES, FolderVersion, is_folder_name
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, MAX_NAME_BYTES, FolderVersion, is_folder_name
 
 _PUBLISHER = re.compile(r"(.+)@([0-9a-f]{8,64})/?", re.DOTALL)
 

@@ -9,18 +9,18 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.core.queries import verifier_of
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import AskError, FileError, NoAnswer
 from twisted_p2p.nodes.directmessaging import Direct
-from twisted_p2p.nodes.files.pulljobs import FEATURE
+from twisted_p2p.nodes.files.pulljobtypes import FEATURE
 from twisted_p2p.nodes.files.resulttypes import FileAbsent
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference
-from twisted_p2p.nodes.pull.failures import NotHeld, SourceError
-from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.pull.sourcefailures import NotHeld, SourceError
 from twisted_p2p.nodes.timedwaits import pause
 
 FOLDER_TOPIC = "p2p-folder"

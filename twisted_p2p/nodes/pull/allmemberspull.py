@@ -10,10 +10,10 @@ from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.nodes.pendingqueries import PollResult
-from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.hedgedrequests import NOT_ASKED
-from twisted_p2p.nodes.pull.job import PullJob, RoundResult
+from twisted_p2p.nodes.pull.jobtypes import PullJob, RoundResult
 from twisted_p2p.nodes.pull.sourceclient import PullContext, Source
+from twisted_p2p.nodes.pull.sourcefailures import NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.sourcerunner import JobRunner, Work
 
 DIRECT_MAX = 16

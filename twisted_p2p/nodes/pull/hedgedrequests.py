@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
-from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
+from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.sourceclient import PullContext, Source
+from twisted_p2p.nodes.pull.sourcefailures import NotHeld, SourceError, Unavailable
 from twisted_p2p.nodes.pull.sourcerunner import JobRunner, Work
 
 NOT_ASKED = "not asked yet"

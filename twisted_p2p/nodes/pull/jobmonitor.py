@@ -10,7 +10,7 @@ import attrs
 
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.net.logratelimit import BoundedLog
-from twisted_p2p.nodes.pull.job import NAMED_MAX, PullJob, describe
+from twisted_p2p.nodes.pull.jobtypes import NAMED_MAX, PullJob, describe
 
 STALLED_AFTER = 60.0
 """Seconds without verified progress after which a running job is reported."""

@@ -14,18 +14,18 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.queries import directory_of
-from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.directmessaging import DirectMessaging
 from twisted_p2p.nodes.pendingqueries import PendingQueries, PollResult
 from twisted_p2p.nodes.pull.allmemberspull import Round
-from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.hedgedrequests import SourceRace
-from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.jobmonitor import JobHealth
+from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.replydecoding import decode
 from twisted_p2p.nodes.pull.requestlimits import RequestBudget
 from twisted_p2p.nodes.pull.sourceclient import PullContext, Source
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 from twisted_p2p.nodes.pull.sourceranking import SourceTable
 from twisted_p2p.nodes.pull.sourcerunner import JobRunner
 from twisted_p2p.nodes.timedwaits import pause

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import msgspec
 
 from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
-from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.sourcefailures import BadReply
 
 REPLY_MAX = 262_144
 """The default limit for the size of a reply, in bytes."""

@@ -8,7 +8,7 @@ from collections import deque
 import attrs
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 
 REQUESTS_MAX = 16
 """The maximum number of open requests per peer. A peer accepts 64; the rest is left to the application."""

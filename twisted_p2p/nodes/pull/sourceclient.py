@@ -12,11 +12,18 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted_p2p.core.direct.requestclient import TOO_OLD
 from twisted_p2p.errors import AskError, LogError, NoAnswer, PeerAway, PeerLost
 from twisted_p2p.nodes.directmessaging import DirectMessaging
-from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unreachable, UnsupportedRequest
-from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.jobmonitor import JobHealth
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.replydecoding import REPLY_MAX, decode
 from twisted_p2p.nodes.pull.requestlimits import RequestBudget
+from twisted_p2p.nodes.pull.sourcefailures import (
+    BadReply,
+    Busy,
+    SourceError,
+    Unavailable,
+    Unreachable,
+    UnsupportedRequest,
+)
 from twisted_p2p.nodes.pull.sourceranking import SourceTable
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, TOO_MANY_REQUESTS

@@ -10,9 +10,9 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, SourceError, Unavailable
-from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.sourceclient import PullContext, Source, reason_of
+from twisted_p2p.nodes.pull.sourcefailures import BadReply, NotHeld, SourceError, Unavailable
 
 TICK = 0.25
 """The longest time, in seconds, between two checks of the deadlines."""

@@ -16,7 +16,7 @@ import attrs
 from twisted_p2p.core.actions import Changed, Kind, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.localhealth import LocalHealth
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.sim.paper.tables import Cell, ResultTable
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World

@@ -21,7 +21,7 @@ import attrs
 from twisted_p2p.core.actions import Deliver, WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World

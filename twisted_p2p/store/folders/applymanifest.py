@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 import attrs
 
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, FolderManifest
-from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.folders.changereport import FolderResult
 from twisted_p2p.store.folders.filehashing import (

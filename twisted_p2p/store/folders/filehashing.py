@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, Manifest, piece_size
-from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
+from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES
 from twisted_p2p.store.sharedfiles import hash_range
 from twisted_p2p.system import disk
 

@@ -13,7 +13,7 @@ import msgspec
 
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.folders.manifest import FolderManifest
-from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.folders.filehashing import HashedFile, LargeFolderFile, join, replace_file
 from twisted_p2p.store.sharedfiles import BytesInMemory

@@ -16,7 +16,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, path_problem
-from twisted_p2p.core.folders.versions import FolderVersion
+from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.folders.filehashing import HashedFile, is_real_directory, replace_file, write_all
 from twisted_p2p.store.folders.pathrules import PathRules

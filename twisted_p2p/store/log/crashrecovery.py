@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import attrs
 
-from twisted_p2p.store.log import droppedranges
+from twisted_p2p.store.log import retentiongaptable
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.indexdatabase import read_state
 from twisted_p2p.store.log.indexrepair import drop_orphan_entries, record_lost_range, recount
@@ -99,7 +99,7 @@ def replay_segments(database: sqlite3.Connection, segments: SegmentFiles) -> int
         drop_orphan_entries(database)
         recount(database)
         rebuild_segment_table(database, list_segments(segments.path))
-        database.execute("UPDATE state SET first = ?", (droppedranges.trim_front(database, first),))
+        database.execute("UPDATE state SET first = ?", (retentiongaptable.trim_front(database, first),))
         if has_holes:
             # A lost turn may have contained this peer's own state.
             database.execute("UPDATE state SET whole = 0")

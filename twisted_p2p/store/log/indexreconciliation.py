@@ -6,7 +6,7 @@ import sqlite3
 
 from twisted.logger import Logger
 
-from twisted_p2p.store.log import cleanshutdown
+from twisted_p2p.store.log import uncleanshutdowndetection
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.crashrecovery import replay_segments
 from twisted_p2p.store.log.indexrepair import truncate_lost_tail
@@ -65,15 +65,15 @@ def check_index(database: sqlite3.Connection, segments: SegmentFiles) -> None:
 
 
 def first_open(database: sqlite3.Connection, segments: SegmentFiles, boot: str | None, is_synced: bool) -> int | None:
-    """Catch up at the start of a run, before `cleanshutdown.mark_open`. See `_catch_up` for the result."""
+    """Catch up at the start of a run, before `uncleanshutdowndetection.mark_open`. See `_catch_up` for the result."""
     if (
-        cleanshutdown.has_survived(database, boot)
-        and not cleanshutdown.is_clean(database)
+        uncleanshutdowndetection.has_survived(database, boot)
+        and not uncleanshutdowndetection.is_clean(database)
         and _is_end_missing(database, segments)
     ):
         _warn_end_lost(segments)
-        cleanshutdown.mark_possible_loss(database)
-    return _catch_up(database, segments, cleanshutdown.has_survived(database, boot), is_synced)
+        uncleanshutdowndetection.mark_possible_loss(database)
+    return _catch_up(database, segments, uncleanshutdowndetection.has_survived(database, boot), is_synced)
 
 
 def reopen(database: sqlite3.Connection, segments: SegmentFiles, last: int, is_synced: bool) -> tuple[int | None, bool]:
@@ -90,7 +90,7 @@ def reopen(database: sqlite3.Connection, segments: SegmentFiles, last: int, is_s
     if is_complete and read_totals(database)[0] >= last:
         return lost, True
     _warn_end_lost(segments)
-    cleanshutdown.skip_lost_end(database, last)
+    uncleanshutdowndetection.skip_lost_end(database, last)
     return lost, False
 
 
@@ -115,7 +115,7 @@ def _catch_up(database: sqlite3.Connection, segments: SegmentFiles, has_survived
     turn, _, first_unsynced = read_progress(database)
     if turn == 0 and list_segments(segments.path):
         # The index is new, so it cannot show whether the segments end with the last committed turn.
-        cleanshutdown.mark_possible_loss(database)
+        uncleanshutdowndetection.mark_possible_loss(database)
     # Entries of the index may point beyond the end of a truncated segment, so nothing may be appended to it.
     is_truncated = _is_end_missing(database, segments)
     if not has_survived:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 
-from twisted_p2p.store.log.lookup import last_seq
+from twisted_p2p.store.log.indexsearch import last_seq
 from twisted_p2p.store.log.segmentformat import is_line_intact
 from twisted_p2p.store.log.segments import SegmentFiles, list_segments, make_location, segment_number
 

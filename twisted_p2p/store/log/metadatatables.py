@@ -10,7 +10,7 @@ import msgspec
 
 from twisted_p2p.store.log.indexdatabase import read_state
 from twisted_p2p.store.log.segmentformat import StoredPeer
-from twisted_p2p.store.log.streamsummary import StreamRow
+from twisted_p2p.store.log.streamtotals import StreamRow
 
 _RECENT_PEER_COUNT = 32
 

@@ -9,14 +9,14 @@ from collections.abc import Callable, Iterator, Sequence
 import attrs
 
 from twisted_p2p.core.interfaces import LogEntry, Stream
-from twisted_p2p.store.log.gapranges import NO_STREAM
+from twisted_p2p.store.log.entrynumberholes import HoleVerifier
+from twisted_p2p.store.log.indexsearch import first_of_newest, first_seq, first_since, lowest_seq
 from twisted_p2p.store.log.linecache import RecentLineCache
-from twisted_p2p.store.log.lookup import first_of_newest, first_seq, first_since, lowest_seq
-from twisted_p2p.store.log.numberholes import HoleVerifier
+from twisted_p2p.store.log.retentiongaps import NO_STREAM
 from twisted_p2p.store.log.segmentformat import is_line_intact, line_checksum
 from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.streampurge import ForgottenStreams
-from twisted_p2p.store.log.streamsummary import LogSummary
+from twisted_p2p.store.log.streamtotals import LogSummary
 from twisted_p2p.store.log.uncommittedwrites import UncommittedWrites
 from twisted_p2p.store.log.unindexedwrites import LocatedEntry, UnindexedWrites
 

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from twisted_p2p.core.wire import read_bundle
-from twisted_p2p.store.log.streamsummary import StreamRow
+from twisted_p2p.store.log.streamtotals import StreamRow
 
 EntryRow = tuple[int, int, int, int, float, bool, int | None, int | None]
 """A log entry: number, stream id, seq, last seq of a gap (or 0), arrival time, replayed flag, and the checksum and

@@ -6,7 +6,7 @@ import sqlite3
 
 import attrs
 
-from twisted_p2p.store.log import droppedranges
+from twisted_p2p.store.log import retentiongaptable
 from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
 
 MAX_DROPS_PER_TURN = 2_000
@@ -17,7 +17,7 @@ MAX_DROP_BYTES_PER_TURN = 1_048_576
 
 def forget(database: sqlite3.Connection, id: int) -> None:
     """Mark the stream with this id as forgotten in the index."""
-    droppedranges.forget(database, id)
+    retentiongaptable.forget(database, id)
     database.execute("DELETE FROM streams WHERE id = ?", (id,))
     database.execute("INSERT OR IGNORE INTO forgotten VALUES (?)", (id,))
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import attrs
 
 from twisted_p2p.store.log.segmentformat import EntryRow, StoredPeer, TurnChanges, line_checksum
-from twisted_p2p.store.log.streamsummary import LogTotals, StreamRow
+from twisted_p2p.store.log.streamtotals import LogTotals, StreamRow
 
 
 @attrs.define(eq=False, repr=False)

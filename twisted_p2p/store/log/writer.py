@@ -16,7 +16,7 @@ from twisted_p2p.store.log.metadatatables import write_peers, write_state, write
 from twisted_p2p.store.log.segmentformat import TurnChanges
 from twisted_p2p.store.log.segments import SegmentFiles, segment_bytes
 from twisted_p2p.store.log.streampurge import ForgottenStreams
-from twisted_p2p.store.log.streamsummary import LogSummary, StreamRow
+from twisted_p2p.store.log.streamtotals import LogSummary, StreamRow
 from twisted_p2p.store.log.uncommittedwrites import UncommittedWrites
 from twisted_p2p.store.log.unindexedwrites import UnindexedWrites, insert_entries, locate_entries
 

@@ -10,13 +10,13 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.metadata import read_about
+from twisted_p2p.core.directory.peerentry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.queries import directory_of, relay_circuit_count
-from twisted_p2p.core.snapshot import PeerSnapshot
+from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.peernames import find_peer
+from twisted_p2p.nodes.peernameresolution import find_peer
 from twisted_p2p.web.monitor.directmessagefanout import DirectInbox
 from twisted_p2p.web.monitor.timeseries import ChartSeries
 from twisted_p2p.web.monitor.topologymap import TopologyMap

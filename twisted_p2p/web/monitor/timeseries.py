@@ -12,8 +12,8 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Bundle, Changed, Deliver
-from twisted_p2p.core.shell import ApplicationEvent
-from twisted_p2p.core.snapshot import state_of
+from twisted_p2p.core.shellinterface import ApplicationEvent
+from twisted_p2p.core.statussnapshot import state_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.web.monitor.topologymap import TopologyMap
 

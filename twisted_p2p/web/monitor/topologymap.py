@@ -15,12 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.broadcast.echoalgorithm import short_id
-from twisted_p2p.core.snapshot import BEHIND_MAX
+from twisted_p2p.core.statussnapshot import BEHIND_MAX
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.replydecoding import COUNT_MAX
-from twisted_p2p.nodes.topology import LINKS_MAX, MAP_TOPIC, SHORT_NAME_LENGTH, WARNINGS_MAX
+from twisted_p2p.nodes.topologyresponder import LINKS_MAX, MAP_TOPIC, SHORT_NAME_LENGTH, WARNINGS_MAX
 
 MIN_POLL_INTERVAL = 5.0
 """The minimum time between polls, in seconds."""
@@ -38,7 +38,7 @@ Link = tuple[str, str]
 
 
 class TopologyResponse(msgspec.Struct):
-    """One peer's response to the poll; see `twisted_p2p.nodes.topology`."""
+    """One peer's response to the poll; see `twisted_p2p.nodes.topologyresponder`."""
 
     tree: Annotated[str, msgspec.Meta(max_length=SHORT_NAME_LENGTH * LINKS_MAX)] = ""
     other: Annotated[str, msgspec.Meta(max_length=SHORT_NAME_LENGTH * LINKS_MAX)] = ""

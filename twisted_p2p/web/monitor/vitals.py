@@ -14,7 +14,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.interfaces import LogEntry
-from twisted_p2p.core.snapshot import PeerSnapshot, state_of
+from twisted_p2p.core.statussnapshot import PeerSnapshot, state_of
 from twisted_p2p.core.wire import BadFrame, read_bundle
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.node import Node

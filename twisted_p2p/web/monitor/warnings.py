@@ -9,8 +9,8 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.core.snapshot import PeerSnapshot
-from twisted_p2p.nodes.peernames import short_name
+from twisted_p2p.core.statussnapshot import PeerSnapshot
+from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
     behind_text,
     explain_join_failure,

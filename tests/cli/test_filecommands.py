@@ -1,0 +1,268 @@
+"""Tests for `p2p share`, `p2p unshare` and `p2p fetch`, and their HTTP routes."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from pathlib import Path
+
+from tests.cli.test_entrypoint import CommandCase, MemoryControlClient
+from tests.systems import posix_only
+from tests.web.client import connect
+from twisted_p2p.cli.controlsocketclient import PeerUnavailable, RequestRejected
+from twisted_p2p.cli.stdio import CommandLineError
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.system import machine
+from twisted_p2p.web.admin import AdminHandlers
+from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.routingtable import make_root
+
+
+class FileCommandTests(CommandCase):
+    """Ann shares a film with bob."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.folder = Path(self.mktemp()).absolute()
+        self.folder.mkdir()
+        self.film = self.folder / "a film.mkv"
+        self.film.write_bytes(os.urandom(1_000_000))
+        self.copies = self.folder / "copies"
+        self.copies.mkdir()
+
+    def as_bob(self) -> None:
+        """Direct the following commands to bob's peer."""
+        self.overview = NodeOverview(self.bob, self.network.world.seconds)
+
+    def test_command_printed_by_share_downloads_the_file(self) -> None:
+        self.assertEqual(self.run_p2p("share", str(self.film)), EXIT_SUCCESS)
+        offered, command = self.printed().splitlines()
+        self.assertTrue(offered.startswith("Sharing a film.mkv (1 MB). "), offered)
+        file, name = command.removeprefix("p2p fetch ").split(" ", 1)
+        self.assertEqual(name, machine.quoted("a film.mkv"))
+        self.as_bob()
+        self.assertEqual(self.run_p2p("fetch", file, str(self.copies / "copy")), EXIT_SUCCESS)
+        self.assertEqual(self.printed(), f"{self.copies / 'copy'}\n")
+        self.assertEqual((self.copies / "copy").read_bytes(), self.film.read_bytes())
+
+    def test_fetch_accepts_options_between_or_after_its_arguments(self) -> None:
+        self.run_p2p("share", str(self.film))
+        file = self.printed().split()[-3]
+        self.as_bob()
+        for number, words in enumerate(
+            ([file, "--timeout", "9", "{}"], ["--json", file, "{}"], [file, "{}", "--json"])
+        ):
+            destination = str(self.copies / f"{number}")
+            self.assertEqual(self.run_p2p("fetch", *(word.format(destination) for word in words)), EXIT_SUCCESS)
+            self.assertTrue(Path(destination).exists())
+        self.patch(sys, "stderr", self.err)
+        self.assertRaises(SystemExit, self.run_p2p, "fetch", file, "--json", "one", "two")
+
+    def test_file_name_with_leading_hyphen_is_written_with_dot_slash(self) -> None:
+        odd = self.folder / "-x"
+        odd.write_bytes(b"1")
+        self.run_p2p("share", str(odd))
+        offered, command = self.printed().splitlines()
+        self.assertEqual(
+            (offered, command.split()[-1]), ("Sharing -x (1 byte). To download it on another peer:", "./-x")
+        )
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(self.folder)
+        self.patch(sys, "stderr", self.err)
+        self.assertRaises(SystemExit, self.run_p2p, "share", "-x")
+        self.assertIn("-x looks like an option. To name the file, write ./-x", self.err.getvalue())
+        self.assertRaises(CommandLineError, self.run_p2p, "share", "")
+
+    def test_deeply_nested_json_is_a_usage_error(self) -> None:
+        """`p2p fetch` prints an error instead of a traceback, at any depth."""
+        for depth in (1, 950, 100_000):
+            nested = '{"file":' + "[" * depth + "]" * depth + "}"
+            self.assertRaisesRegex(CommandLineError, "nested", self.run_p2p, "fetch", nested, str(self.copies / "copy"))
+
+    def test_share_of_several_paths_reports_an_empty_folder_and_shares_the_files(self) -> None:
+        (self.folder / "b").write_bytes(b"b")
+        words = [str(path) for path in sorted(self.folder.iterdir())]
+        self.assertEqual([Path(word).name for word in words], ["a film.mkv", "b", "copies"])
+        self.assertEqual(self.run_p2p("share", *words), EXIT_FAILURE)
+        self.assertEqual(
+            [line.split(" (")[0] for line in self.printed().splitlines()[::2]], ["Sharing a film.mkv", "Sharing b"]
+        )
+        self.assertIn(f"Cannot share {self.copies.resolve()}: it contains no files.", self.err.getvalue())
+        self.assertEqual(self.run_p2p("share", *words[:2], "--json"), EXIT_SUCCESS)
+        self.assertEqual([json.loads(line)["name"] for line in self.printed().splitlines()], ["a film.mkv", "b"])
+
+    def test_share_wait_all_reports_each_download_and_exits_when_all_finish(self) -> None:
+        carl = self.network.node(about={"nick": "carl"})
+        self.network.settle()
+        file_info = self.network.result(self.ann.share(self.film))
+        peer = MemoryControlClient(self.network, self.overview)
+        self.bob.fetch(file_info, self.copies / "bob")
+        self.assertRaises(KeyboardInterrupt, self.run_p2p, "share", str(self.film), "--wait-all", peer=peer)
+        self.assertEqual(self.printed().splitlines()[2:], ["bob has a film.mkv."])
+        peer.ends = 1
+        with self.assertRaisesRegex(PeerUnavailable, "stopped before all other peers had a film.mkv"):
+            self.run_p2p("share", str(self.film), "--wait-all", peer=peer)
+        self.printed()
+        carl.fetch(file_info, self.copies / "carl")
+        peer.ends = 1
+        self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), EXIT_SUCCESS)
+        self.assertEqual(self.printed().splitlines()[2:], ["bob and carl have a film.mkv."])
+        peer.ends = 1
+        self.run_p2p("share", str(self.film), "--wait-all", "--json", peer=peer)
+        last = json.loads(self.printed().splitlines()[-1])
+        self.assertEqual((last["file"], last["has"], last["of"], last["waiting"]), (file_info["file"], 2, 2, 0))
+
+    def test_share_wait_all_exits_1_if_there_are_no_other_peers(self) -> None:
+        peer = MemoryControlClient(self.network, self.overview)
+        self.network.result(self.bob.stopService())
+        self.network.advance(1)
+        peer.ends = 1
+        self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), EXIT_FAILURE)
+        self.assertIn("There are no other peers in the network.", self.err.getvalue())
+        self.assertRaises(CommandLineError, self.run_p2p, "share", "--wait-all")
+
+    def test_share_with_topic_broadcasts_json_that_fetch_accepts(self) -> None:
+        received: list[object] = []
+        self.bob.on_message(lambda message: received.append(message.message), topic="films")
+        self.assertEqual(self.run_p2p("share", str(self.film), "--topic", "films", "--json"), EXIT_SUCCESS)
+        self.assertEqual([json.loads(self.printed())], received)
+        self.as_bob()
+        self.assertEqual(self.run_p2p("fetch", json.dumps(received[0]), f"{self.copies}/", "--json"), EXIT_SUCCESS)
+        *progress_events, last = map(json.loads, self.printed().splitlines())
+        self.assertEqual(progress_events[-1], {"done": 1_000_000, "size": 1_000_000, "peers": 1})
+        self.assertEqual(last, {"path": str(self.copies / "a film.mkv")})
+
+    def test_fetch_topic_downloads_all_files_and_later_only_new_ones(self) -> None:
+        (self.folder / "b").write_bytes(b"b")
+        self.run_p2p("share", "--topic", "films", str(self.film), str(self.folder / "b"))
+        self.run_p2p("share", "--topic", "else", str(Path(__file__)))
+        self.ann.broadcast({"file": "film"}, topic="films")
+        self.network.advance(1.0)
+        self.printed()
+        self.as_bob()
+        new = self.copies / "new"
+        self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(new)), EXIT_SUCCESS)
+        self.assertEqual(self.printed().splitlines(), [str(new / "a film.mkv"), str(new / "b")])
+        self.assertEqual((new / "a film.mkv").read_bytes(), self.film.read_bytes())
+        self.network.result(self.ann.share(b"c", "c").addCallback(self.ann.broadcast, topic="films"))
+        self.network.advance(1.0)
+        self.assertEqual(self.run_p2p("fetch", "--topic", "films", f"{new}/"), EXIT_SUCCESS)
+        self.assertEqual(self.printed().splitlines(), [str(new / "c")])
+        (self.copies / "b").write_text("mine")
+        self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(self.copies)), EXIT_FAILURE)
+        self.assertEqual(self.printed().splitlines(), [str(self.copies / "a film.mkv"), str(self.copies / "c")])
+        self.assertIn("b already exists", self.err.getvalue())
+        self.assertRaisesRegex(
+            RequestRejected, "no file announcements on the topic photos", self.run_p2p, "fetch", "--topic", "photos"
+        )
+        self.assertRaises(CommandLineError, self.run_p2p, "fetch", "--topic", "films", "film", str(new))
+        self.assertRaises(CommandLineError, self.run_p2p, "fetch")
+
+    def test_announced_file_is_fetched_by_id_prefix_or_name(self) -> None:
+        (self.folder / "b").write_bytes(b"b")
+        ids = []
+        for path in (self.film, self.folder / "b"):
+            self.run_p2p("share", str(path), "--topic", "films", "--json")
+            ids.append(json.loads(self.printed())["file"])
+        self.ann.broadcast_all([{"file": ids[0][:9]}, {"file": 5}, ids[0], {"x": ids[0]}])
+        self.network.advance(1.0)
+        self.as_bob()
+        for word in (ids[0][:8], ids[0][:8].upper(), f"{ids[0]}\r", "a film.mkv"):
+            self.assertEqual(self.run_p2p("fetch", word, str(self.copies)), EXIT_SUCCESS)
+            self.assertEqual(self.printed(), f"{self.copies / 'a film.mkv'}\n")
+            (self.copies / "a film.mkv").unlink()
+        self.assertRaisesRegex(
+            RequestRejected, r"does not know the file .* full id \(64 digits\)", self.run_p2p, "fetch", "0" * 9
+        )
+        self.ann.broadcast({"file": ids[0][:8] + "0" * 56})
+        self.network.advance(1.0)
+        self.assertRaisesRegex(RequestRejected, "2 files match", self.run_p2p, "fetch", ids[0][:8])
+
+    def test_file_names_match_across_unicode_normalisation_forms(self) -> None:
+        """macOS writes decomposed names."""
+        typed, of_a_mac = "caf\u00e9.txt", "cafe\u0301.txt"
+        (self.folder / of_a_mac).write_text("two espressos")
+        self.run_p2p("share", str(self.folder / of_a_mac), "--topic", "menus")
+        self.network.advance(1.0)
+        ann = self.overview
+        self.as_bob()
+        self.assertEqual(self.run_p2p("fetch", typed, f"{self.copies}/"), EXIT_SUCCESS)
+        self.assertEqual([path.name for path in self.copies.iterdir()], [typed])
+        self.overview = ann
+        self.assertEqual(self.run_p2p("unshare", str(self.folder / typed)), EXIT_SUCCESS)
+
+    def test_shared_file_is_listed_and_unshared_by_path_name_or_id_prefix(self) -> None:
+        self.assertEqual(self.run_p2p("share"), EXIT_SUCCESS)
+        self.assertIn("This peer is not sharing any files.", self.err.getvalue())
+        for word in (str(self.film), "a film.mkv", ""):
+            self.run_p2p("share", str(self.film))
+            self.printed()
+            self.run_p2p("share")
+            file, size, path = self.printed().split("  ")
+            self.assertEqual((len(file), size, path), (64, "1 MB", f"{self.film}\n"))
+            self.assertEqual(self.run_p2p("unshare", word or file[:8]), EXIT_SUCCESS)
+            self.run_p2p("share", "--json")
+            self.assertEqual(self.printed(), "")
+        self.assertRaisesRegex(RequestRejected, "is not shared", self.run_p2p, "unshare", "a film.mkv")
+        self.assertRaises(CommandLineError, self.run_p2p, "share", "--topic", "films")
+
+    def test_unavailable_file_is_listed_as_absent_and_can_be_unshared(self) -> None:
+        self.run_p2p("share", str(self.film))
+        self.film.unlink()
+        self.printed()
+        self.run_p2p("share")
+        self.assertTrue(self.printed().endswith(f"  1 MB  {self.film}  (absent)\n"))
+        self.assertEqual(self.run_p2p("unshare", self.film.name), EXIT_SUCCESS)
+        self.run_p2p("share", "--json")
+        self.assertEqual(self.printed(), "")
+
+    def test_unshare_rejects_an_ambiguous_name_but_accepts_the_path(self) -> None:
+        (self.copies / self.film.name).write_bytes(b"else")
+        for path in (self.film, self.copies / self.film.name):
+            self.run_p2p("share", str(path))
+        self.assertRaisesRegex(RequestRejected, "2 files match", self.run_p2p, "unshare", self.film.name)
+        self.assertEqual(self.run_p2p("unshare", str(self.film)), EXIT_SUCCESS)
+        self.printed()
+        self.run_p2p("share")
+        self.assertTrue(self.printed().endswith(f"  4 bytes  {self.copies / self.film.name}\n"))
+
+    @posix_only("file names are always Unicode on Windows")
+    def test_non_utf8_path_is_a_usage_error_but_can_be_listed_and_unshared(self) -> None:
+        """The Python API can share such a file."""
+        odd = self.folder / "caf\udce9"
+        odd.write_bytes(b"odd")
+        self.assertRaisesRegex(CommandLineError, "UTF-8", self.run_p2p, "share", str(odd))
+        self.assertRaisesRegex(CommandLineError, "UTF-8", self.run_p2p, "fetch", "0" * 64, str(odd))
+        self.network.result(self.ann.share(odd))
+        self.run_p2p("share")
+        self.assertTrue(self.printed().endswith("/caf?\n"))
+        self.assertEqual(self.run_p2p("unshare", str(odd)), EXIT_SUCCESS)
+
+    def test_failed_share_or_fetch_explains_the_cause(self) -> None:
+        for words, why in (
+            (("share", "/nowhere"), "Cannot share /nowhere: "),
+            (("fetch", "film.mkv"), "does not know the file film.mkv. Give its full id"),
+            (("fetch", "0" * 64, str(self.film)), "already exists, and was left unchanged. Choose another name, or"),
+            (("fetch", "0" * 64, str(self.film)), "--overwrite"),
+        ):
+            self.assertIn(why, str(self.assertRaises(RequestRejected, self.run_p2p, *words)))
+        self.assertRaises(CommandLineError, self.run_p2p, "fetch", "{")
+
+    def test_fetch_sends_keepalives_and_is_cancelled_when_the_client_disconnects(self) -> None:
+        connection = connect(make_root(self.overview, AdminHandlers(self.overview, lambda: None, lambda: None)))
+        connection.send("POST", "/api/fetches", {"file": "0" * 64, "path": str(self.copies), "timeout": 600})
+        self.assertIn(b"text/event-stream", connection.transport.value())
+        connection.transport.clear()
+        self.network.advance(KEEPALIVE_INTERVAL + 1)
+        self.assertIn(b":\n", connection.transport.value())
+        self.assertEqual(len(self.ann._Node__parts.files._running), 1)
+        connection.lose()
+        self.assertEqual(len(self.ann._Node__parts.files._running), 0)
+
+    def test_file_routes_are_absent_from_the_web_port(self) -> None:
+        """Only the control socket gives access to the disk."""
+        connection = connect(make_root(self.overview))
+        connection.send("POST", "/api/files", {"path": str(self.film)})
+        self.assertEqual(connection.answer.status, 404)

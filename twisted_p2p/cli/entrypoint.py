@@ -1,0 +1,437 @@
+"""Entry point of the `p2p` command: parses the command line and dispatches to a subcommand.
+
+Importing Twisted and the core takes half a second, so only `p2p run`, `p2p archive` and `p2p doctor --join` do so.
+"""
+
+# PYTHON_ARGCOMPLETE_OK
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import os
+import sys
+from collections.abc import Callable, Sequence
+from difflib import get_close_matches
+from typing import Any, NoReturn
+
+from twisted_p2p.cli import admincommands, dictionarycommands, filecommands, idcommand, outputerrors, sendcommands
+from twisted_p2p.cli.argumenttypes import (
+    NoRecipient,
+    StoreOnce,
+    parse_cursor,
+    parse_name,
+    parse_port,
+    parse_recipient,
+    parse_seconds,
+    parse_text,
+    require_value,
+)
+from twisted_p2p.cli.controlsocketclient import PeerUnavailable, RequestRejected, find_peer
+from twisted_p2p.cli.stdio import CommandLineError, Screen
+from twisted_p2p.nodes.usertext import sanitise_text
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
+from twisted_p2p.run.redaction import redact
+from twisted_p2p.run.startupsignals import exit_on_interrupt
+from twisted_p2p.system import machine
+
+_COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir")
+"""The options that take a value and are common to all subcommands."""
+SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
+
+COMMANDS = (
+    *("run", "archive", "status", "peers", "send", "ask", "follow", "share", "unshare", "fetch"),
+    *("get", "set", "unset", "watch", "forget", "id", "bans", "reload", "invite", "leave", "doctor"),
+)
+_COMMAND_SYNONYMS = {
+    "run": ("start", "join", "up", "serve", "connect", "chat"),
+    "peers": ("list", "ls", "nodes", "who", "members"),
+    "send": ("say", "message", "broadcast", "publish"),
+    "follow": ("listen", "messages", "log", "logs", "tail", "subscribe"),
+    "share": ("offer", "upload", "files"),
+    "fetch": ("download",),
+    "set": ("put", "store"),
+    "unset": ("delete", "remove", "del", "rm"),
+    "leave": ("stop", "quit", "exit", "kill", "down", "disconnect"),
+    "status": ("info", "health", "whoami"),
+    "id": ("identity", "key", "keygen"),
+}
+"""Names that other tools use for these commands. They are used only for suggestions."""
+_COMMAND_REQUIRED = f"Specify a command: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
+_EPILOG = (
+    "If several peers are running, select one with --port or --data-dir. Exit codes: 0 success; 1 failure or "
+    "negative result; 2 usage error; 3 no peer available."
+)
+
+
+class _CommandParser(argparse.ArgumentParser):
+    """A parser that prints one-line errors and accepts options before or after the subcommand."""
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self._words: Sequence[str] = ()
+        """The arguments being parsed. Errors must not show the secrets among them."""
+        self.register("action", None, StoreOnce)
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
+        """Parse the known arguments.
+
+        argparse misses an optional positional argument after an option, such as TEXT in `p2p send --topic a TEXT`.
+        """
+        self._words = sys.argv[1:] if args is None else args
+        found, rest = super().parse_known_args(args, namespace)
+        for action in self._get_positional_actions():
+            is_left_out = action.nargs == "?" and getattr(found, action.dest, None) == action.default
+            if is_left_out and rest and not rest[0].startswith("-"):
+                try:
+                    setattr(found, action.dest, self._get_value(action, rest.pop(0)))
+                except argparse.ArgumentError as error:
+                    self.error(str(error))
+        return found, rest
+
+    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
+        """Parse all arguments. For an unknown argument, exit with an error that suggests a correction."""
+        typed = [*sys.argv[1:]] if args is None else [*args]
+        self._words = typed
+        words, option = _command_first(typed), typed[0].partition("=")[0] if typed else ""
+        if option.startswith("--") and option not in (*_COMMON_VALUE_OPTIONS, "--json", *self._option_string_actions):
+            starts = make_parser(with_run=True)._parser_of("run")
+            if option in starts._option_string_actions:
+                self.error(f"{option} is an option of p2p run and must follow it: p2p run {option}")
+        if words and words[0].partition("=")[0] in (*_COMMON_VALUE_OPTIONS, "--json"):
+            self.error(_COMMAND_REQUIRED)
+        if words and not words[0].startswith("-") and words[0] not in COMMANDS:
+            close = [command for command, others in _COMMAND_SYNONYMS.items() if words[0] in others]
+            close = close or get_close_matches(words[0], COMMANDS, 1)
+            self.error(f'Unknown command "{words[0]}". {f"Did you mean {close[0]}?" if close else _COMMAND_REQUIRED}')
+        options, rest = self.parse_known_args(words, namespace)
+        if rest:
+            parser = self._parser_of(options.command)
+            self.prog = parser.prog
+            self.error(_describe_unknown_arguments(rest, options, [*parser._option_string_actions]))
+        return options
+
+    def _parser_of(self, command: str | None) -> argparse.ArgumentParser:
+        """Return the parser of a subcommand, or this parser if `command` is None."""
+        for action in self._actions:
+            if command is not None and isinstance(action, argparse._SubParsersAction):
+                found: argparse.ArgumentParser = action.choices[command]
+                return found
+        return self
+
+    def error(self, message: str) -> NoReturn:
+        """Print the error and exit with code 2."""
+        self.exit(EXIT_USAGE, f"p2p: {sanitise_text(redact(message, self._words))} ({self.prog} --help)\n")
+
+
+def _command_first(words: Sequence[str]) -> list[str]:
+    """Move the subcommand to the front, because the common options may precede it on the command line."""
+    index = 0
+    while index < len(words) and words[index].startswith("-"):
+        index += 2 if words[index] in _COMMON_VALUE_OPTIONS else 1
+    return [*words[index : index + 1], *words[:index], *words[index + 1 :]]
+
+
+def _describe_unknown_arguments(rest: Sequence[str], options: argparse.Namespace, known: Sequence[str]) -> str:
+    """Return the error message for unrecognised arguments.
+
+    Args:
+        rest: The unrecognised arguments.
+        known: The options of the subcommand.
+    """
+    word, command = rest[0], options.command
+    takes_text = command in ("send", "ask", "set")
+    before = f"{machine.quoted(options.name)} {machine.quoted(options.key)} " if command == "set" else ""
+    if word.startswith("-"):
+        if os.path.lexists(word) and not takes_text:
+            return f"{word} looks like an option. To name the file, write ./{word}"
+        name = word.partition("=")[0]
+        close = get_close_matches(name, known, 1) if name.startswith("--") else []
+        hint = f" Did you mean {close[0]}?" if close else ""
+        if takes_text and not close:
+            hint = f" Put -- before text that starts with a hyphen: p2p {command} {before}-- {machine.quoted(word)}"
+        return f"Unknown option {name}.{hint}"
+    if takes_text and options.text is not None and options.value is None:
+        quoted_text = machine.quoted(" ".join([options.text, *rest]))
+        return f"Put quotes around text with several words: p2p {command} {before}{quoted_text}"
+    return f'Unexpected argument "{word}".'
+
+
+def make_parser(with_run: bool = False) -> _CommandParser:
+    """Build the parser for all subcommands.
+
+    Args:
+        with_run: Include the options of `run` and `archive`. These two commands parse their own options, so only tab
+            completion and error hints need them here.
+    """
+    parser = _CommandParser(
+        prog="p2p", description="Start a peer, or control a peer that is running on this machine.", epilog=_EPILOG
+    )
+    parser.add_argument("--version", action="store_true", help="show the version and exit")
+    commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=_CommandParser)
+    run = commands.add_parser("run", help="start a peer (see p2p run --help)", add_help=False)
+    archive = commands.add_parser(
+        "archive", help="start a peer that stores all messages permanently in a database", add_help=False
+    )
+
+    if with_run:
+        from twisted_p2p.run.options import Options
+
+        flags: Any = Options.optFlags
+        parameters: Any = Options.optParameters
+        for starting in (run, archive):
+            for flag in flags:
+                starting.add_argument(f"--{flag[0]}", action="store_true")
+            for name in (*(parameter[0] for parameter in parameters), "join", "about", "web-origin"):
+                starting.add_argument(f"--{name}", action="store")
+
+    def add(name: str, task: SubcommandHandler, text: str) -> argparse.ArgumentParser:
+        command = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
+        command.set_defaults(task=task)
+        command.add_argument("--json", action="store_true", help="print JSON, one object per line")
+        command.add_argument("--port", "-p", type=parse_port, help="select the running peer by its port")
+        command.add_argument(
+            "--data-dir",
+            type=require_value,
+            metavar="DIR",
+            help="select the peer by its data directory [default: $P2P_DATA_DIR]",
+        )
+        return command
+
+    add("status", admincommands.status, "show the peer's status; exit 0 if it is ready")
+    peers = add("peers", admincommands.peers, "list the peers in the network")
+    peers.add_argument(
+        "word",
+        nargs="?",
+        type=parse_text,
+        metavar="WORD",
+        help="list only peers whose id, address, state or metadata contains WORD",
+    )
+    send = add("send", sendcommands.send, "broadcast a message, or send it to one peer")
+    send.add_argument(
+        "text", nargs="?", type=parse_text, metavar="TEXT", help="the message [default: all of standard input]"
+    )
+    send.add_argument(
+        "--lines", action="store_true", help="send each line of standard input as a message, as it arrives"
+    )
+    send.add_argument("--wait-all", action="store_true", help="exit 0 only after every peer has received the message")
+    ask = add("ask", sendcommands.ask, "send a request to all peers or one peer; exit 0 if any responds")
+    ask.add_argument("text", nargs="?", type=parse_text, metavar="VALUE", help="the request, as text [default: null]")
+    for command, seconds in ((send, 10.0), (ask, 5.0)):
+        command.add_argument(
+            "--value",
+            type=parse_text,
+            metavar="JSON",
+            help="send a JSON value instead of text; - reads it from standard input",
+        )
+        command.add_argument("--topic", type=parse_text, default="", help="the topic to send on [default: none]")
+        to = command.add_argument(
+            "--to",
+            type=parse_recipient,
+            metavar="PEER",
+            help="the recipient's nickname, id prefix or address [default: all peers]",
+        )
+        to.completer = _peer_names  # type: ignore[attr-defined]  # read by argcomplete
+        command.add_argument(
+            "--timeout",
+            type=parse_seconds,
+            default=seconds,
+            metavar="S",
+            help="seconds to wait for other peers [default: %(default)g]",
+        )
+    follow = add("follow", admincommands.follow, "print messages and membership changes as they arrive")
+    follow.add_argument(
+        "--topic", action="append", type=parse_text, help="print only messages on this topic; may be repeated"
+    )
+    follow.add_argument(
+        "--after", type=parse_cursor, metavar="CURSOR", help="start after this cursor; 0 replays all retained messages"
+    )
+    follow.add_argument(
+        "--history", choices=["all"], help="replay the network's entire history (requires an archive peer)"
+    )
+    follow.add_argument("--own", action="store_true", help="include this peer's own messages")
+    share = add("share", filecommands.share, "share files or folders with all peers, or list what is shared")
+    share.add_argument("file", nargs="*", metavar="FILE", help="the files or folders to share")
+    share.add_argument("--watch", action="store_true", help="make the peer publish each later change to the folder")
+    share.add_argument(
+        "--exclude",
+        action="append",
+        default=[],
+        type=parse_text,
+        metavar="PATTERN",
+        help="leave out the folder's paths that match, such as '*.tmp' or /build/; may be repeated",
+    )
+    share.add_argument(
+        "--name", type=parse_text, help="the name under which to publish the folder [default: its own name]"
+    )
+    share.add_argument("--topic", type=parse_text, help="announce the files in a broadcast on this topic")
+    share.add_argument(
+        "--wait-all", action="store_true", help="report each finished download; exit when every peer has the files"
+    )
+    unshare = add("unshare", filecommands.unshare, "stop sharing a file or folder")
+    unshare.add_argument("file", type=require_value, metavar="FILE", help="the file's path, name or id prefix")
+    fetch = add("fetch", filecommands.fetch, "download a file or folder from the peers that have it")
+    fetch.add_argument(
+        "file",
+        nargs="?",
+        type=require_value,
+        metavar="FILE",
+        help="the id, name or JSON announcement of the file or folder",
+    )
+    fetch.add_argument(
+        "path", nargs="?", metavar="PATH", help="the destination file or folder [default: the current folder]"
+    )
+    fetch.add_argument(
+        "--topic",
+        type=parse_text,
+        help="download the newest version of each file shared on this topic; give only PATH, a folder",
+    )
+    fetch.add_argument("--follow", action="store_true", help="keep running, and fetch each new version of the folder")
+    fetch.add_argument(
+        "--delete",
+        action="store_true",
+        help="delete the unchanged files that an earlier fetch wrote and the folder no longer has",
+    )
+    fetch.add_argument("--dry-run", action="store_true", help="list the changes to the folder without making them")
+    fetch.add_argument("--overwrite", action="store_true", help="replace an existing file")
+    fetch.add_argument(
+        "--timeout",
+        type=parse_seconds,
+        default=60.0,
+        metavar="S",
+        help="give up after S seconds without progress [default: %(default)g]",
+    )
+    for command in (follow, share, fetch):
+        command.add_argument("--to", action=NoRecipient, nargs="?", help=argparse.SUPPRESS)
+    get = add("get", dictionarycommands.get, "print a shared dictionary or one key")
+    put = add("set", dictionarycommands.put, "set a key in a shared dictionary")
+    unset = add("unset", dictionarycommands.unset, "delete a key from a shared dictionary")
+    watch = add("watch", dictionarycommands.watch, "print a shared dictionary, then its changes as they arrive")
+    forget = add(
+        "forget", dictionarycommands.forget, "delete this peer's copy of a dictionary; other peers keep theirs"
+    )
+    get.add_argument(
+        "--partial", action="store_true", help="print the local copy immediately, even if it is incomplete"
+    )
+    for command in (get, put, unset, watch, forget):
+        command.add_argument("name", type=parse_text, metavar="NAME", help="the name of the dictionary")
+    get.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="print only the value of this key")
+    for command in (put, unset):
+        command.add_argument("key", type=parse_text, metavar="KEY", help="the key in the dictionary")
+    put.add_argument(
+        "text", nargs="?", type=parse_text, metavar="TEXT", help="the value [default: all of standard input]"
+    )
+    put.add_argument("--value", type=parse_text, metavar="JSON", help="set a JSON value, such as 3, instead of text")
+    own_id = add("id", idcommand.print_id, "print the peer's id; with --data-dir, the peer need not be running")
+    own_id.add_argument("--create", action="store_true", help="create the data directory and its key if necessary")
+    bans = add("bans", admincommands.bans, "list or lift bans")
+    lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="lift the ban on this peer or address")
+    lift.completer = lambda **_: []  # type: ignore[attr-defined]  # disables file name completion
+    add("reload", admincommands.reload, "reload the network keys and the allow and deny lists")
+    invite = add("invite", admincommands.invite, "print an invitation to join the network, as text and a QR code")
+    invite.add_argument(
+        "--days",
+        type=int,
+        default=7,
+        metavar="N",
+        help="days until the invitation expires; 0 for never [default: %(default)d]",
+    )
+    add("leave", admincommands.leave, "leave the network and stop the peer")
+    doctor = add("doctor", admincommands.doctor, "diagnose problems and suggest fixes")
+    doctor.add_argument(
+        "--join",
+        type=require_value,
+        metavar="HOST:PORT",
+        help="test joining through this address, without a running peer; - reads an invitation from standard input",
+    )
+    doctor.add_argument("--network", type=require_value, help="with --join: the network name [default: p2p]")
+    doctor.add_argument(
+        "--network-key-file", type=require_value, metavar="FILE", help="with --join: the file with the network key"
+    )
+    doctor.add_argument("--plaintext", action="store_true", help="with --join: do not encrypt")
+    return parser
+
+
+def _without_payload(words: Sequence[str], options: argparse.Namespace) -> list[str]:
+    """Return the arguments without TEXT and --value. No error quotes these, and any text may resemble a secret."""
+    rest = [word.removeprefix("--value=") for word in words]
+    for payload in (getattr(options, "text", None), getattr(options, "value", None)):
+        if payload in rest:
+            rest.remove(payload)
+    return rest
+
+
+def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
+    """Return the names of the live peers, for tab completion."""
+    try:
+        peers = find_peer(parsed_args.data_dir, parsed_args.port).request("GET", "/api/peers")
+    except (PeerUnavailable, RequestRejected):
+        return []
+    return [
+        sanitise_text(peer["nick"]) or peer["peer"][:8]
+        for peer in peers
+        if not peer["self"] and peer["state"] == "here"
+    ]
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command, and return its exit code."""
+    try:
+        outputerrors.open_missing_streams()
+        try:
+            return _dispatch(list(sys.argv[1:] if argv is None else argv))
+        finally:
+            # The text of --help may still be in the buffer.
+            outputerrors.write(sys.stdout)
+    except (outputerrors.OutputClosed, BrokenPipeError):
+        # The reader of the output has exited, as `head` does after a few lines.
+        outputerrors.redirect_to_devnull(sys.stdout)
+        return EXIT_SUCCESS
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED
+    except outputerrors.OutputError as error:
+        Screen.of(sys.stdout, sys.stderr, None, os.environ).print_error(str(error))
+        return EXIT_FAILURE
+
+
+def _dispatch(words: list[str]) -> int:
+    """Run the subcommand named in `words` and return its exit code. Raises OutputClosed, OutputError."""
+    if words[:1] == ["help"]:
+        words = [*words[1:2], "--help"]
+    starting = _command_first(words)
+    if starting[:1] == ["run"] and "_ARGCOMPLETE" not in os.environ:
+        exit_on_interrupt()
+        from twisted_p2p.run.foreground import run
+
+        return run(starting[1:])
+    if starting[:1] == ["archive"] and "_ARGCOMPLETE" not in os.environ:
+        exit_on_interrupt()
+        from twisted_p2p.run.archivecommand import archive
+
+        return archive(starting[1:])
+    is_completing = "_ARGCOMPLETE" in os.environ
+    parser = make_parser(
+        with_run=is_completing and bool({"run", "archive"} & {*os.environ.get("COMP_LINE", "").split()})
+    )
+    if is_completing:
+        importlib.import_module("argcomplete").autocomplete(parser)
+    options = parser.parse_args(words)
+    screen = Screen.of(sys.stdout, sys.stderr, sys.stdin, os.environ)
+    screen.arguments = _without_payload(words, options)
+    if options.version:
+        return admincommands.version(screen)
+    if options.command is None:
+        parser.error(_COMMAND_REQUIRED)
+    try:
+        if options.command == "doctor" and options.join is not None:
+            return admincommands.try_join(screen, options)
+        return int(options.task(find_peer(options.data_dir, options.port), screen, options))
+    except PeerUnavailable as error:
+        screen.print_error(str(error))
+        return EXIT_NO_PEER
+    except RequestRejected as error:
+        screen.print_error(str(error))
+        return EXIT_FAILURE
+    except CommandLineError as error:
+        parser.prog = f"p2p {options.command}"
+        parser.error(str(error))

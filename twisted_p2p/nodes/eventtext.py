@@ -1,0 +1,69 @@
+"""Formats a peer's events as lines of text, for the console of `p2p run` and for `p2p follow`."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from twisted_p2p.nodes.peernameresolution import short_name
+from twisted_p2p.nodes.usertext import clock_text, sanitise_text, shortened, topic_text
+
+
+class TerminalColours:
+    """Adds ANSI colours to text, if they are enabled."""
+
+    def __init__(self, is_on: bool) -> None:
+        self.is_on = is_on
+
+    def __call__(self, text: str, code: int) -> str:
+        return f"\x1b[{code}m{text}\x1b[0m" if self.is_on else text
+
+    def name(self, peer: str, name: str) -> str:
+        """Return a peer's name in a colour that is derived from its id."""
+        return self(name, 31 + int(peer[:4] or "0", 16) % 6)
+
+
+def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | None = None) -> str | None:
+    """Format a message or a membership change as one line. Return None for events that are not shown.
+
+    Args:
+        event: an event from `twisted_p2p.nodes.eventjson`, optionally with the `nick` of its peer.
+        longest: the maximum number of characters of a message to show; None means no limit.
+    """
+    kind, peer = event["event"], event.get("peer", "")
+    name = paint.name(peer, short_name(peer, event.get("nick") or ""))
+    if kind in ("message", "direct"):
+        to = " (to you)" if kind == "direct" else ""
+        body = topic_text(event.get("topic", "")) + shortened(sanitise_text(text_of(event["message"])), longest)
+        return f"{paint(clock_text(event['time'], event['at']), 2)} {name}{to} {body}"
+    if kind in ("joined", "left", "failed"):
+        where = f" ({_address(event)})" if kind == "joined" else ""
+        return notice_line(event["at"], f"{name} {kind}{where}", paint)
+    if kind == "gap":
+        return notice_line(
+            event["at"], f"messages {f'from {name} ' if peer else ''}were lost before this peer received them", paint
+        )
+    if kind == "fork":
+        return notice_line(event["at"], f"two processes are using the key of {name}", paint)
+    if kind == "forgotten":
+        return f"-- {event['text']}"
+    if kind == "dropped":
+        return f"-- {event['changes']} changes were skipped because this reader was too slow"
+    return None
+
+
+def _address(event: Mapping[str, Any]) -> str:
+    """Format HOST:PORT without importing `core.addressparsing`, because the `p2p` command must start quickly."""
+    host = sanitise_text(event["ip_addr"])
+    return f"[{host}]:{event['port']}" if ":" in host else f"{host}:{event['port']}"
+
+
+def notice_line(at: float, text: str, paint: TerminalColours) -> str:
+    """Format an event other than a message, with two hyphens in place of the sender."""
+    return f"{paint(clock_text(at), 2)} -- {text}"
+
+
+def text_of(value: Any) -> str:
+    """Format a JSON value for display: a string as it is, and any other value as JSON."""
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

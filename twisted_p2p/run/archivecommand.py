@@ -1,0 +1,150 @@
+"""Implements `p2p archive`: a peer that stores every message in a database."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections.abc import Sequence
+
+from twisted.logger import Logger
+from twisted.python import usage
+
+from twisted_p2p.core.directory.metadata import write_about
+from twisted_p2p.core.wire import History
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, open_database, open_sqlite
+from twisted_p2p.nodes.archive.databasethread import DatabaseWorker
+from twisted_p2p.nodes.archive.historypageserver import ARCHIVE, ROLES, TOPIC, PageServer
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.usertext import count, sanitise_text
+from twisted_p2p.run.dbconnectionstrings import is_connection_string
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS, EXIT_USAGE
+from twisted_p2p.run.foreground import read_options, run_peer
+from twisted_p2p.run.redaction import redact
+from twisted_p2p.run.startupsignals import hold_signals
+from twisted_p2p.run.twistdservice import Options, PeerProcess
+from twisted_p2p.store.pathvalidation import BadPath
+from twisted_p2p.web.monitor.warnings import Finding
+
+DEFAULT_DATABASE_FILE = "archive.sqlite"
+"""The name of the default database in the data directory."""
+_USAGE = "archive [sqlite:///FILE | postgresql://USER@HOST/NAME] [options]"
+_is_url = re.compile("[a-z][a-z0-9+.-]*://", re.IGNORECASE).match
+_HIDDEN_ARGUMENT = (
+    "Unexpected argument (not shown, because it may contain a password). Give one database, as a single quoted "
+    "argument: sqlite:///FILE or postgresql://USER@HOST/NAME."
+)
+
+_log = Logger(namespace="p2p")
+
+
+def archive(words: Sequence[str]) -> int:
+    """Run an archive peer until it leaves the network, and return the exit code."""
+    hold_signals()
+    options = ArchiveOptions()
+    options.longdesc = (
+        "Run a peer that stores every message of its network in a database, exactly once and permanently. Unlike "
+        "p2p run, it has one default data directory per network, whatever its port, and does not accept --ephemeral."
+    )
+    addresses, others = _split_database(words)
+    options.has_database = bool(addresses)
+    if not read_options(options, others, _USAGE):
+        return EXIT_USAGE
+    try:
+        _apply_archive_defaults(options)
+        database = _open_archive_database(addresses, options)
+    except (WrongDatabase, DataDirError, BadPath, ValueError) as error:
+        print(f"p2p: {redact(str(error), words)} (Options: p2p archive --help)", file=sys.stderr)
+        return EXIT_USAGE
+    failed: list[str] = []
+
+    def attach(process: PeerProcess) -> None:
+        reactor = process.reactor
+
+        def give_up(why: str) -> None:
+            _log.critical("{why}", why=why)
+            failed.append(why)
+            reactor.stop()
+
+        worker, reading = DatabaseWorker(reactor), DatabaseWorker(reactor)
+        writer = ArchiveWriter(process.node, database, reactor, worker.call, give_up)
+        writer.start()
+        process.findings.extra_checks.append(lambda: _warnings(writer))
+        # History queries use their own connection and thread, so that readers never delay the writer.
+        pages = PageServer(_open_archive_database(addresses, options), reading.call, lambda: writer.is_filling)
+        process.node.directs.set_internal_handler(TOPIC, pages.answer)
+        for end in (writer.stop, worker.stop, reading.stop):
+            reactor.addSystemEventTrigger("before", "shutdown", end)
+
+    run_peer(options, is_plain=True, attach=attach)
+    return EXIT_FAILURE if failed else EXIT_SUCCESS
+
+
+def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the database URL, in a list that is empty if there is none, and the other arguments."""
+    for index, word in enumerate(words):
+        is_origin = index > 0 and words[index - 1].startswith("--web-o") and "=" not in words[index - 1]
+        if _is_url(word) and not is_origin:
+            return [word], [*words[:index], *words[index + 1 :]]
+    return [], [*words]
+
+
+def _warnings(writer: ArchiveWriter) -> list[Finding]:
+    """Return the warning for `p2p status` and `p2p doctor` if the archive's database is unavailable."""
+    if not writer.outage_reason:
+        return []
+    text = f"The archive database {writer.database.name} is unavailable: {writer.outage_reason.rstrip('.?')}."
+    return [
+        (
+            "archive-stuck",
+            text,
+            f"Restore access before the log fills up; {count(writer.waiting, 'bundle')} queued so far.",
+        )
+    ]
+
+
+class ArchiveOptions(Options):
+    """The options of `p2p run`, except that the default data directory does not depend on the port."""
+
+    role = ARCHIVE
+    has_database = False
+    """Whether a database URL was taken from the command line. Other arguments may be pieces of its password."""
+
+    def parseOptions(self, options: list[str] | None = None) -> None:
+        """Parse the options. Errors never quote a misplaced connection string."""
+        try:
+            super().parseOptions(options)
+        except usage.UsageError:
+            if any(is_connection_string(word) for word in options or ()):
+                raise usage.UsageError(_HIDDEN_ARGUMENT) from None
+            raise
+
+    def parseArgs(self, *arguments: str) -> None:
+        """Reject a positional argument, which was most likely meant as the database."""
+        if arguments and (self.has_database or any("@" in word or "=" in word for word in arguments)):
+            raise usage.UsageError(_HIDDEN_ARGUMENT)
+        if arguments and self._known.suggest(arguments[0]):
+            super().parseArgs(*arguments)
+        elif arguments:
+            word = sanitise_text(arguments[0])
+            file = re.sub("^sqlite:/*", "", word)
+            raise usage.UsageError(f"{word!r} is not a database URL. For an SQLite file, write sqlite:///{file}")
+
+
+def _apply_archive_defaults(options: Options) -> None:
+    """Adjust the options for an archive, which needs a durable log and requests all available history."""
+    if options["ephemeral"]:
+        raise ValueError("--ephemeral: an archive needs a durable log to resume after a crash. Omit this option.")
+    if options["history"] is None:
+        options["history"] = History()
+    options["no-console"] = 1
+    roles = [role for role in options["about"].get(ROLES, "").split(",") if role]
+    options["about"][ROLES] = ",".join(dict.fromkeys([*roles, ARCHIVE]))
+    write_about(options["about"])
+
+
+def _open_archive_database(addresses: Sequence[str], options: Options) -> ArchiveDatabase:
+    if addresses:
+        return open_database(addresses[0], options["network"])
+    return open_sqlite(os.path.join(options["data-dir"], DEFAULT_DATABASE_FILE), options["network"])
