@@ -101,3 +101,7 @@ class SeedTests(SynchronousTestCase):
     def test_forgotten_peer_restarts_again_before_its_next_delivery(self) -> None:
         """Its application does not read the log entries from before the rejoin a second time."""
         self.check(34000507)
+
+    def test_peer_restarts_with_a_fast_clock_while_another_clock_is_further_ahead(self) -> None:
+        """The other peer's clock does not confirm a downtime of years, so the restarted peer keeps its positions."""
+        self.check(35000917)

@@ -102,6 +102,11 @@ class DowntimeEstimator:
         """Whether the wall clock has been set since the start, which invalidates the unconfirmed estimate."""
         return not self.is_confirmed and abs(self.turn.ahead - self._initial_offset) > _TOLERANCE
 
+    @property
+    def is_clock_in_doubt(self) -> bool:
+        """Whether the unconfirmed downtime could be a clock error that peers with a correct clock would refuse."""
+        return self._downtime > self.turn.config.clock_ahead
+
     def seconds_since_heartbeat(self, now: float) -> float:
         """Return the seconds since the last heartbeat. `now` is the shell's monotonic time."""
         return self.has_started * (now + self.turn.timers.offset - self._heartbeat_at)

@@ -49,6 +49,9 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
     def is_known(self, peer: str) -> bool:
         return peer in self._core.membership.entries or peer in self._core.overlay.anchors
 
+    def is_clock_in_doubt(self) -> bool:
+        return self._core.restart_state.downtime.is_clock_in_doubt
+
     def on_opened(self, link: Link) -> None:
         core = self._core
         if link.attempt.is_arranged and link.attempt.peer != link.peer:

@@ -17,6 +17,9 @@ class ConnectionEvents(Protocol):
     def is_known(self, peer: str) -> bool:
         """Return whether a peer is in the directory or is an anchor, and so needs no screening."""
 
+    def is_clock_in_doubt(self) -> bool:
+        """Return whether the wall clock may be far ahead, so that only a peer with a similar clock may confirm it."""
+
     def on_opened(self, link: Link) -> None:
         """Handle a link whose handshake has authenticated both ends."""
 

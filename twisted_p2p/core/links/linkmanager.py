@@ -313,7 +313,8 @@ class LinkManager:
         # The target of a dial-back may have abandoned its join, so this link must not make it a member.
         baseline = self.events.has_baseline() and link.purpose is not LinkPurpose.BACK
         nonce = link.handshake.nonce
-        hello = Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host)
+        date = max(0, int(self.turn.date * 1000))
+        hello = Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host, date=date)
         if not (self.access.keys or is_this_machine(link.host)) and self.screening.is_intended(link):
             hello = msgspec.structs.replace(hello, intended=True)
         self.send(link, hello)
@@ -361,7 +362,7 @@ class LinkManager:
             return why
         if frame.sample != self.membership.is_sample:
             return Reason.OTHER_DIRECTORY
-        if self.membership.is_far_future(record.incarnation):
+        if self._is_clock_too_far_ahead(frame):
             return Reason.WRONG_CLOCK
         is_another = link.proven not in ("", record.peer)
         if is_another or not self.verifier.verify(record.peer, record.signed_bytes(self.network), record.sig):
@@ -369,6 +370,17 @@ class LinkManager:
         if link.purpose is LinkPurpose.INBOUND and self.penalties.is_banned(record.peer):
             return Reason.BANNED
         return None
+
+    def _is_clock_too_far_ahead(self, frame: Hello) -> bool:
+        """Return whether the sender's clock is too far ahead of ours to open a link.
+
+        A peer whose clock jumps ahead while it runs keeps its old record, so that it stays connected. It also accepts
+        records from other fast clocks, so its acceptance of our record is no evidence that our clock is correct.
+        """
+        if self.membership.is_far_future(frame.record.incarnation):
+            return True
+        is_ahead = frame.date is not msgspec.UNSET and self.membership.is_far_future(frame.date)
+        return is_ahead and self.events.is_clock_in_doubt()
 
     def on_proof(self, link: Link, frame: Proof) -> None:
         """Verify the remote end's proof of its key, and open the link."""

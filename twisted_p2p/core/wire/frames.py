@@ -43,6 +43,7 @@ class Hello(Struct, frozen=True, tag_field="title", tag="#HELLO"):
     admission: AdmissionProof = ""
     seen: ObservedHost = ""
     intended: bool | msgspec.UnsetType = msgspec.UNSET
+    date: Number | msgspec.UnsetType = msgspec.UNSET
 
 
 class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
