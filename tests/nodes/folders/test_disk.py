@@ -16,13 +16,14 @@ from twisted_p2p.core.folders.manifest import HEADER, MAX_DEPTH, FolderEntry, Fo
 from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES, batch_name, parse_batch, split_into_batches
 from twisted_p2p.errors import FileError
 from twisted_p2p.net.piecelinks import LINE_MAX
+from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.filehashing import hash_path, read_small_file
 from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.store.folders.scanning import ExcludePatterns, FolderScan
 from twisted_p2p.store.folders.targetstate import TargetState
 
-DATA_DIR = {"key": b"secret", "version": b"1", "lock": b""}
+DATA_DIR = {"key": b"5e" * 32 + b"\n", "version": b"1", "lock": b""}
 needs_links = posix_only("creating symbolic links needs a privilege on Windows")
 
 
@@ -125,6 +126,21 @@ class ScanTests(DiskCase):
         self.assertEqual(([*scan.files], sorted(scan.skipped)), (["a"], ["dir", "fifo", "file", "peer"]))
         self.root /= "peer"
         self.assertRaisesRegex(FileError, "private key", self.scan)
+
+    def test_ordinary_folder_with_the_file_names_of_a_data_directory_is_shared(self) -> None:
+        write_tree(self.root / "door", {"key": b"brass", "version": b"1", "lock": b""})
+        self.assertEqual(sorted(self.scan().files), ["door/key", "door/lock", "door/version"])
+        self.root /= "door"
+        self.assertEqual(sorted(self.scan().files), ["key", "lock", "version"])
+
+    def test_new_or_damaged_data_directory_is_skipped(self) -> None:
+        write_tree(self.root, {"a": b""})
+        DataDir.open(self.root / "new").close()
+        write_tree(self.root / "bad-version", DATA_DIR | {"version": b"?"})
+        write_tree(self.root / "bad-key", DATA_DIR | {"key": b"?", "messages.sqlite": b""})
+        write_tree(self.root / "edited-key", DATA_DIR | {"key": b" 5E" * 32 + b"\r\n"})
+        write_tree(self.root / "truncated-key", DATA_DIR | {"key": b"5e" * 30})
+        self.assertEqual([*self.scan().files], ["a"])
 
     @needs_links
     def test_file_behind_a_directory_that_became_a_link_is_not_served(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from pathlib import PurePath
 
 import attrs
 
@@ -104,12 +105,15 @@ class FolderFetch:
         return not update.missing
 
     def _check_not_own_source(self, file: str, version: FolderVersion | None) -> None:
-        """Refuse to undo the edits in a published folder by fetching that same folder into it."""
-        source = self.offers.current.get((self.root, True))
-        own = None if source is None else source.version
-        is_same_name = own and version and (own.name, own.publisher) == (version.name, version.publisher)
-        if own is not None and (is_same_name or own.file == file):
-            raise FileError(f"{self.root} is the source of this folder. Choose another target.")
+        """Refuse to overwrite a published folder by fetching that same folder to it, or to one of its parents."""
+        for held in self.offers.current.values():
+            own = None if held.source is None else held.version
+            is_same_name = own and version and (own.name, own.publisher) == (version.name, version.publisher)
+            if own is not None and (is_same_name or own.file == file) and PurePath(held.root).is_relative_to(self.root):
+                raise FileError(
+                    f"Cannot fetch to {self.root}: {held.root} is the source of this folder. Choose a target that does "
+                    "not contain the source."
+                )
 
     async def _download_manifest(self, file: str) -> tuple[BytesInMemory, dict[str, None]]:
         """Return the manifest, and the peers that have it."""

@@ -94,7 +94,7 @@ class FolderPublisher:
             old = self.offers.current.get((root, True))
             name = name or (old.version.name if old and old.version else os.path.basename(root))
             self._check_name(root, name)
-            scan = FolderScan(root, ExcludePatterns(exclude))
+            scan = FolderScan(root, ExcludePatterns(exclude), published_as=(name, self.shell.peer))
             if old is not None and old.source is not None:
                 scan.cache, scan.previous_mounts = old.files, old.source.mounts
             manifest, offer = await self.offers.disks.submit_steps(f"\0scan {root}", _scan(scan, old))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+import re
 import stat
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +25,9 @@ Steps = Generator[None, None, T]
 
 _JUNCTION_TAG = 0xA0000003
 """IO_REPARSE_TAG_MOUNT_POINT. On Windows, `lstat` reports a junction as a directory with this tag."""
+_PEER_KEY = re.compile(rb"[0-9a-fA-F]{32}")
+"""Half of the hex digits of a key."""
+_KEY_READ_BYTES = 4_096
 
 
 class FileStamp(NamedTuple):
@@ -157,7 +161,19 @@ def is_data_directory(path: str) -> bool:
     def has(name: str) -> bool:
         return os.path.isfile(os.path.join(path, name))
 
-    return has("key") and has("version") and (has("lock") or has("messages.sqlite"))
+    if not (has("key") and has("version")):
+        return False
+    # Ordinary folders use the names key, version and lock too, so without a log the content of the key decides.
+    return has("messages.sqlite") or (has("lock") and _may_be_peer_key(os.path.join(path, "key")))
+
+
+def _may_be_peer_key(path: str) -> bool:
+    """Return whether a file has the format of a peer's key. An unreadable or slightly damaged key counts too."""
+    try:
+        with opened_file(path) as (opened, _):
+            return _PEER_KEY.search(b"".join(disk.read_at(opened, _KEY_READ_BYTES, 0).split())) is not None
+    except OSError:
+        return True
 
 
 def enclosing_data_directory(path: str) -> str | None:

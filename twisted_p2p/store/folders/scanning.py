@@ -27,6 +27,7 @@ from twisted_p2p.store.folders.filehashing import (
     is_real_directory,
     join,
 )
+from twisted_p2p.store.folders.targetstate import read_version
 from twisted_p2p.store.sharedfiles import CTIME_GRANULARITY_NS
 
 HASH_ATTEMPTS = 3
@@ -70,6 +71,7 @@ class FolderScan:
     Attributes:
         cache: The `files` of the previous scan.
         previous_mounts: The `mounts` of the previous scan.
+        published_as: The folder's name and its publisher's id.
         files: The hashed files by path.
         mounts: The directories that are mount points. The root is "".
         skipped: The reason for each path that was left out, except for excluded ones.
@@ -79,6 +81,7 @@ class FolderScan:
     exclude: ExcludePatterns
     cache: Mapping[str, HashedFile] = attrs.field(factory=dict)
     previous_mounts: Sequence[str] = ()
+    published_as: tuple[str, str] | None = attrs.field(default=None, kw_only=True)
     files: dict[str, HashedFile] = attrs.field(factory=dict)
     mounts: list[str] = attrs.field(factory=list)
     skipped: dict[str, str] = attrs.field(factory=dict)
@@ -169,6 +172,8 @@ class FolderScan:
             self.skipped[sendable] = problem
         elif is_directory and is_data_directory(full):
             self.skipped[path] = "it is the data directory of a peer"
+        elif is_directory and self._is_own_copy(full):
+            self.skipped[path] = "it is a fetched copy of this folder"
         elif is_directory:
             self._entries.append(FolderEntry(path))
             self._add_directory(path, found.st_dev, parent_device)
@@ -184,6 +189,11 @@ class FolderScan:
             modified = max(-(2**63), min(hashed.stamp.modified, 2**63 - 1))
             is_executable = bool(found.st_mode & stat.S_IXUSR)
             self._entries.append(FolderEntry(path, hashed.file, hashed.stamp.size, modified, is_executable))
+
+    def _is_own_copy(self, directory: str) -> bool:
+        """Return whether `directory` is a copy of this folder. If published, it would nest again with each fetch."""
+        version = read_version(directory)
+        return version is not None and (version.name, version.publisher) == self.published_as
 
     def _hash(self, path: str, full: str, found: os.stat_result) -> Steps[HashedFile | None]:
         cached = self.cache.get(path)

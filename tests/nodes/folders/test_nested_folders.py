@@ -1,0 +1,35 @@
+"""Tests for fetch targets that lie inside a published folder, or contain one."""
+
+from __future__ import annotations
+
+from tests.nodes.folders.test_sharing import FolderCase
+from tests.nodes.folders.trees import read_files, read_tree, write_tree
+from twisted_p2p import FileError
+
+
+class NestedFolderTests(FolderCase):
+    """A fetch never feeds back into the source of the same folder."""
+
+    def test_copy_inside_its_own_watched_source_is_not_published(self) -> None:
+        first = self.share(watch=True)
+        for node, name in ((self.ann, "own"), (self.bob, "other")):
+            for _ in range(3):
+                result = self.network.result(node.fetch("project/", self.source / "sub" / name))
+                self.network.advance(5)
+                self.assertEqual(result.version, first["version"])
+        self.assertEqual(sorted(self.share()["skipped"]), ["sub/other", "sub/own"])
+
+    def test_copy_of_another_folder_inside_a_source_is_published(self) -> None:
+        write_tree(self.target, {"b.txt": b"from Bob"})
+        self.network.result(
+            self.ann.fetch(self.network.result(self.bob.share(self.target, "project")), self.source / "b")
+        )
+        self.assertEqual(self.share()["files"], len(read_files(self.source)))
+
+    def test_fetch_to_a_parent_of_its_own_source_is_refused(self) -> None:
+        write_tree(self.source, {"project/a.txt": b"would replace the source's a.txt"})
+        folder, before = self.share(watch=True), read_tree(self.root)
+        for wanted in ("project/", folder["folder"]):
+            fetching = self.ann.fetch(wanted, self.root)
+            self.assertRaisesRegex(FileError, "is the source", self.network.result, fetching)
+        self.assertEqual(read_tree(self.root), before)
