@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.run.test_options import parsed
 from tests.systems import posix_only
-from twisted_p2p.core.config import LAN, WAN
+from twisted_p2p.core.config import LAN, WAN, Config
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.run.apploader import EntryPoint
 from twisted_p2p.run.options import Options
@@ -86,7 +86,7 @@ class ConfigFileTests(SynchronousTestCase):
             "[protocol]\nport = 1": "Set port above the first table.",
             "[protocol]\nretention_bytes = 1": "Set retention above the first table.",
             '[protocol]\nlinger = "1"': "[protocol] linger must be a number",
-            "[protocol]\nlinger = -1": "[protocol] linger must be 0 or greater",
+            "[protocol]\nlinger = -1": "[protocol] linger must be 0.001 or greater",
             'lan = "yes"': "lan must be true or false",
             "port = true": "port must be a string or a whole number.",
             "port = [1]": "port must be a string or a whole number.",
@@ -100,6 +100,16 @@ class ConfigFileTests(SynchronousTestCase):
             message = self.error(text)
             self.assertIn(expected, message)
             self.assertTrue(message.startswith(f"{self.file}: "), message)
+
+    def test_protocol_value_that_would_hang_or_spin_the_peer_is_refused_by_name(self) -> None:
+        lines = [f"{key} = {value}" for key in attrs.fields_dict(Config) for value in ("-1", "inf", "-inf", "nan")]
+        lines += ["ping_interval = 0", "sync_interval = 1e-9", "served_rate = 0.0", "burst = 0", "guests_max = 0"]
+        for line in lines:
+            self.assertRegex(self.error(f"[protocol]\n{line}"), rf"\[protocol\] (cannot contain )?{line.split()[0]}\b")
+
+    def test_zero_is_accepted_where_it_disables_a_limit_or_a_delay(self) -> None:
+        for key in ("active_drawn", "pieces_rate", "early_max", "facts_interval", "leave_linger"):
+            self.assertEqual(getattr(self.read(f"[protocol]\n{key} = 0").protocol, key), 0)
 
     def test_error_in_an_overriding_option_names_the_option(self) -> None:
         self.assertTrue(self.error("port = 1", "--port", "x").startswith("--port: "))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import math
 import os
 import re
 import sys
@@ -28,6 +29,22 @@ MAX_FILE_BYTES = 1 << 20
 PROTOCOL_TABLE = "protocol"
 SETTING_OPTIONS = {"max_known": "max-known", "retention_bytes": "retention", "relay_rate": "relay-rate"}
 """The protocol settings that have an option of their own, with its name."""
+_MINIMUMS: dict[str, float] = {
+    # Timers that restart themselves would spin, and timeouts would expire before any response.
+    **dict.fromkeys(("refill_interval", "back_interval", "alone_interval", "shuffle_interval", "sync_interval"), 0.001),
+    **dict.fromkeys(("ping_interval", "probe_interval", "departed_probe_interval", "retry_first", "retry_max"), 0.001),
+    **dict.fromkeys(("handshake_timeout", "dial_timeout", "ping_timeout", "suspicion_timeout", "graft_timeout"), 0.001),
+    **dict.fromkeys(("linger", "stall"), 0.001),
+    # These are divisors.
+    **dict.fromkeys(("lines_rate", "bytes_rate", "control_rate", "control_bytes_rate", "requests_rate"), 0.001),
+    **dict.fromkeys(("served_rate", "penalty_half_life", "promises_decay"), 0.001),
+    # Without these capacities, a peer cannot join or receive.
+    **dict.fromkeys(("active_max", "max_links", "requests_burst", "line_max", "hello_max", "message_max"), 1),
+    **dict.fromkeys(("burst", "max_streams", "max_epochs", "max_wants", "max_peers", "page", "control_max"), 1),
+    # A full relay evicts one of its clients, so it must have one.
+    "guests_max": 1,
+}
+"""The lowest value of each protocol setting that must not be 0."""
 _COMMAND_LINE_ONLY = ("config", "help", "version", "begin")
 _LIST_OPTIONS = ("join", "web-origin")
 _SETTINGS = tuple(attrs.fields_dict(Config))
@@ -149,6 +166,10 @@ def _read_protocol(table: object, known: KnownOptions) -> dict[str, Any]:
             raise ValueError(f"Unknown key {_quote(key)} in [{PROTOCOL_TABLE}]. {advice}")
         if not isinstance(value, int | float):  # the error from `Config` would quote the value, which may be secret
             raise ValueError(f"[{PROTOCOL_TABLE}] {key} must be a number, without quotes.")
+        if value == math.inf:
+            raise ValueError(f"[{PROTOCOL_TABLE}] {key} must be finite, not inf. Use a large number instead.")
+        if not value >= (minimum := _MINIMUMS.get(key, 0)):
+            raise ValueError(f"[{PROTOCOL_TABLE}] {key} must be {minimum} or greater, not {value}.")
     try:
         attrs.evolve(LAN, **table)
     except (TypeError, ValueError) as error:
