@@ -11,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes import test_relayed
 from twisted_p2p import LAN, AskError, Direct, MessageTooBig, NoAnswer, NotJSON, NotRunning, P2PError
+from twisted_p2p.nodes.directmessaging import FAILURE_LOG_LIMIT
 from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.client import ReplyStream
 from twisted_p2p.nodes.replies.server import IDLE_TIMEOUT, MAX_STREAMS, MAX_STREAMS_PER_PEER
@@ -18,6 +19,13 @@ from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
 from twisted_p2p.testing import MemoryNetwork
 
 LONGEST = "x" * (LAN.message_max - GROUP_OVERHEAD - 2)
+
+
+def fails_to_close(request: Direct) -> Iterator[int]:
+    try:
+        yield from count()
+    finally:
+        raise KeyError("cleanup")
 
 
 class StreamedReplyTests(SynchronousTestCase):
@@ -118,6 +126,31 @@ class StreamedReplyTests(SynchronousTestCase):
         self.assertIn("incomplete", str(self.assertRaises(AskError, self.read, stream)))
         self.network.advance(1)
         self.assertEqual(self.closed, 2)
+
+    def test_exception_in_the_finally_block_of_a_closed_stream_is_logged(self) -> None:
+        async def async_generator(request: Direct) -> AsyncIterator[int]:
+            try:
+                yield 0
+                await Deferred()
+            finally:
+                await deferLater(self.alice.shell.clock, 1)
+                raise KeyError("cleanup")
+
+        for handler in (fails_to_close, async_generator):
+            self.alice.on_direct(handler)
+            with self.open() as stream:
+                self.next(stream)
+            self.network.advance(3)
+            self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
+
+    def test_failures_of_closed_streams_are_logged_with_a_rate_limit(self) -> None:
+        self.alice.on_direct(fails_to_close)
+        burst, _ = FAILURE_LOG_LIMIT
+        for _ in range(burst + 3):
+            with self.open() as stream:
+                self.next(stream)
+        self.network.advance(1)
+        self.assertEqual(len(self.flushLoggedErrors(KeyError)), burst)
 
     def test_close_ends_a_pending_wait(self) -> None:
         self.alice.on_direct(lambda _: Deferred())

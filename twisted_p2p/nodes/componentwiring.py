@@ -70,7 +70,12 @@ class NodeComponents:
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
         self.stream_client = StreamClient(self.directs, self.encoder, shell.clock, self.check_running, call_soon)
         self.stream_server = StreamServer(
-            shell.clock, self.directs.call_handler, self.encoder.encode, shell.core.config.message_max, call_soon
+            shell.clock,
+            self.directs.call_handler,
+            self.encoder.encode,
+            shell.core.config.message_max,
+            call_soon,
+            self.directs.log_failure,
         )
         self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
         self.async_handlers = AsyncHandlers(self.callbacks.call)

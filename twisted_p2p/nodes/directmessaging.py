@@ -274,17 +274,17 @@ class DirectMessaging:
                 self._send_response(peer, number, self._encode(result))
                 return
             except MessageTooBig as error:
-                self._log_failure("An application request handler failed", Failure())
+                self.log_failure("An application request handler failed", Failure())
                 result = Failure(AskError(_RESPONSE_TOO_BIG.format(error=error)))
             except P2PError:
                 result = Failure()
         if result.check(AskError):
             self._send_response(peer, number, error=str(result.value))
         else:
-            self._log_failure("An application request handler failed", result)
+            self.log_failure("An application request handler failed", result)
             self._send_response(peer, number, error=HANDLER_FAILED)
 
-    def _log_failure(self, what: str, failure: Failure) -> None:
+    def log_failure(self, what: str, failure: Failure) -> None:
         """Log a handler failure. This is rate-limited, because remote peers control how often it happens."""
         if self._failures.try_take("", self._clock.seconds()):
             self.log.failure(what, failure)
@@ -310,7 +310,7 @@ class DirectMessaging:
         if failure.check(AskError):
             refused.append(str(failure.value))
         else:
-            self._log_failure("An application callback failed", failure)
+            self.log_failure("An application callback failed", failure)
 
     def _on_delivered(self, _: object, peer: str, queue: _SenderQueue) -> None:
         queue.is_busy = False

@@ -39,6 +39,8 @@ class ReplyBuffer:
         self.finished = threading.Event()
         self._is_awaited = False
         self._failure: Failure | None = None
+        self._is_failure_taken = False
+        self._on_unread_failure: Callable[[Failure], object] | None = None
 
     @property
     def is_full(self) -> bool:
@@ -68,8 +70,27 @@ class ReplyBuffer:
                 self._failure = failure
                 self.finished.set()
             is_awaited, self._is_awaited = self._is_awaited, False
+        self._report_unread_failure()
         if is_awaited:
             self._notify()
+
+    def abandon(self, on_failure: Callable[[Failure], object]) -> None:
+        """Record that no more pages will be taken.
+
+        Args:
+            on_failure: receives the iterator's failure unless `take` has returned it: at once, or later in the
+                producer's thread.
+        """
+        self._on_unread_failure = on_failure
+        self._report_unread_failure()
+
+    def _report_unread_failure(self) -> None:
+        with self._lock:
+            report, failure = self._on_unread_failure, self._failure
+            if report is None or failure is None or self._is_failure_taken:
+                return
+            self._is_failure_taken = True
+        report(failure)
 
     def take(self) -> ReplyPage | Failure | None:
         """Return the next page; or the iterator's failure, after all its items; or None if there is nothing yet."""
@@ -83,4 +104,5 @@ class ReplyBuffer:
             if items or is_done:
                 return ReplyPage(items, is_done)
             self._is_awaited = not self.finished.is_set()
+            self._is_failure_taken = self._failure is not None
             return self._failure

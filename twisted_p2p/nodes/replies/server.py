@@ -7,11 +7,12 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
 
 import msgspec
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.python.failure import Failure
 
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
-from twisted_p2p.errors import AskError
+from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, EncodedValue
 from twisted_p2p.nodes.replies.buffer import MAX_PAGE_ITEMS, ReplyBuffer
 from twisted_p2p.nodes.replies.producers import ItemProducer, ReactorProducer
@@ -132,6 +133,7 @@ class StreamServer:
         handle: calls the application's handler.
         encode: converts an item to JSON, in any thread. Raises NotJSON, MessageTooBig.
         call_soon: schedules a function in the reactor thread, from any thread.
+        log_failure: logs a text and a handler's failure, in any thread.
     """
 
     def __init__(
@@ -141,9 +143,10 @@ class StreamServer:
         encode: Callable[[Any], bytes],
         message_max: int,
         call_soon: Callable[[Callable[[], object]], object],
+        log_failure: Callable[[str, Failure], object],
     ) -> None:
         self._clock, self._handle, self._call_soon = clock, handle, call_soon
-        self._encode, self._message_max = encode, message_max
+        self._encode, self._message_max, self._log_failure = encode, message_max, log_failure
         self._streams: dict[tuple[str, str], _ServedStream] = {}
         """The streams by caller and stream id."""
         self._closing: list[tuple[str, threading.Event]] = []
@@ -194,6 +197,12 @@ class StreamServer:
     def _on_closed(self, key: tuple[str, str], buffer: ReplyBuffer) -> None:
         del self._streams[key]
         self._closing.append((key[0], buffer.finished))
+        buffer.abandon(self._on_unread_failure)
+
+    def _on_unread_failure(self, failure: Failure) -> None:
+        """Log a failure that no caller will receive, unless it is meant for the caller or results from the closing."""
+        if not failure.check(AskError, CancelledError, NotRunning):
+            self._log_failure("An application request handler failed, and its streamed reply is closed", failure)
 
     def _has_room_for(self, peer: str) -> bool:
         self._closing = [(caller, finished) for caller, finished in self._closing if not finished.is_set()]
