@@ -196,6 +196,17 @@ class BanTests(PairCase):
         self.assertEqual(self.network.result(self.alice.ask(self.bob.peer, "?")), "yes")
         self.assertRaises(AskError, self.network.result, self.bob.ask(self.alice.peer, "?"))
 
+    def test_dictionary_write_of_a_banned_peer_arrives_through_another_peer(self) -> None:
+        carol = self.network.node()
+        self.network.settle()
+        ours, theirs, _ = (node.dictionary("scores") for node in (self.alice, self.bob, carol))
+        self.alice.ban(self.bob.peer, seconds=3600)
+        self.network.advance(1)
+        theirs["bob"] = 1
+        self.send("broadcast")
+        self.network.advance(120)
+        self.assertEqual((ours.get("bob"), self.received), (1, []))
+
     def test_duration_beyond_the_range_of_floats_raises_value_error(self) -> None:
         self.assertRaises(ValueError, self.alice.ban, self.bob.peer, 10**400)
 

@@ -27,6 +27,14 @@ class ArchiveValidationTests(ArchiveCase):
         self.wait_for(lambda: len(reading.order) == 20, 30)
         self.assertEqual((reading.order, reading.lost, node.bans), ([*range(20)], [7], []))
 
+    def test_reader_gets_the_archived_messages_of_a_banned_sender(self) -> None:
+        self.mock()
+        node = self.network.node()
+        node.ban(self.sender.peer, seconds=3600)
+        reading = self.read(node)
+        self.wait_for(lambda: len(reading.order) == 20, 30)
+        self.assertEqual((reading.order, reading.lost, len(node.bans)), ([*range(20)], [], 1))
+
     def test_validating_archive_copies_and_backfills_only_valid_messages(self) -> None:
         self.mock()
         node = self.archive_node()
