@@ -18,20 +18,20 @@ ROOT = Path(__file__).resolve().parents[2]
 
 C_FORK_SCRIPT = """
 import ctypes, os
-from twisted_p2p import children
+from twisted_p2p.net import afterfork
 
 class Thing: pass
 
 thing, seen = Thing(), []
-children.in_children(thing, lambda _: seen.append(os.getpid()))
-children.notice()
+afterfork.register_fork_hook(thing, lambda _: seen.append(os.getpid()))
+afterfork.check_for_fork()
 assert not seen
 # Fork like a server written in C, without notifying Python.
 child = ctypes.PyDLL(None).fork()
 if child == 0:
     told = list(seen)
-    children.notice()
-    children.notice()
+    afterfork.check_for_fork()
+    afterfork.check_for_fork()
     os._exit(told != [] or seen != [os.getpid()])
 raise SystemExit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 """

@@ -46,7 +46,7 @@ class ForeignServer(Protocol):
 
 FROZEN = """
 import datetime, twisted_p2p.net.service
-from twisted_p2p.net.tls import Credentials
+from twisted_p2p.net.tls import TLSCredentials
 from twisted_p2p.store.identity import Ed25519Signer
 
 Real = datetime.datetime
@@ -56,7 +56,7 @@ class Meta(type):
         return isinstance(found, Real)
 
 datetime.datetime = Meta("Frozen", (Real,), {})
-Credentials(Ed25519Signer())
+TLSCredentials(Ed25519Signer())
 """
 
 

@@ -16,28 +16,28 @@ TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 PROGRAM = """
 import atexit, sys, tempfile, os, signal
-from twisted_p2p.networks.exithooks import at_end
+from twisted_p2p.networks.exithooks import call_at_exit
 
 def say(*words): print(*words, flush=True)
 
 atexit.register(say, "handler before the start")
 folder = tempfile.TemporaryDirectory()
-at_end(lambda: say("first", os.path.exists(folder.name)))
-at_end(lambda: say("never"))()
-at_end(lambda: say("second"))
+call_at_exit(lambda: say("first", os.path.exists(folder.name)))
+call_at_exit(lambda: say("never"))()
+call_at_exit(lambda: say("second"))
 atexit.register(say, "handler after the start")
 """
 INTERRUPTED = """
 signal.signal(signal.SIGINT, signal.default_int_handler)  # shells have what runs in the background ignore it
-at_end(lambda: (say("third"), signal.raise_signal(signal.SIGINT), say("never")))
+call_at_exit(lambda: (say("third"), signal.raise_signal(signal.SIGINT), say("never")))
 """
 CHILD = """
 import multiprocessing, threading, time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
-from twisted_p2p.networks.exithooks import at_end
+from twisted_p2p.networks.exithooks import call_at_exit
 
 def job(number):
-    at_end(lambda: print("stopped", flush=True))
+    call_at_exit(lambda: print("stopped", flush=True))
     ThreadPoolExecutor().submit(print, "a thread of a pool", flush=True)
     gate = threading.Event()
     threading.Thread(target=lambda: (gate.wait(), print("a thread", flush=True))).start()

@@ -13,7 +13,7 @@ from tests.released import HERE, unpack
 from tests.store.sqlitepages import live_cells
 from tests.store.test_dbsalvage import PAGE, read_all
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store import entryrows
+from twisted_p2p.store import dictionaryformat
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
@@ -62,7 +62,7 @@ class MigrationTests(SynchronousTestCase):
         def refuse(*_: object) -> None:
             raise OSError("No space left on device")
 
-        full = self.patch(entryrows, "seal", refuse)
+        full = self.patch(dictionaryformat, "seal", refuse)
         with contextlib.closing(DictionaryDatabase(self.path)) as kept:
             self.assertRaises(DataDirError, kept.names)
         full.restore()

@@ -8,11 +8,11 @@ from itertools import count
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted_p2p.nodes.archive.mending import START_DELAY
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of
 from twisted_p2p import NoAnswer
 from twisted_p2p.nodes.archive.archiveselection import TIMEOUT, ArchiveSelection
+from twisted_p2p.nodes.archive.backfill import START_DELAY
 from twisted_p2p.nodes.archive.bundleranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient, position_of
 from twisted_p2p.nodes.archive.historypageserver import BLOCK
