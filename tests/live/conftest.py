@@ -52,7 +52,7 @@ def pytest_configure() -> None:
 
 @pytest.fixture
 def size(request: pytest.FixtureRequest) -> Size:
-    """Return the network size: `FULL` with --full, otherwise `SMALL_FILE_SIZE`."""
+    """Return the network size: `FULL` with --full, otherwise `SMALL`."""
     return FULL if request.config.getoption("full") else SMALL
 
 

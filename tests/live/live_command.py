@@ -169,15 +169,6 @@ def test_error_suggests_starting_a_peer_only_if_the_port_is_free(
         find_peer(None, port)
 
 
-def test_command_imports_neither_twisted_nor_the_core(tmp_path: Path) -> None:
-    """These imports would slow down its start."""
-    code = "import sys, twisted_p2p.cli.entrypoint; print(*sys.modules)"
-    loaded = subprocess.run(
-        [sys.executable, "-c", code], env=python_environment(tmp_path), capture_output=True, text=True, check=True
-    ).stdout.split()
-    assert not {"twisted", "attrs", "msgspec", "twisted_p2p.core", "argcomplete"} & {*loaded}
-
-
 def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
     """The peer that leaves exits 0, and the registry entry of a killed peer is removed."""
     (first, greeted), *session, (last, no_peer_output) = blocks("Example session")

@@ -1,0 +1,19 @@
+"""The `p2p` command imports little at start-up, because scripts and shell completion run it often."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+ROOT = Path(__file__).resolve().parents[2]
+SLOW_PACKAGES = {"twisted", "attrs", "msgspec", "twisted_p2p.core", "argcomplete"}
+
+
+class StartupImportTests(SynchronousTestCase):
+    """The modules that a new interpreter has loaded after it imports the entry point."""
+
+    def test_command_imports_neither_twisted_nor_the_core(self) -> None:
+        script = "import sys, twisted_p2p.cli.entrypoint; print(*sys.modules)"
+        loaded = subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True).split()
+        self.assertEqual(SLOW_PACKAGES.intersection(loaded), set())
