@@ -30,6 +30,7 @@ from twisted_p2p.core.actions import (
     RequestReceived,
     WriteLines,
 )
+from twisted_p2p.core.broadcast.forgottenstreams import MAX_TOMBSTONES
 from twisted_p2p.core.broadcast.scattergather import POLL_NUMBER_OFFSET
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.direct.requestserver import MAX_OPEN_PER_PEER
@@ -345,6 +346,7 @@ _ORDER = {
 BOUNDS = {
     "TurnContext.counts": 120,
     "BucketDigest._keys": 256,
+    "Tombstones.positions": MAX_TOMBSTONES,
     "TimerHeap._heap": 5_000,
 }
 """The tables that have their own limits."""

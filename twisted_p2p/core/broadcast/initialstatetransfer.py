@@ -252,6 +252,10 @@ class Baseline:
             else:
                 self.push.begin_at(stream, first)
             self._started_streams[stream] = first, position
+            if len(self._started_streams) > 2 * self.turn.config.max_streams:
+                # New streams displace old ones, so endless pages would otherwise grow this table without bound.
+                known = self.positions.knows
+                self._started_streams = {each: start for each, start in self._started_streams.items() if known(each)}
 
     def _finish_transfer(self, link: Link) -> None:
         """Finish the transfer from one neighbour. If history is wanted, continue with further neighbours."""
