@@ -38,6 +38,7 @@ if TYPE_CHECKING:
         JoinError,
         KeyLocked,
         LogError,
+        MembershipError,
         MessageTooBig,
         NoAnswer,
         NotCaughtUp,
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
         P2PError,
         PeerAway,
         PeerLost,
+        UnknownMember,
         UnknownMessage,
         WrongThread,
     )
@@ -58,6 +60,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.directmessaging import Direct
     from twisted_p2p.nodes.files.resulttypes import FileAbsent, Progress
     from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
+    from twisted_p2p.nodes.membertypes import Expulsion, Member
     from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
@@ -85,6 +88,7 @@ __all__ = [
     "Dictionary",
     "DictionaryFull",
     "Direct",
+    "Expulsion",
     "FileAbsent",
     "FileError",
     "FolderIncomplete",
@@ -99,6 +103,8 @@ __all__ = [
     "KeyLocked",
     "Kind",
     "LogError",
+    "Member",
+    "MembershipError",
     "Message",
     "MessageReader",
     "MessageTooBig",
@@ -117,6 +123,7 @@ __all__ = [
     "Reason",
     "Receipt",
     "ReplyStream",
+    "UnknownMember",
     "UnknownMessage",
     "WrongThread",
     "verify",
@@ -149,6 +156,8 @@ _DEFINING_MODULES = {
     "Progress": "nodes.files.resulttypes",
     "FolderIncomplete": "nodes.folders.partialfetcherror",
     "FolderResult": "store.folders.changereport",
+    "Expulsion": "nodes.membertypes",
+    "Member": "nodes.membertypes",
     "Message": "nodes.messagecodec",
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",

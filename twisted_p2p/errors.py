@@ -58,6 +58,14 @@ class AccessError(P2PError, ValueError):
     __doc__ = "Cannot read an access control file (network key, allow list or deny list). Check the file."
 
 
+class MembershipError(P2PError):
+    __doc__ = "Cannot change the member list. Only the founder of the network can invite by name and expel."
+
+
+class UnknownMember(MembershipError, ValueError):
+    __doc__ = "The name matches no member or invitation, or more than one member."
+
+
 class MessageTooBig(P2PError, ValueError):
     __doc__ = "The message is too big to broadcast."
 

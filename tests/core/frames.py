@@ -46,6 +46,9 @@ records = st.builds(
     more=printable,
 )
 claims = st.builds(wire.Claim, peer=peers, incarnation=numbers, accuser=peers, time=numbers, sig=signatures)
+list_heads = st.builds(wire.ListHead, peers, seqs, numbers, st.integers(0, wire.LIST_ENTRIES_MAX), peers, signatures)
+list_entries = st.builds(wire.ListEntry, peers, words, seqs, seqs, sentences, st.just("") | peers)
+redemptions = st.builds(wire.Redemption, peers, peers, signatures)
 
 json_values = st.recursive(
     st.none()
@@ -158,6 +161,16 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
         "more": st.booleans(),
         "answers": st.lists(st.tuples(peers, values, signatures), max_size=3),
     },
+    wire.MemberLists: {"heads": st.lists(list_heads, max_size=wire.LISTS_MAX), "redemptions": hashes},
+    wire.GiveMembers: {"sig": signatures, "since": numbers, "after": st.just("") | peers},
+    wire.MemberPage: {
+        "head": list_heads,
+        "since": numbers,
+        "entries": st.lists(list_entries, max_size=3),
+        "more": st.booleans(),
+        "pushed": st.booleans(),
+    },
+    wire.Redemptions: {"redemptions": st.lists(redemptions, max_size=3)},
     Pieces: {"give": st.booleans()},
 }
 """The field strategies for each frame type except bundles."""

@@ -41,6 +41,7 @@ GROUPS = {
         "Fork",
         "Banned",
     ],
+    "Member list": ["Member", "Expulsion"],
     "Signatures": ["verify"],
     "Settings": ["Config", "LAN", "WAN", "TEST", "History"],
     "Errors": [],

@@ -81,6 +81,11 @@ class RefusalReason(str, enum.Enum):
     DENIED = "it is on the deny list"
     NOT_ALLOWED = "it is not on the allow list"
     REFUSES_US = "it does not admit this peer; check the network key of both peers, and its allow and deny lists"
+    NOT_A_MEMBER = "it is not on the member list, and has no valid invitation"
+    EXPELLED = "it was expelled, or its invitation was revoked"
+    UNPROVEN_MEMBER = "it has not proven that it is on the member list, which this peer has not received yet"
+    EXPELS_US = "this peer was expelled, or its invitation is no longer valid; ask the founder for a new invitation"
+    UNLISTED_THERE = "this peer is not on its member list; ask the founder for an invitation by name"
     FOREIGN_LAN = (
         "it is unknown, and this is not the LAN on which this peer first met its network. To merge with that peer's "
         "network, use --join HOST:PORT; if this is your own LAN, for example with a new router, start once with "
@@ -267,6 +272,7 @@ class Kind(str, enum.Enum):
     RETRY = "retry"
     HIDDEN = "hidden"
     REACHABLE = "reachable"
+    EXPELLED = "expelled"
 
 
 @attrs.frozen
@@ -284,9 +290,12 @@ class Changed:
         READY       this peer has joined
         RETRY       this peer could not join: `ip_addr`, `port`, `reason`; it retries in `after` seconds. If the
                     reason is "unreachable", `met` gives the dial error: "refused", "silence", "no-way",
-                    "no-network", or "" if it is unknown
+                    "no-network", or "" if it is unknown. If the reason is "not-admitted", `met` may say why a
+                    member list refuses this peer, such as "not-a-member", "expelled" or "invitation-used"
         HIDDEN      this peer is not publicly reachable; `ip_addr` is its public address as peers observe it, if any
         REACHABLE   this peer is reachable again, at `ip_addr` and `port`
+        EXPELLED    this peer is no longer on the member list, according to `peer`; `reason` is "expelled",
+                    "invitation-revoked" or "invitation-used"
     """
 
     kind: Kind
@@ -446,6 +455,13 @@ class AdmissionRefused:
 
 
 @attrs.frozen
+class RosterChanged:
+    """The pending redemptions have changed, and possibly the member lists. The shell stores them."""
+
+    has_new_lists: bool
+
+
+@attrs.frozen
 class Finished:
     """The peer has left the network, and the shell may close everything."""
 
@@ -466,6 +482,7 @@ Notification = (
     | DirectEvent
     | Banned
     | AdmissionRefused
+    | RosterChanged
     | Finished
     | ReplaceCore
 )

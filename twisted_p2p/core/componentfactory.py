@@ -46,12 +46,15 @@ from twisted_p2p.core.links.inboundlimits import InboundLimiter
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.links.samenetworkcheck import Screening
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.events import OverlayEvents
 from twisted_p2p.core.overlay.failuredetector import FailureDetector
 from twisted_p2p.core.overlay.holepunch import HolePuncher
 from twisted_p2p.core.overlay.holepunchedlinks import DirectLinks
 from twisted_p2p.core.overlay.join import JoinProcedure
+from twisted_p2p.core.overlay.memberlistenforcement import MemberListEnforcer
+from twisted_p2p.core.overlay.memberlistgossip import MemberListGossip
 from twisted_p2p.core.overlay.membershipflood import MembershipFlood
 from twisted_p2p.core.overlay.networkmerge import NetworkMerge
 from twisted_p2p.core.overlay.reachabilitycheck import ReachabilityMonitor
@@ -86,9 +89,10 @@ class CoreComponents:
         screening: Screening,
         relay_limit: RelayRateLimit | None,
         validation: ValidationRule,
+        roster: Roster,
     ) -> None:
         self.config, self.network, self.peer, self.log = config, network, signer.peer, log
-        self.screening, self.validation = screening, validation
+        self.screening, self.validation, self.roster = screening, validation, roster
         turn = self.turn = TurnContext(config, rng)
 
         # --- directory and links
@@ -97,7 +101,7 @@ class CoreComponents:
         self.penalties = PenaltyTracker(turn, membership)
         inbound = InboundLimiter(turn, membership)
         links = self.links = LinkManager(
-            turn, network, membership, signer, verifier, inbound, self.penalties, events, access, screening
+            turn, network, membership, signer, verifier, inbound, self.penalties, events, access, roster, screening
         )
 
         # --- overlay
@@ -112,6 +116,8 @@ class CoreComponents:
         self.shuffles = Shuffler(turn, membership, links, overlay)
         self.flood = MembershipFlood(membership, links, overlay, config.page)
         self.network_merge = NetworkMerge(turn, links, overlay, events)
+        self.member_gossip = MemberListGossip(turn, roster, links, overlay, events)
+        self.member_enforcer = MemberListEnforcer(turn, roster, membership, links, self.member_gossip)
 
         # --- broadcast
         positions = self.positions = StreamPositions()

@@ -17,7 +17,7 @@ from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.linkmanager import LOCAL_FAILURE_REASONS, PEER_ALIVE_REASONS
 from twisted_p2p.core.links.linkstate import PIECE_PURPOSES, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.overlay.events import OverlayEvents
-from twisted_p2p.core.wire import Answer, Ask, Cancel
+from twisted_p2p.core.wire import Answer, Ask, Cancel, Redemption
 
 
 class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents, MessagingEvents):
@@ -59,6 +59,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.links.hang_up(link, Reason.DONE)
             return
         core.restart_state.confirm_clock()
+        core.member_enforcer.on_link_opened(link)
         record = core.membership.entries[link.peer].record if link.peer in core.membership.entries else None
         if record is not None and link.attempt.address == (record.ip_addr, record.port):
             core.membership.live_peers.mark_reached(link.peer)
@@ -79,8 +80,13 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.punching.on_relay_link_opened(link)
         core.requester.on_link_opened(link)
 
+    def on_redemptions_added(self, redemptions: Sequence[Redemption], source: Link) -> None:
+        self._core.member_enforcer.on_redemptions_added(redemptions, source)
+
     def on_lost(self, link: Link, reason: Reason) -> None:
         core = self._core
+        core.member_gossip.on_link_lost(link)
+        core.member_enforcer.on_link_lost(link)
         self.on_messaging_ended(link, reason)
         core.relayed_messages.on_link_lost(link, reason)
         if link.attempt.is_arranged and not (link.is_open and link.peer == link.attempt.peer):
@@ -100,7 +106,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         core.join_steps.on_link_lost(link, reason)
         core.overlay.on_link_lost(link, reason)
         if not link.is_open:
-            core.network_merge.on_dial_failed(link.attempt, reason.value)
+            core.network_merge.on_dial_failed(link.attempt, reason.value, link.failure_detail)
         core.antientropy.on_link_lost(link)
         core.leaving.on_link_lost()
         core.receipts.waves.on_link_lost(link)
@@ -142,6 +148,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_neighbour_up(self, link: Link) -> None:
         core = self._core
+        core.member_gossip.on_neighbour_up(link)
         core.reach.on_neighbour_up(link)
         core.direct_links.on_neighbour_up()
         core.flood.introduce(link)
@@ -174,6 +181,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_probe_succeeded(self, link: Link) -> None:
         self._core.antientropy.compare(link)
+        self._core.member_gossip.on_probe_succeeded(link)
 
     def on_no_network(self, is_intended: bool) -> None:
         self._join_state.create_network(is_intended)
@@ -183,6 +191,9 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_merged(self) -> None:
         self._join_state.on_merged()
+
+    def on_member_lists_changed(self) -> None:
+        self._core.member_enforcer.on_lists_changed()
 
     # --- BundleEvents
 

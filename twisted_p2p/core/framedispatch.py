@@ -58,6 +58,10 @@ class FrameDispatcher:
             wire.Returned: core.relayed_messages.on_returned,
             wire.Wave: core.receipts.waves.on_wave,
             wire.Echo: core.receipts.waves.on_echo,
+            wire.MemberLists: core.member_gossip.on_member_lists,
+            wire.GiveMembers: core.member_gossip.on_give_members,
+            wire.MemberPage: core.member_gossip.on_member_page,
+            wire.Redemptions: core.member_gossip.on_redemptions,
             Pieces: core.transfers.on_pieces,
             wire.Broadcast: lambda link, frame: self._links.hang_up(link, Reason.BAD_FRAME),
         }
@@ -96,7 +100,7 @@ class FrameDispatcher:
 
     def _on_bye(self, link: Link, frame: wire.Bye) -> None:
         """Close the link with the remote end's reason, if that reason is known."""
-        self._links.closed_by_peer(link, Reason.of(frame.reason))
+        self._links.closed_by_peer(link, Reason.of(frame.reason), frame.detail)
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:
         """Dispatch a #PUNCH. A relay is asked on a dedicated link, and signals on that link or a neighbour link."""

@@ -8,6 +8,7 @@ error quotes the input, because it may contain the network key.
 from __future__ import annotations
 
 import base64
+import enum
 import hashlib
 import ipaddress
 import re
@@ -22,9 +23,9 @@ from twisted_p2p.errors import BadAddress
 
 MARK = "p2p:"
 _VERSION = 1
-_KEY, _ADDRESS = 1, 2
-"""Section types that a parser must understand. Type 3 is reserved for a ticket that replaces the key."""
-_NAMED, _FOUNDER, _LAST_DAY, _MEMBERS = 129, 130, 131, 132
+_KEY, _ADDRESS, _TICKET = 1, 2, 3
+"""Section types that a parser must understand."""
+_NAMED, _FOUNDER, _LAST_DAY, _MEMBERS, _LIST_VERSION = 129, 130, 131, 132, 133
 """Optional section types. A parser may skip any type from 128 upwards."""
 _NAME = 0
 """The tag that precedes a host name. An IP address is preceded by 4 or 6."""
@@ -32,6 +33,7 @@ NETWORK = "p2p"
 """The default network name, which invitations omit."""
 _HASH_BYTES, _KEY_BYTES, FOUNDER_BYTES, MEMBER_BYTES = 4, 32, 16, 8
 _DAY = 86_400
+_LIST_VERSION_BYTES = 4
 _MAX_SEARCH_LENGTH = 16_384
 """Maximum number of characters to search."""
 _MAX_CODE_LENGTH = 4_000
@@ -49,6 +51,22 @@ _PORT = re.compile("[0-9]{0,5}")
 _DAMAGED = "This invitation is damaged. Copy all of it again, from p2p: to the end."
 
 
+class TicketKind(enum.IntEnum):
+    """What the ticket of an invitation permits."""
+
+    SINGLE_USE = 1
+    MULTI_USE = 2
+    CHECK = 3  # only to ask whether the invitation is valid; `Ticket.key` is then its public key
+
+
+@attrs.frozen
+class Ticket:
+    """The part of an invitation that gets a peer onto the member list. `key` is the seed of a key on that list."""
+
+    kind: TicketKind
+    key: bytes = attrs.field(repr=False)
+
+
 @attrs.frozen
 class Invitation:
     """The contents of an invitation.
@@ -60,6 +78,7 @@ class Invitation:
         last_day: The last day on which the invitation should be used, in days since 1970; 0 if it does not expire.
         members: The id prefixes (`member_prefix`) of the inviter and some other members. Invitations of release 1.1.0
             and earlier have none.
+        list_version: The version of the inviter's member list; 0 if the network has none.
     """
 
     addresses: Sequence[tuple[str, int]]
@@ -68,6 +87,8 @@ class Invitation:
     founder: bytes = b""
     last_day: int = 0
     members: tuple[str, ...] = ()
+    list_version: int = 0
+    ticket: Ticket | None = None
 
     def line(self) -> str:
         """Encode the invitation as a line of text."""
@@ -77,6 +98,9 @@ class Invitation:
         sections += [(_FOUNDER, self.founder)] if self.founder else []
         sections += [(_LAST_DAY, self.last_day.to_bytes(2, "big"))] if self.last_day else []
         sections += [(_MEMBERS, bytes.fromhex("".join(self.members)))] if self.members else []
+        if self.list_version:
+            sections.append((_LIST_VERSION, self.list_version.to_bytes(_LIST_VERSION_BYTES, "big")))
+        sections += [(_TICKET, bytes([self.ticket.kind]) + self.ticket.key)] if self.ticket else []
         data = bytes([_VERSION]) + b"".join(bytes([kind, len(content)]) + content for kind, content in sections)
         return MARK + base64.b32encode(data + _hash(data)).decode("ascii").rstrip("=").lower()
 
@@ -165,7 +189,7 @@ def _read(data: bytes) -> Invitation:
     for kind, content in _sections(data[1:]):
         if kind == _ADDRESS:
             addresses.append(_unpack_address(content))
-        elif kind >= 128 or kind == _KEY:
+        elif kind >= 128 or kind in (_KEY, _TICKET):
             found.setdefault(kind, content)
         else:
             raise ValueError("Unknown mandatory section.")
@@ -177,7 +201,11 @@ def _read(data: bytes) -> Invitation:
         raise ValueError("Invalid network name.")
     last_day, ids = int.from_bytes(found.get(_LAST_DAY, b"")[:2], "big"), found.get(_MEMBERS, b"")
     members = tuple(ids[end - MEMBER_BYTES : end].hex() for end in range(MEMBER_BYTES, len(ids) + 1, MEMBER_BYTES))
-    return Invitation(addresses, network, key, founder, last_day, members)
+    list_version = int.from_bytes(found.get(_LIST_VERSION, b"")[:_LIST_VERSION_BYTES], "big")
+    ticket = Ticket(TicketKind(found[_TICKET][0]), found[_TICKET][1:]) if _TICKET in found else None
+    if (list_version and not founder) or (ticket and not (list_version and len(ticket.key) == _KEY_BYTES)):
+        raise ValueError("The founder or the list version is missing, or the ticket has the wrong length.")
+    return Invitation(addresses, network, key, founder, last_day, members, list_version, ticket)
 
 
 def _sections(data: bytes) -> Iterator[tuple[int, bytes]]:

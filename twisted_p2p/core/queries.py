@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Protocol
 
+from twisted_p2p.core.actions import Changed
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.directory.peerentry import FAILED, PeerEntry
 from twisted_p2p.core.interfaces import ISigner, IVerifier, Stream
 from twisted_p2p.core.links.linkstate import Address
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Record
 
@@ -90,6 +92,16 @@ def banned_origins(core: PeerCore) -> list[str]:
 def validation_of(core: PeerCore) -> ValidationRule:
     """Return the application's rule for valid bundles, which the shell keeps when it replaces the core."""
     return core.validation
+
+
+def roster_of(core: PeerCore) -> Roster:
+    """Return the member lists, which the shell keeps when it replaces the core."""
+    return core.roster
+
+
+def expulsion_of(core: PeerCore) -> Changed | None:
+    """Return the notice that this peer is no longer on the member list, if it has received one."""
+    return core.member_enforcer.expulsion
 
 
 def signer_of(core: PeerCore) -> ISigner:

@@ -21,7 +21,9 @@ from twisted_p2p.core.actions import (
     ReceiptUpdate,
     RefusalReason,
 )
+from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.invitation import Invitation
+from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.peer import PeerCore
 
 if TYPE_CHECKING:
@@ -113,6 +115,12 @@ class IPeerShell(Interface):
 
     def has_joined(invitation: Invitation) -> bool:
         """Return whether this peer has already used the invitation's name and key, so that its expiry is irrelevant."""
+
+    def publish_member_list(signed: MemberList) -> None:
+        """Store, enforce and announce a list that this peer has signed. Raises DataDirError, MembershipError."""
+
+    def signer_from_seed(seed: bytes) -> ISigner:
+        """Return the key pair for the secret of an invitation."""
 
     def mapped(address: tuple[str, int] | None) -> None:
         """Report the external address of a port mapping on the router, or None if the mapping has ended."""

@@ -16,9 +16,11 @@ from twisted.logger import Logger
 from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.links.samenetworkcheck import Screening
+from twisted_p2p.core.memberlist.enrolment import Enrolment
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import has_shared_baseline, known_peers
 from twisted_p2p.errors import JoinError
+from twisted_p2p.net.rosterstorage import StoredRoster
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.accesscontrolfiles import AccessFiles
 from twisted_p2p.store.invitationstore import InvitationStore
@@ -44,7 +46,7 @@ class _PendingInvitation:
     """An invitation that is accepted but not yet stored.
 
     Attributes:
-        network, keys, unverified_keys: The values to restore on rollback.
+        network, keys, unverified_keys, enrolment: The values to restore on rollback.
         was_unused: The peer had no messages and no members when it accepted the invitation.
     """
 
@@ -52,6 +54,7 @@ class _PendingInvitation:
     network: str
     keys: tuple[bytes, ...] = attrs.field(repr=False)
     unverified_keys: tuple[bytes, ...] = attrs.field(repr=False)
+    enrolment: Enrolment
     was_unused: bool = True
 
 
@@ -63,6 +66,7 @@ class NetworkAdmission:
         access: The keys and the allow and deny lists.
         screening: The rules for unknown peers.
         state: The file `network.json`.
+        members: The member lists.
         is_unsettled: Whether `settle` has an invitation or a key to store.
     """
 
@@ -76,11 +80,12 @@ class NetworkAdmission:
         self.screening = Screening()
         self.state = NetworkStateFile(None)
         self.is_unsettled = False
+        self.members = StoredRoster()
         self._invited = InvitationStore(None)
         self._pending: _PendingInvitation | None = None
 
-    def open(self, folder: Path) -> None:
-        """Load the state of a data directory, and continue in the network of its stored invitation.
+    def open(self, folder: Path | None, peer: str) -> None:
+        """Load the state of a data directory, if any, and continue in the network of its stored invitation.
 
         Raises:
             AccessError, DataDirError
@@ -93,6 +98,7 @@ class NetworkAdmission:
             if stored.key and not (self._has_used([stored.key]) or len(self.state.state.keys) >= MAX_FINGERPRINTS):
                 # Release 1.1.0 kept no key history, and a crash can come between the two writes of `settle`.
                 self.state.update(keys=(*self.state.state.keys, fingerprint(stored.key)))
+        self.members.open(folder, peer, self.network, self._invited)
 
     def read(self) -> AccessRules:
         """Read the access rules again. A key file takes precedence over an invitation. Raises AccessError."""
@@ -155,8 +161,9 @@ class NetworkAdmission:
             JoinError: The invitation is for another network. Nothing has changed.
         """
         before = self._pending or _PendingInvitation(
-            invitation, self.network, self.access.keys, self.screening.unverified_keys
+            invitation, self.network, self.access.keys, self.screening.unverified_keys, self.members.roster.enrolment
         )
+        self.members.check(invitation, before.enrolment)
         has_key = invitation.key in before.keys if before.keys else not invitation.key
         is_unused = core is None or core.is_unused
         is_retired = not (has_key or is_unused) and self._is_retired(invitation.key, before.keys)
@@ -180,6 +187,8 @@ class NetworkAdmission:
         self.network, self.access = invitation.network, attrs.evolve(self.access, keys=keys)
         self.screening.unverified_keys = unverified
         self.screening.add_invitation(invitation)
+        if is_stored or (invitation.founder and before.enrolment.covers(invitation)):
+            self.members.enrol(invitation, before.enrolment)
         self._set_pending(attrs.evolve(before, invitation=invitation, was_unused=is_unused) if is_stored else None)
 
     def _check_open_network(self, invitation: Invitation, core: PeerCore) -> bool:
@@ -238,7 +247,10 @@ class NetworkAdmission:
             self.access = attrs.evolve(self.access, keys=(invitation.key,))
         self.screening.inviters = invitation.members
         # The next start can add the stored invitation's key to the history, but not the reverse.
-        self._invited.save(invitation)
+        try:
+            self.members.save()  # first, because the stored invitation lacks the secret for this peer's redemption
+        finally:
+            self._invited.save(self.members.without_secret(invitation))
         self._record_keys(is_new_network=pending.was_unused)
         return True
 
@@ -248,6 +260,7 @@ class NetworkAdmission:
         if pending is not None:
             self.network, self.access = pending.network, attrs.evolve(self.access, keys=pending.keys)
             self.screening.unverified_keys = pending.unverified_keys
+            self.members.roster.enrol(pending.enrolment)
             self._set_pending(None)
 
     def _set_pending(self, pending: _PendingInvitation | None) -> None:
@@ -269,7 +282,11 @@ class NetworkAdmission:
         pending = self._pending
         keys = self.access.keys if pending is None or pending.was_unused else pending.keys
         founder, prefixes = self._invited.founder(is_founder), tuple(map(member_prefix, members))
-        return Invitation(addresses, self.network, next(iter(keys), b""), founder, last_day, prefixes)
+        if pending is None:
+            self.members.set_founder(self.network, self._invited)
+        roster = self.members.roster
+        founder, version = roster.enforced_founder or founder, max(roster.version, roster.enrolment.min_version)
+        return Invitation(addresses, self.network, next(iter(keys), b""), founder, last_day, prefixes, version)
 
     # --- key history
 

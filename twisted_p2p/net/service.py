@@ -28,11 +28,14 @@ from twisted_p2p.core.actions import (
     Reason,
     RefusalReason,
     ReplaceCore,
+    RosterChanged,
     WriteLines,
 )
 from twisted_p2p.core.broadcast.validation import ValidationRule
+from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.samenetworkcheck import is_on_lan
+from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import ban_expiries, neighbour_ids
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
@@ -53,7 +56,7 @@ from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.net.tls import TLSCredentials
 from twisted_p2p.net.turnrunner import TurnRunner
 from twisted_p2p.settings import Settings
-from twisted_p2p.store.identity import Ed25519Verifier
+from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
 INVITATION_PEERS = 2
 """How many other peers' addresses an invitation includes, in case the inviter is offline."""
@@ -90,8 +93,7 @@ class PeerService(MultiService):
         self._admission = NetworkAdmission(settings)
         self._storage = PeerStorage(settings)
         try:
-            if self._storage.path is not None:
-                self._admission.open(self._storage.path)
+            self._admission.open(self._storage.path, self._storage.signer.peer)
             self._bans = BanList(self._storage.bans, self.config.bans_max)
         except P2PError:
             self._storage.close()
@@ -163,6 +165,7 @@ class PeerService(MultiService):
             OpenTunnel: self.connections.open_tunnel,
             Banned: self._ban,
             AdmissionRefused: self._refuse,
+            RosterChanged: self._save_roster,
             ReplaceCore: self._renew,
             Finished: self._close,
         }
@@ -239,6 +242,7 @@ class PeerService(MultiService):
             screening=self._admission.screening,
             relay_limit=self._relay_limiter,
             validation=self._validation,
+            roster=self._admission.members.roster,
         )
 
     def _start_core(self, is_first: bool = False) -> None:
@@ -275,6 +279,7 @@ class PeerService(MultiService):
         """
         admission, is_running = self._admission, self._listen_address.is_open
         before, pending = (admission.network, admission.access.keys), admission.pending
+        enrolment = admission.members.roster.enrolment
         is_joining = pending is not None and not self._joins.keys().isdisjoint(pending.addresses)
         if is_joining and pending and (pending.network, pending.key) != (invitation.network, invitation.key):
             raise JoinError("This peer is still joining by an invitation to another network. Cancel that join first.")
@@ -286,6 +291,25 @@ class PeerService(MultiService):
                 self._joins_before = self._joins_before or (self._joins, self._genesis)
                 self._joins, self._genesis = {}, False
             self._apply_admission(renews=self.core.is_unused)
+        if is_running and admission.members.roster.enrolment != enrolment:
+            self._apply_admission()
+            self._apply_roster()
+
+    def publish_member_list(self, signed: MemberList) -> None:
+        """Store, enforce and announce a list that this peer has signed. Raises DataDirError, MembershipError."""
+        self._admission.members.add_own_list(signed)
+        self._apply_roster()
+
+    def signer_from_seed(self, seed: bytes) -> ISigner:
+        """Return the key pair for the secret of an invitation."""
+        return Ed25519Signer.from_seed(seed)
+
+    def _apply_roster(self) -> None:
+        self._turns.run(lambda core, now: core.apply_roster(now))
+
+    def _save_roster(self, change: RosterChanged) -> None:
+        if self._admission.pending is None:  # `settle` stores the lists of a provisional network
+            self._admission.members.save_or_log(change.has_new_lists)
 
     def _roll_back(self) -> None:
         """Return to the state before the pending invitation, because its join was abandoned."""
@@ -294,6 +318,7 @@ class PeerService(MultiService):
         if before is not None:
             self._joins, self._genesis = before[0] | self._joins, before[1]
         self._apply_admission(renews=before is not None or self.core.network != self._admission.network)
+        self._apply_roster()
 
     def _settle(self) -> None:
         """Store the pending invitation once its join has succeeded. This precedes the commit of the log."""

@@ -27,6 +27,7 @@ from twisted_p2p.nodes.argumentchecks import (
     read_topic_filter,
 )
 from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
+from twisted_p2p.nodes.membertypes import Expulsion, Member
 from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -127,9 +128,19 @@ class AsyncNetwork(NetworkBase):
         contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
         await outcome(self.__node_thread().join(contacts, timeout_seconds))
 
-    async def invite(self, days: int = 7) -> str:
+    async def invite(self, days: int = 7, *, name: str | None = None, multi_use: bool = False) -> str:
         """Return an invitation: a line of text with which new peers can join. See `Network.invite`."""
-        return await outcome(self.__node_thread().call_sync(lambda node: node.invite(days)))
+        return await outcome(
+            self.__node_thread().call_sync(lambda node: node.invite(days, name=name, multi_use=multi_use))
+        )
+
+    async def members(self) -> list[Member]:
+        """Return the member list, with its open invitations. See `Network.members`."""
+        return await outcome(self.__node_thread().call_sync(lambda node: node.members()))
+
+    async def expel(self, name: str) -> Expulsion:
+        """Remove a member or revoke an invitation, by name or peer id. See `Network.expel`."""
+        return await outcome(self.__node_thread().call_sync(lambda node: node.expel(name)))
 
     async def when_caught_up(self, timeout: float | None = 30.0) -> None:
         """Wait until this peer has received the messages that the other members have. See `Network.when_caught_up`.

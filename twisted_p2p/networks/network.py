@@ -26,6 +26,7 @@ from twisted_p2p.nodes.argumentchecks import (
 )
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
+from twisted_p2p.nodes.membertypes import Expulsion, Member
 from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -51,6 +52,7 @@ class Network(NetworkBase):
     The main methods, by task:
 
     - Bootstrap and discovery: `Network.join_network`, `Network.invite`
+    - Revocable membership: `Network.members`, `Network.expel`
     - Pub/sub: `Network.broadcast`, `Network.on_message`, `Network.messages`, `Network.who_has`
     - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_stream`, `Network.ask_all`,
       `Network.on_direct`
@@ -177,21 +179,55 @@ class Network(NetworkBase):
         contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
         outcome(self.__peer.current().join(contacts, timeout_seconds))
 
-    def invite(self, days: int = 7) -> str:
-        """Return an invitation: a line of text for `join_network(line)` or `p2p run --join -`.
+    def invite(self, days: int = 7, *, name: str | None = None, multi_use: bool = False) -> str:
+        """Return an invitation: a line of text for `join_network(line)` or `p2p run --join -`. Treat it as a secret.
 
-        Treat it as a secret. Anyone who has it can join, read all retained messages and invite further peers, until the
-        network key is changed.
+        Without a name, anyone who has the line can join, read all retained messages and invite further peers, until the
+        network key is changed. In a network with a member list, such a line admits only peers that are already members.
+
+        With a name, the invitation admits one peer, which `expel` can remove later. Only the founder can invite by
+        name. The first such call creates the member list, with all peers that the founder knows; from then on, the
+        network admits only members. Inviting a name again replaces its unused invitation.
 
         Args:
             days: how long the invitation should be used; 0 means no expiry. The expiry is advisory, not access control.
+            name: the name of the new member, 1 to 64 characters. Letter case is ignored when names are compared.
+            multi_use: whether any number of peers can join with this invitation. Expelling its name removes them all.
 
         Raises:
             DataDirError: the data directory cannot be written.
-            ValueError: `days` is invalid.
+            MembershipError: this peer is not the founder or has no data directory, the name is taken, or the list is
+                full.
+            TypeError, ValueError: an argument is invalid.
             NotRunning
         """
-        return outcome(self.__peer.current().call_sync(lambda node: node.invite(days)))
+        return outcome(self.__peer.current().call_sync(lambda node: node.invite(days, name=name, multi_use=multi_use)))
+
+    def members(self) -> list[Member]:
+        """Return the members and the open invitations, sorted by name. The list is empty if the network has none.
+
+        Raises:
+            NotRunning
+        """
+        return outcome(self.__peer.current().call_sync(lambda node: node.members()))
+
+    def expel(self, name: str) -> Expulsion:
+        """Remove a member, or revoke an invitation. Only the founder can do this.
+
+        Each member closes its links to the removed peers as soon as it receives the new list. Check `not_enforcing` in
+        the result: removed peers keep their access through those members.
+
+        Args:
+            name: a name from `members`, a peer id, or at least the first six digits of an id. The name of a multi-use
+                invitation removes all peers that joined by it.
+
+        Raises:
+            DataDirError: the data directory cannot be written. Nothing has changed.
+            MembershipError: this peer is not the founder, the network has no list, or the name is this peer's own.
+            UnknownMember: the name matches nothing, or several members.
+            NotRunning
+        """
+        return outcome(self.__peer.current().call_sync(lambda node: node.expel(name)))
 
     def when_caught_up(self, timeout: float | None = 30.0) -> None:
         """Wait until this peer has the messages that the other members had when it joined, or have at this call.

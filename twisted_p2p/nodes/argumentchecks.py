@@ -54,7 +54,8 @@ def read_poll_timeout(timeout: object) -> float:
 def read_days(value: object) -> int:
     """Validate the validity period of an invitation, in days; 0 means no expiry. Raises ValueError."""
     if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= DAYS_MAX:
-        raise ValueError(f"days must be an integer from 0 to {DAYS_MAX}, not {value!r}.")
+        hint = " To invite by name, pass it as name=NAME." if isinstance(value, str) and not value.isdigit() else ""
+        raise ValueError(f"days must be an integer from 0 to {DAYS_MAX}, not {value!r}.{hint}")
     return value
 
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messagecodec import Message
 
 PEER_CHANGE_KINDS = (Kind.JOINED, Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN, Kind.LINK_UP, Kind.LINK_DOWN)
-OWN_CHANGE_KINDS = (Kind.HIDDEN, Kind.REACHABLE)
+OWN_CHANGE_KINDS = (Kind.HIDDEN, Kind.REACHABLE, Kind.EXPELLED)
 """The reported changes that concern this peer itself."""
 _ENCODER = msgspec.json.Encoder()
 _CONTROLS = re.compile("[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
@@ -59,11 +59,11 @@ def events_of(at: float, item: Item) -> list[dict[str, Any]]:
         return [{"event": "cursor", "at": at, "cursor": item.cursor}]
     if isinstance(item, Changed):
         event = {"event": item.kind.value, "at": at, "peer": item.peer}
-        if item.kind is Kind.JOINED or item.kind in OWN_CHANGE_KINDS:
+        if item.kind in (Kind.JOINED, Kind.HIDDEN, Kind.REACHABLE):
             event |= {"ip_addr": item.ip_addr, "port": item.port}
         elif item.kind is Kind.READY:
             event |= {"port": item.port}
-        elif item.kind is Kind.LINK_DOWN:
+        elif item.kind in (Kind.LINK_DOWN, Kind.EXPELLED):
             event |= {"reason": item.reason}
         return [event]
     return []

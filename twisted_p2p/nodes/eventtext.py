@@ -46,6 +46,8 @@ def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | 
         )
     if kind == "fork":
         return notice_line(event["at"], f"two processes are using the key of {name}", paint)
+    if kind == "expelled":
+        return notice_line(event["at"], f"this peer was removed from the member list, according to {name}", paint)
     if kind == "forgotten":
         return f"-- {event['text']}"
     if kind == "dropped":

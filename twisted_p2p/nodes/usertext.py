@@ -102,6 +102,24 @@ _OUTDATED_INVITATION = (
     "invitation. Otherwise check the --allow and --deny lists of both peers."
 )
 
+_MEMBER_LIST_DENIALS = {
+    "not-a-member": "The network at {address} admits only the peers on its member list, and this peer is not on it. "
+    "Ask the founder for an invitation by name (p2p invite NAME).",
+    "expelled": "The peer at {address} reports that this peer was expelled from the network. Only a new invitation "
+    "from the founder admits it again.",
+    "invitation-used": "The peer at {address} reports that another peer has already used this single-use invitation. "
+    "If you used it yourself, start that peer with its --data-dir; otherwise ask the founder for a new invitation.",
+    "invitation-revoked": "The peer at {address} reports that the invitation was revoked or replaced. Ask the founder "
+    "for a new one.",
+    "invitation-unknown": "The peer at {address} does not know this invitation. Either the newest member list has not "
+    "reached that peer yet, or the founder did not issue the invitation.",
+    "invitation-valid": "The peer at {address} confirms that the invitation is valid.",
+    "member-list-full": "The peer at {address} admits no more peers by this invitation until the founder's peer has "
+    "put the earlier ones on the member list. Start the founder's peer, or make room on its list.",
+    "membership-unproven": "The peer at {address} and this peer cannot confirm that both are members: one of them has "
+    "an outdated member list, runs a release before 1.2, or was expelled. Try the address of another member.",
+}
+"""The explanation for a refusal by a member list, by the `met` field of the RETRY event."""
 
 _NAT_ADVICE = (
     "If the address is a NAT router, the peer behind it needs --map-port or a forwarded port; alternatively, both "
@@ -142,6 +160,8 @@ def explain_join_failure(address: str, reason: str, network: str, met: str = "",
     text = _JOIN_FAILURES.get(reason, "Cannot join the network through {address}: {reason}.")
     if reason == "unreachable" and met in _DIAL_ERRORS and not is_local(address):
         text = (_DIAL_ERRORS | _PUBLIC_DIAL_ERRORS if is_public(host) else _DIAL_ERRORS)[met]
+    elif reason == "not-admitted" and met in _MEMBER_LIST_DENIALS:
+        text = _MEMBER_LIST_DENIALS[met]
     elif reason == "not-admitted" and is_invited:
         text = _OUTDATED_INVITATION
     return text.format(

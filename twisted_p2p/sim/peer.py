@@ -37,6 +37,7 @@ from twisted_p2p.core.actions import (
     RequestFault,
     RequestOutcome,
     RequestReceived,
+    RosterChanged,
     WriteLines,
     split_at_commit,
 )
@@ -44,17 +45,21 @@ from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.interfaces import ISigner, IVerifier, LogEntry, Stream
-from twisted_p2p.core.invitation import Invitation
+from twisted_p2p.core.invitation import FOUNDER_BYTES, Invitation
 from twisted_p2p.core.links.access import AccessRules
+from twisted_p2p.core.memberlist.enrolment import Enrolment
+from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.connection import SimConnection
 from twisted_p2p.sim.cpubacklog import ReadBacklog
-from twisted_p2p.sim.fakesignatures import CountingVerifier
+from twisted_p2p.sim.fakesignatures import CheapSigner, CountingVerifier
 from twisted_p2p.sim.monotonicclock import SteadyClock
 from twisted_p2p.sim.virtualclock import SimDelayedCall, VirtualClock
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
+from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.store.log.memorylog import MemoryLog
 
 Address = tuple[str, int]
@@ -147,6 +152,8 @@ class SimPeer:
         self._about = ""
         self.verifier = CountingVerifier(world.verifier)
         self.validation = ValidationRule()
+        self.roster = Roster(signer.peer, self.verifier)
+        """The member lists, which survive restarts."""
         self.traffic = TrafficCounters()
         self.mask: TrafficFilter | None = None
         """The traffic filter of a hostile peer, or None for an honest peer."""
@@ -244,6 +251,7 @@ class SimPeer:
             has_piece_links=True,
             shares_ports=True,
             validation=self.validation,
+            roster=self.roster,
         )
 
     @property
@@ -283,12 +291,30 @@ class SimPeer:
 
     def invitation(self, last_day: int, is_founder: bool) -> Invitation:
         """Return an invitation to this peer's network."""
-        keys = self._access.keys
-        return Invitation(self.core.reachable(0), self.core.network, keys[0] if keys else b"", last_day=last_day)
+        roster, network = self.roster, self.core.network
+        if is_founder and not roster.enrolment.founder:
+            roster.stored_key = self.signer_from_seed(self.secret("founder"))
+            roster.enrol(Enrolment(network, bytes.fromhex(roster.stored_key.peer)[:FOUNDER_BYTES]))
+        key, version = next(iter(self._access.keys), b""), max(roster.version, roster.enrolment.min_version)
+        return Invitation(self.core.reachable(0), network, key, roster.enrolment.founder, last_day, (), version)
 
     def adopt(self, invitation: Invitation) -> None:
-        """Adopt the key of an invitation. A world has a single network name, so only the key can differ."""
+        """Adopt the key, the founder and the ticket of an invitation. A world has a single network name."""
+        self.roster.enrol(self.roster.enrolment.after(invitation, self.peer, self.signer_from_seed))
         self.admit(AccessRules(keys=(invitation.key,) if invitation.key else ()))
+        if self.roster.is_enforcing:
+            self.do(lambda now: self.core.apply_roster(now))
+
+    def publish_member_list(self, signed: MemberList) -> None:
+        """Enforce and announce a list that this peer has signed."""
+        self.roster.add_list(signed)
+        self.do(lambda now: self.core.apply_roster(now))
+
+    def signer_from_seed(self, seed: bytes) -> ISigner:
+        """Return a key pair of the same type as this peer's own."""
+        if isinstance(self.signer, Ed25519Signer):
+            return Ed25519Signer.from_seed(seed)
+        return CheapSigner(hashlib.sha256(seed).hexdigest())
 
     def has_joined(self, invitation: Invitation) -> bool:
         """Return whether this peer has the key of an invitation."""
@@ -630,7 +656,7 @@ class SimPeer:
                 self.circuits |= {action.link: action.other, action.other: action.link}
             elif isinstance(action, OpenTunnel):
                 self.world.open_circuit(self, action)
-            else:
+            elif not isinstance(action, RosterChanged):
                 self._record_event(action)
                 for listener in self.listeners:
                     listener(action)

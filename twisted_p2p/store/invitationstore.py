@@ -25,7 +25,7 @@ class InvitationStore:
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self.invitation: Invitation | None = None
-        self._own_founder_id = b""
+        self.founder_key: Ed25519Signer | None = None
         if folder is not None:
             with data_dir_errors(folder):
                 file, own = folder / _INVITATION, folder / _FOUNDER
@@ -35,15 +35,14 @@ class InvitationStore:
                 except BadAddress as error:
                     raise DataDirError(f"Cannot read the file {file}. {error}") from None
                 if own.exists():
-                    self._own_founder_id = self._read_founder_id(own)
+                    self.founder_key = self._read_founder_key(own)
 
     @staticmethod
-    def _read_founder_id(file: Path) -> bytes:
+    def _read_founder_key(file: Path) -> Ed25519Signer:
         try:
-            signer = Ed25519Signer.from_seed(bytes.fromhex(file.read_text(encoding="ascii", errors="replace")))
+            return Ed25519Signer.from_seed(bytes.fromhex(file.read_text(encoding="ascii", errors="replace")))
         except ValueError:
             raise DataDirError(f"The key {file} is damaged. Restore it from a backup, or remove it.") from None
-        return bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
 
     def save(self, invitation: Invitation) -> None:
         """Store the invitation with which this peer joined. After a DataDirError it is held in memory only."""
@@ -60,10 +59,10 @@ class InvitationStore:
         """
         if self.invitation is not None:
             return self.invitation.founder
-        if not self._own_founder_id and has_begun:
+        if self.founder_key is None and has_begun:
             signer = Ed25519Signer()
             if self._folder is not None:
                 with data_dir_errors(self._folder):
                     write_file(self._folder / _FOUNDER, f"{signer.seed.hex()}\n", 0o600)
-            self._own_founder_id = bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
-        return self._own_founder_id
+            self.founder_key = signer
+        return bytes.fromhex(self.founder_key.peer)[:FOUNDER_BYTES] if self.founder_key else b""

@@ -83,6 +83,10 @@ TITLES = {
     wire.Returned: "#RETURNED",
     wire.Wave: "#WAVE",
     wire.Echo: "#ECHO",
+    wire.MemberLists: "#MEMBER_LISTS",
+    wire.GiveMembers: "#GIVE_MEMBERS",
+    wire.MemberPage: "#MEMBER_PAGE",
+    wire.Redemptions: "#REDEMPTIONS",
     Pieces: "#PIECES",
     wire.Broadcast: "#BROADCAST",
 }

@@ -176,7 +176,7 @@ class RelayedMessaging:
 
     def _admits(self, peer: str) -> bool:
         """Return whether we would accept a link from `peer`. The same rules apply to relayed messages."""
-        return self.links.access.admits_relayed(peer) and not self.links.penalties.is_banned(peer)
+        return self.links.admits_relayed(peer) and not self.links.penalties.is_banned(peer)
 
     # --- forwarding
 

@@ -187,7 +187,7 @@ class RequestClient:
     def _find_link(self, channel: RequestChannel) -> bool:
         """Return whether a link to the peer is available. If not, dial one or fail all its requests."""
         link = self.link_with(channel.peer)
-        if link is None and self.links.access.admits_relayed(channel.peer):
+        if link is None and self.links.admits_relayed(channel.peer):
             link = self.events.relayed_link_to(channel.peer, channel.failed_relays)
         if link is None:
             self._dial(channel)
@@ -255,14 +255,14 @@ class RequestClient:
             self._fail(channel, RequestFault.AWAY, _DIAL_FAILED_RECENTLY)
 
     def _may_write(self, record: Record) -> bool:
-        return self.membership.live_peers.can_dial(record) or self.links.access.admits_relayed(record.peer)
+        return self.membership.live_peers.can_dial(record) or self.links.admits_relayed(record.peer)
 
     def _is_in_other_lan(self, record: Record) -> bool:
         """Return whether a dial to a NATed peer has failed. Peers behind a carrier-grade NAT share only a public
         address.
         """
         is_unreachable = parse_reachability(record.more).is_hidden and self.links.dials.failed_recently(record)
-        return is_unreachable and self.links.access.admits_relayed(record.peer)
+        return is_unreachable and self.links.admits_relayed(record.peer)
 
     def _dial_relay(self, channel: RequestChannel, record: Record) -> None:
         """Dial one of the relays of a NATed peer."""

@@ -62,6 +62,7 @@ class Membership:
     """Our reachability, as advertised in our record."""
     about: str = ""
     """The application's metadata, encoded as in `more`."""
+    _list_founder: bytes = b""
     _own_host: str = ""
     """Our own host, once we have created a record."""
     _pending_updates: list[MembershipUpdate] = attrs.field(factory=list)
@@ -193,11 +194,16 @@ class Membership:
 
     @property
     def _more(self) -> str:
-        return "&".join(filter(None, (encode_reachability(self.reachability), self.about)))
+        return "&".join(filter(None, (encode_reachability(self.reachability, self._list_founder), self.about)))
 
     def describe(self, about: str) -> None:
         """Set the application's metadata for the next record, which `publish_metadata` can create."""
         self.about = about
+
+    def enforce_list_of(self, founder: bytes) -> bool:
+        """Set, for the next record, the founder whose member list we enforce. Return whether that is a change."""
+        before, self._list_founder = self._list_founder, founder
+        return founder != before
 
     def publish_metadata(self) -> bool:
         """Publish a new record if the metadata has changed, and return whether it has."""

@@ -21,10 +21,13 @@ MAX_NAMED_RELAYS = 3
 _RELAY_NAME_LENGTH = 16
 """The length of the id prefix that names a relay. Forging a matching key is impractical and gains nothing."""
 _RELAY_NAME = re.compile(rf"[0-9a-f]{{{_RELAY_NAME_LENGTH}}}\Z")
-_RELAYS_KEY, _PUBLIC_IP_KEY, _LEVEL_KEY = "p2p-doors", "p2p-at", "p2p"
-DIRECT_LEVEL, PUNCH_LEVEL = 2, 3
-"""The levels that introduce the frames for requests, relayed messages, waves and pieces; and `#PUNCH`."""
-LEVEL = PUNCH_LEVEL
+_RELAYS_KEY, _PUBLIC_IP_KEY, _LEVEL_KEY, _LIST_KEY = "p2p-doors", "p2p-at", "p2p", "p2p-list"
+_FOUNDER_TAG_BYTES = 2
+_MAX_IP_LENGTH = 39
+"""The longest canonical IPv6 address. A longer text would exceed `PROTOCOL_FIELDS_LENGTH`."""
+DIRECT_LEVEL, PUNCH_LEVEL, MEMBER_LIST_LEVEL = 2, 3, 4
+"""The levels that introduce the frames for requests, relayed messages, waves and pieces; `#PUNCH`; and member lists."""
+LEVEL = MEMBER_LIST_LEVEL
 """Our protocol level. An older peer closes a link on which it receives many unknown frames."""
 
 
@@ -92,10 +95,16 @@ def parse_reachability(more: str) -> Reachability:
     return Reachability(tuple(relays)[:MAX_NAMED_RELAYS], public_ip if is_public(public_ip) else "")
 
 
-def encode_reachability(reachability: Reachability) -> str:
-    """Encode the protocol's part of `more`."""
+def enforces_list_of(more: str, founder: bytes) -> bool:
+    """Return whether `more` states that its peer enforces the member list of this founder."""
+    return f"&{_LIST_KEY}={founder[:_FOUNDER_TAG_BYTES].hex()}&" in f"&{more}&"
+
+
+def encode_reachability(reachability: Reachability, founder: bytes = b"") -> str:
+    """Encode the protocol's part of `more`. `founder` is the founder whose member list the peer enforces, if any."""
     pairs = [(_LEVEL_KEY, str(LEVEL))]
+    pairs += [(_LIST_KEY, founder[:_FOUNDER_TAG_BYTES].hex())] if founder else []
     if reachability.relays is not None:
         pairs.append((_RELAYS_KEY, ".".join(reachability.relays)))
-        pairs += [(_PUBLIC_IP_KEY, reachability.public_ip)] if reachability.public_ip else []
+        pairs += [(_PUBLIC_IP_KEY, reachability.public_ip)] if 0 < len(reachability.public_ip) <= _MAX_IP_LENGTH else []
     return "&".join(f"{name}={value}" for name, value in pairs)

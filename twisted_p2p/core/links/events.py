@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.linkstate import DialAttempt, Link
+from twisted_p2p.core.wire import Redemption
 
 
 class ConnectionEvents(Protocol):
@@ -22,6 +24,9 @@ class ConnectionEvents(Protocol):
 
     def on_opened(self, link: Link) -> None:
         """Handle a link whose handshake has authenticated both ends."""
+
+    def on_redemptions_added(self, redemptions: Sequence[Redemption], source: Link) -> None:
+        """Handle new redemptions in the roster."""
 
     def on_lost(self, link: Link, reason: Reason) -> None:
         """Handle the end of a link, whether or not its handshake had completed."""

@@ -21,8 +21,11 @@ from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.links.pings import PingMonitor
+from twisted_p2p.core.links.refusalreports import local_refusal, remote_refusal
 from twisted_p2p.core.links.samenetworkcheck import Screening
 from twisted_p2p.core.links.seedresolution import SeedTracker
+from twisted_p2p.core.memberlist.admissionrules import Denial
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Bye, Frame, Hello, Proof, Record
 
@@ -32,8 +35,6 @@ LOCAL_FAILURE_REASONS = (Reason.NO_RESOURCES, Reason.NO_NAME_SERVER)
 """Reasons for which a failed dial is no evidence about the target peer."""
 _SCREENED = {Reason.FOREIGN_LAN: RefusalReason.FOREIGN_LAN, Reason.UNVERIFIED_KEY: RefusalReason.UNVERIFIED_KEY}
 """The refusals by our `Screening` that are reported to the user."""
-_REFUSED_US = {Reason.NOT_ADMITTED: RefusalReason.REFUSES_US, Reason.FOREIGN_LAN: RefusalReason.FOREIGN_TO_IT}
-"""The refusals by the other end that are reported to the user."""
 
 _CHARGE_STEPS = 1_000
 """Bundles are charged to a link's rate limits in batches of one thousandth of the burst size, not one by one."""
@@ -52,6 +53,7 @@ class LinkManager:
     penalties: PenaltyTracker
     events: ConnectionEvents
     access: AccessRules
+    roster: Roster
     screening: Screening = attrs.field(factory=Screening)
     by_id: dict[int, Link] = attrs.field(factory=dict)
     seeds: SeedTracker = attrs.field(factory=SeedTracker)
@@ -79,7 +81,11 @@ class LinkManager:
 
     def may_connect(self, record: Record) -> bool:
         """Return whether our lists could admit the peer. If not, it is neither dialled nor suspected."""
-        return self.access.may_connect(record.peer, record.ip_addr)
+        return self.access.may_connect(record.peer, record.ip_addr) and not self.roster.is_removed(record.peer)
+
+    def admits_relayed(self, peer: str) -> bool:
+        """Return whether to exchange relayed messages with `peer`, or to let a relay connect us to it."""
+        return self.access.admits_relayed(peer) and self.roster.admits(peer)
 
     def dial(
         self, purpose: LinkPurpose, address: Address, peer: str = "", call: str = "", source: int | None = None
@@ -273,16 +279,17 @@ class LinkManager:
         self.penalties.on_link_closed(link, reason)
         silent = reason in (Reason.PING_TIMEOUT, Reason.STUCK)
         if not silent:
-            self.send(link, Bye(reason.value))
+            self.send(link, Bye(reason.value, link.denial.value if link.denial else None))
         self.turn.connect(Hangup(link.id, reason, abort=silent))
         self._forget(link, reason)
 
-    def closed_by_peer(self, link: Link, reason: Reason) -> None:
+    def closed_by_peer(self, link: Link, reason: Reason, detail: str | None = None) -> None:
         """Handle the remote end's notice that it is closing the link."""
-        if reason in _REFUSED_US:
-            self.turn.notify(
-                AdmissionRefused(link.proven or link.peer or link.attempt.peer, link.host, _REFUSED_US[reason])
-            )
+        if detail is not None and reason is Reason.NOT_ADMITTED:
+            link.denial = next((each for each in Denial if each.value == detail), None)
+        why = remote_refusal(reason, link.denial)
+        if why is not None:
+            self.turn.notify(AdmissionRefused(link.proven or link.peer or link.attempt.peer, link.host, why))
         self.turn.connect(Hangup(link.id, reason))
         self._forget(link, reason)
 
@@ -317,6 +324,8 @@ class LinkManager:
         hello = Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host, date=date)
         if not (self.access.keys or is_this_machine(link.host)) and self.screening.is_intended(link):
             hello = msgspec.structs.replace(hello, intended=True)
+        if (credentials := self.roster.credentials()) is not None:
+            hello = msgspec.structs.replace(hello, credentials=credentials)
         self.send(link, hello)
 
     def on_hello(self, link: Link, frame: Hello) -> None:
@@ -327,6 +336,9 @@ class LinkManager:
             return
         if why is not None:
             self.hang_up(link, why)
+            return
+        link.credentials = frame.credentials or None
+        if not self._passes_member_list(link, frame.record.peer):
             return
         # Without TLS, the dialler shows only in its PROOF which key it uses.
         awaits_key = link.purpose is LinkPurpose.INBOUND and bool(self.access.keys) and not link.proven
@@ -415,6 +427,28 @@ class LinkManager:
             self.hang_up(link, reason)
         return reason is None
 
+    def _passes_member_list(self, link: Link, peer: str) -> bool:
+        """Return whether the member list admits the peer. Otherwise end the link, and tell the peer why."""
+        denial = self.roster.denial(peer, link.credentials)
+        if denial is not None and link.end is None:
+            link.denial, link.is_denied_by_us = denial, True
+            if (why := local_refusal(denial)) is not None:
+                self.turn.notify(AdmissionRefused(peer, link.host, why))
+            self.hang_up(link, Reason.NOT_ADMITTED)
+        return denial is None
+
+    def _redeem(self, link: Link) -> None:
+        """Record the use of an invitation by the authenticated peer of a link."""
+        redemption = link.credentials.redemption if link.credentials else None
+        if redemption is not None and redemption.peer == link.peer and self.roster.add_redemption(redemption):
+            self.events.on_redemptions_added([redemption], link)
+
+    def close_links_of_non_members(self) -> None:
+        """Apply a changed member list to the open links."""
+        for link in [*self.by_id.values()] if self.roster.lists else ():
+            if link.is_open and self._passes_member_list(link, link.peer):
+                self._redeem(link)
+
     def _key_for(self, link: Link) -> bytes:
         """Return the key that the other end has proven, or else our first key; b"" in an open network."""
         return link.key or next(iter(self.access.keys), b"")
@@ -462,6 +496,10 @@ class LinkManager:
         return why
 
     def _open(self, link: Link) -> None:
+        # Without TLS, the list may have changed since the HELLO, or another peer may have used the same invitation.
+        if not self._passes_member_list(link, link.peer):
+            return
+        self._redeem(link)
         link.is_open = True
         self.inbound.on_opened(link)
         self.screening.opened(link)

@@ -8,8 +8,9 @@ import attrs
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.inboundthrottle import LinkThrottle
+from twisted_p2p.core.memberlist.admissionrules import Denial
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.wire import Record
+from twisted_p2p.core.wire import Credentials, Record
 
 Address = tuple[str, int]
 
@@ -133,6 +134,11 @@ class Link:
     key: bytes = attrs.field(default=b"", repr=False)
     """The network key that the remote end has proven; b"" in an open network."""
     record: Record | None = None
+    credentials: Credentials | None = None
+    """The evidence of membership in the remote end's HELLO."""
+    denial: Denial | None = None
+    """Why a member list has closed the link: ours if `is_denied_by_us`, and otherwise that of the remote end."""
+    is_denied_by_us: bool = False
     baseline: bool = False
     """Whether the remote end can provide a baseline of stream positions."""
     observed_host: str = ""
@@ -192,6 +198,13 @@ class Link:
     @property
     def purpose(self) -> LinkPurpose:
         return self.attempt.purpose
+
+    @property
+    def failure_detail(self) -> str:
+        """The `met` field of the RETRY event for a join that has failed on this link."""
+        if self.denial is None:
+            return ""
+        return (Denial.UNPROVEN if self.is_denied_by_us else self.denial).value
 
     def has_answered(self, reason: Reason) -> bool:
         """Return whether `reason` is a refusal of admission, which shows that the expected peer is alive.

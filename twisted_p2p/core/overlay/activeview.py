@@ -222,7 +222,7 @@ class Overlay:
 
     def _count_candidates(self) -> int:
         """Return the number of possible neighbours, counted up to a limit."""
-        if not self.links.access.has_lists:
+        if not (self.links.access.has_lists or self.links.roster.lists):
             return min(self.membership.live_peers.dialable - len(self.view), _REFUSALS_MEANING_ALL)
         others = (record for record in self.membership.live_peers.draw_reachable() if record.peer not in self.active)
         return sum(1 for _ in islice(filter(self.links.may_connect, others), _REFUSALS_MEANING_ALL))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.linkstate import Link, LinkPurpose
+from twisted_p2p.core.wire import Redemption
 
 
 class OverlayEvents(Protocol):
@@ -40,3 +42,9 @@ class OverlayEvents(Protocol):
 
     def on_merged(self) -> None:
         """Handle the end of a merge with another network."""
+
+    def on_member_lists_changed(self) -> None:
+        """Handle a new member list in the roster."""
+
+    def on_redemptions_added(self, redemptions: Sequence[Redemption], source: Link) -> None:
+        """Handle new redemptions in the roster."""

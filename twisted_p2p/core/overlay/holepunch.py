@@ -105,7 +105,7 @@ class HolePuncher:
         entry = self.membership.entries.get(peer)
         if entry is None or not self.membership.is_alive(peer):
             return False
-        is_able = level_of(entry.record.more) >= PUNCH_LEVEL and self.links.access.admits_relayed(peer)
+        is_able = level_of(entry.record.more) >= PUNCH_LEVEL and self.links.admits_relayed(peer)
         return is_able and bool(self._usable_relays(entry.record))
 
     def may_punch(self, record: Record) -> bool:
@@ -255,7 +255,7 @@ class HolePuncher:
     def on_punch_request(self, link: Link, frame: Punch) -> None:
         """Handle a relay's notice that a peer wants to connect to us."""
         entry = self.membership.entries.get(link.peer)
-        is_welcome = self.links.access.admits_relayed(frame.peer) and not self.links.penalties.is_banned(frame.peer)
+        is_welcome = self.links.admits_relayed(frame.peer) and not self.links.penalties.is_banned(frame.peer)
         is_wanted = (self.is_supported and self.events.wants_direct_link(frame.peer)) if frame.neighbour else True
         if entry is None or frame.n in self._attempts or not self.membership.reachability.is_hidden:
             return

@@ -101,7 +101,7 @@ class JoinProcedure:
             self.turn.rng.shuffle(self._untried)
         self.links.dial(LinkPurpose.GENESIS, self._untried.pop())
 
-    def _retry(self, address: Address, reason: str) -> None:
+    def _retry(self, address: Address, reason: str, detail: str = "") -> None:
         """Try the next address immediately or, after the last one, all addresses again after a backoff."""
         if not self.joining:
             return
@@ -119,7 +119,7 @@ class JoinProcedure:
             config = self.turn.config
             delay = min(config.retry_max, config.retry_first * 2 ** min(self._rounds - 1, 30))
             delay *= self.turn.rng.uniform(0.5, 1.5)
-        self.turn.notify(Changed(Kind.RETRY, "", *address, reason, delay))
+        self.turn.notify(Changed(Kind.RETRY, "", *address, reason, delay, detail))
         self._wait(delay)
 
     def _wait(self, delay: float) -> None:
@@ -141,7 +141,7 @@ class JoinProcedure:
             self._not_ready(link)
         is_needed = link is not self._genesis or not self.overlay.active
         if link.purpose is LinkPurpose.GENESIS and self.joining and is_needed and not link.attempt.tries_next_host:
-            self._retry(link.attempt.address, reason.value)
+            self._retry(link.attempt.address, reason.value, link.failure_detail)
         elif link.purpose is LinkPurpose.CONTACT and not link.is_open and self.joining:
             self._stay_with_genesis()
         if link is self._genesis:

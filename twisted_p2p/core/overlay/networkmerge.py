@@ -62,13 +62,13 @@ class NetworkMerge:
         if link.purpose is LinkPurpose.PROBE and link.attempt.address in self._pending:
             self.finish()
 
-    def on_dial_failed(self, attempt: DialAttempt, reason: str) -> None:
+    def on_dial_failed(self, attempt: DialAttempt, reason: str, detail: str = "") -> None:
         """Handle a failed dial, or a link that closed before it opened."""
         if attempt.purpose is not LinkPurpose.PROBE or attempt.address not in self._pending or attempt.tries_next_host:
             return
         del self._pending[attempt.address]
         if not self._is_connected:
-            self.turn.notify(Changed(Kind.RETRY, "", *attempt.address, reason, self._retry_delay()))
+            self.turn.notify(Changed(Kind.RETRY, "", *attempt.address, reason, self._retry_delay(), detail))
         if not self._pending:
             self._on_round_failed()
 

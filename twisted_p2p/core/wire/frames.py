@@ -26,6 +26,7 @@ from twisted_p2p.core.wire.fields import (
     Seq,
     Signature,
 )
+from twisted_p2p.core.wire.memberlistframes import Credentials, GiveMembers, MemberLists, MemberPage, Redemptions
 from twisted_p2p.core.wire.signedpayloads import Claim, Record
 
 # --- links
@@ -44,6 +45,7 @@ class Hello(Struct, frozen=True, tag_field="title", tag="#HELLO"):
     seen: ObservedHost = ""
     intended: bool | msgspec.UnsetType = msgspec.UNSET
     date: Number | msgspec.UnsetType = msgspec.UNSET
+    credentials: Credentials | msgspec.UnsetType = msgspec.UNSET
 
 
 class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
@@ -53,10 +55,11 @@ class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
     admission: AdmissionProof = ""
 
 
-class Bye(Struct, frozen=True, tag_field="title", tag="#BYE"):
-    """Gives the reason why the sender is closing the link."""
+class Bye(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#BYE"):
+    """Gives the reason why the sender is closing the link. `detail` says why a member list refuses the receiver."""
 
     reason: ReasonCode
+    detail: ReasonCode | None = None
 
 
 class Ping(Struct, frozen=True, tag_field="title", tag="#PING"):
@@ -439,4 +442,8 @@ Frame = (
     | Wave
     | Echo
     | Pieces
+    | MemberLists
+    | GiveMembers
+    | MemberPage
+    | Redemptions
 )

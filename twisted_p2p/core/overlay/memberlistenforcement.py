@@ -1,0 +1,134 @@
+"""Applies changes of the roster: disconnects former members, and has the founder's peer update the list."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import inf
+
+import attrs
+
+from twisted_p2p.core.actions import Changed, Kind, RosterChanged
+from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
+from twisted_p2p.core.links.linkmanager import LinkManager
+from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.memberlist.admissionrules import FINAL_DENIALS, Denial
+from twisted_p2p.core.memberlist.listeditor import ListEditor
+from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.core.overlay.memberlistgossip import MemberListGossip
+from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.turncontext import TurnContext
+from twisted_p2p.core.wire import Redemption
+
+BATCH_DELAY = 1.0
+"""Seconds for which redemptions are collected, before the founder lists them and between two writes to disk."""
+_SAMPLE_INTERVALS = 5
+"""The number of probe intervals between two checks of a random directory entry against the list."""
+
+
+@attrs.define(eq=False, repr=False)
+class MemberListEnforcer:
+    """Keeps the links, the directory and the stored roster consistent with the member list.
+
+    Attributes:
+        expulsion: The notice that this peer is no longer a member, until the peer that sent it admits us again.
+    """
+
+    turn: TurnContext
+    roster: Roster
+    membership: Membership
+    links: LinkManager
+    gossip: MemberListGossip
+    expulsion: Changed | None = None
+    _saved_at: float = -inf
+    _save_timer: Timer | None = None
+    _edit_timer: Timer | None = None
+    _sample_timer: Timer | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self.membership.enforce_list_of(self.roster.enforced_founder)
+
+    def start(self) -> None:
+        """Start the timers, if the network has a list."""
+        if self.roster.lists and self._sample_timer is None:
+            self._sample_later()
+        self._edit_later()
+
+    def on_lists_changed(self) -> None:
+        """Apply new lists or a new enrolment."""
+        self.links.close_links_of_non_members()
+        self.gossip.announce_lists()
+        if self.membership.enforce_list_of(self.roster.enforced_founder):
+            self.membership.publish_metadata()
+        self.turn.notify(RosterChanged(has_new_lists=True))
+        self.start()
+
+    def on_redemptions_added(self, redemptions: Sequence[Redemption], source: Link) -> None:
+        """Spread and store new redemptions."""
+        self.gossip.forward_redemptions(redemptions, source)
+        self._edit_later()
+        if self.turn.now >= self._saved_at + BATCH_DELAY:
+            self._save_redemptions()
+        elif self._save_timer is None:
+            self._save_timer = self.turn.timers.after(BATCH_DELAY, self._save_redemptions)
+
+    def _save_redemptions(self) -> None:
+        self._saved_at, self._save_timer = self.turn.now, None
+        self.turn.notify(RosterChanged(has_new_lists=False))
+
+    # --- the founder's peer
+
+    def _edit_later(self) -> None:
+        if self.roster.lists and self.roster.founder_key is not None and self._edit_timer is None:
+            self._edit_timer = self.turn.timers.after(BATCH_DELAY, self._edit)
+
+    def _edit(self) -> None:
+        """Sign a list that includes the pending peers, and that supersedes any conflicting lists."""
+        self._edit_timer, key = None, self.roster.founder_key
+        if key is not None and self.roster.lists:
+            editor = ListEditor(self.roster, key, self.membership.is_alive)
+            if editor.has_changes and self.roster.add_list(editor.sign()):
+                self.on_lists_changed()
+
+    # --- former members
+
+    def on_link_opened(self, link: Link) -> None:
+        """Forget an expulsion if the peer that reported it has admitted us."""
+        if self.expulsion is not None and self.expulsion.peer == link.peer:
+            self.expulsion = None
+
+    def on_link_lost(self, link: Link) -> None:
+        """Handle a link that either end has closed because of the member list."""
+        peer = link.proven or link.peer or link.attempt.peer
+        if link.is_denied_by_us:
+            is_identified = link.is_open or link.proven or link.attempt.peer
+            if is_identified and link.denial in (*FINAL_DENIALS, Denial.NOT_A_MEMBER):
+                self._declare_failed(peer)
+        elif link.denial in FINAL_DENIALS and self.expulsion is None:
+            was_member = bool(self.roster.lists) or link.is_open or link.denial is Denial.EXPELLED
+            if was_member and not self.roster.is_removed(peer):
+                self.expulsion = Changed(Kind.EXPELLED, peer, reason=Denial(link.denial).value)
+                self.turn.notify(self.expulsion)
+
+    def _sample_later(self) -> None:
+        interval = self.turn.jitter(_SAMPLE_INTERVALS * self.turn.config.probe_interval)
+        self._sample_timer = self.turn.timers.after(interval, self._sample)
+
+    def _sample(self) -> None:
+        """Check one live peer. Each peer draws at about the same rate, whatever the size of the network."""
+        self._sample_later()
+        record = next(self.membership.live_peers.draw_all(), None)
+        if record is not None and self.roster.is_removed(record.peer):
+            self._declare_failed(record.peer)
+
+    def _declare_failed(self, peer: str) -> None:
+        """Remove a non-member from the live peers, so that receipts and synchronisation do not wait for it.
+
+        While a member does not enforce the list, the non-member is still connected and would refute each claim.
+        """
+        membership, roster = self.membership, self.roster
+        if not (membership.is_alive(peer) and roster.peer in membership.entries) or roster.admits(peer):
+            return
+        lenient = (each for each in membership.others() if not enforces_list_of(each.more, roster.enforced_founder))
+        if not any(roster.admits(record.peer) for record in lenient):
+            membership.accuse(peer)

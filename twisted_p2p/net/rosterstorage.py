@@ -1,0 +1,104 @@
+"""Keeps a peer's roster in step with its invitation and with its data directory."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import attrs
+from twisted.logger import Logger
+
+from twisted_p2p.core.invitation import Invitation, TicketKind
+from twisted_p2p.core.memberlist.enrolment import Enrolment
+from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.core.memberlist.signedlist import MemberList
+from twisted_p2p.errors import DataDirError, JoinError, MembershipError
+from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
+from twisted_p2p.store.invitationstore import InvitationStore
+from twisted_p2p.store.memberlistfiles import MemberListFiles
+
+_log = Logger(namespace="p2p")
+
+
+class StoredRoster:
+    """The roster of one peer on real sockets. Without a data directory, it exists only in memory."""
+
+    def __init__(self) -> None:
+        self.roster = Roster("", Ed25519Verifier())
+        self._files: MemberListFiles | None = None
+        self._has_failed = False
+        """Whether the last attempt to store a change has failed."""
+
+    def open(self, folder: Path | None, peer: str, network: str, invited: InvitationStore) -> None:
+        """Load the roster of the peer with this id. Raises DataDirError."""
+        self.roster.peer = peer
+        self.set_founder(network, invited)
+        if folder is not None:
+            self._files = MemberListFiles(folder)
+            self._files.load(self.roster)
+
+    def set_founder(self, network: str, invited: InvitationStore) -> None:
+        """Take the founder from the stored invitation or founder key, unless the roster already has a founder."""
+        self.roster.stored_key, stored = invited.founder_key, invited.invitation
+        if not self.roster.enrolment.founder and (stored is None or stored.network == network):
+            version = stored.list_version if stored else 0
+            self.roster.enrol(Enrolment(network, invited.founder(has_begun=False), version))
+
+    # --- invitations
+
+    def check(self, invitation: Invitation, settled: Enrolment) -> None:
+        """Raise JoinError if this peer cannot use an invitation. `settled` excludes any provisional invitation."""
+        if invitation.ticket and invitation.ticket.kind is TicketKind.SINGLE_USE and self._files is None:
+            raise JoinError(
+                "This invitation can be used only once, so the peer needs a data directory to keep its membership. "
+                "Give it --data-dir DIR (in Python: data_dir), or ask for a multi-use invitation. The invitation was "
+                "not used."
+            )
+        if self._has_list(settled) and not settled.covers(invitation):
+            raise JoinError(
+                "This peer is on the member list of another network. To use this invitation, start a new peer with "
+                "another --data-dir."
+            )
+
+    def _has_list(self, settled: Enrolment) -> bool:
+        return self.roster.is_enforcing and self.roster.enrolment.founder == settled.founder
+
+    def enrol(self, invitation: Invitation, settled: Enrolment) -> None:
+        """Use an invitation. One that names no founder replaces ours, unless we enforce that founder's list."""
+        base = settled if invitation.founder or self._has_list(settled) else Enrolment()
+        self.roster.enrol(base.after(invitation, self.roster.peer, Ed25519Signer.from_seed))
+
+    def without_secret(self, invitation: Invitation) -> Invitation:
+        """Return the accepted invitation as it is stored: a thief cannot use it, and release 1.1.0 can read it."""
+        enrolment = self.roster.enrolment
+        if not self.roster.is_enforcing:
+            return invitation
+        return attrs.evolve(invitation, ticket=None, founder=enrolment.founder, list_version=enrolment.min_version)
+
+    # --- storing
+
+    def save(self, has_new_lists: bool = True) -> None:
+        """Store the roster, if the network has a list. Raises DataDirError."""
+        if self._files is not None and self.roster.is_enforcing:
+            if has_new_lists:
+                self._files.save_lists(self.roster, self.roster.lists)
+            self._files.save_redemptions(self.roster)
+
+    def save_or_log(self, has_new_lists: bool) -> None:
+        """Store a change that has come from another peer. Only the first of consecutive failures is logged."""
+        try:
+            self.save(has_new_lists or self._has_failed)
+            self._has_failed = False
+        except DataDirError as error:
+            if not self._has_failed:
+                _log.error("Cannot store the member list, so a restart would use an older one. {error}", error=error)
+            self._has_failed = True
+
+    def add_own_list(self, signed: MemberList) -> None:
+        """Store a list that this peer has signed, and only then add it. Raises DataDirError, MembershipError."""
+        if self._files is None:
+            raise MembershipError(
+                "The founder needs a data directory, because the member list cannot be changed without the key that is "
+                "stored there. Create the network with --data-dir DIR (in Python: data_dir)."
+            )
+        self._files.save_lists(self.roster, self.roster.lists_with(signed))
+        self.roster.add_list(signed)

@@ -1,0 +1,166 @@
+"""Implements `invite` with a name, `members` and `expel`: reads the member list, and changes it as its founder."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+import attrs
+
+from twisted_p2p.core import queries
+from twisted_p2p.core.directory.metadata import read_about
+from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
+from twisted_p2p.core.interfaces import ISigner
+from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind
+from twisted_p2p.core.memberlist.admissionrules import listing_denial
+from twisted_p2p.core.memberlist.entrykinds import ACTIVE_KINDS, MEMBER, MULTI_USE, SINGLE_USE
+from twisted_p2p.core.memberlist.listeditor import ListEditor, invitation_seed
+from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.core.shellinterface import IPeerShell
+from twisted_p2p.core.wire import MEMBER_NAME_MAX, ListEntry
+from twisted_p2p.errors import MembershipError, UnknownMember
+from twisted_p2p.nodes.membertypes import Expulsion, Member, name_key, read_member_name
+from twisted_p2p.nodes.usertext import sanitise_text
+
+_MIN_ID_PREFIX, _SHORT_ID = 6, 8
+_NOT_FOUNDER = (
+    "Only the founder of the network can change its member list. Run this on the peer that created the network (with "
+    "--genesis or --begin), or copy that peer's founder.key into this peer's data directory and restart it."
+)
+
+
+class MemberAdministration:
+    """The member list of one node."""
+
+    def __init__(self, shell: IPeerShell) -> None:
+        self._shell = shell
+
+    @property
+    def _roster(self) -> Roster:
+        return queries.roster_of(self._shell.core)
+
+    def members(self) -> list[Member]:
+        """Return the members and the open invitations, sorted by name."""
+        roster = self._roster
+        entries = roster.entries()
+        redeemed = {redemption.invitation for redemption in roster.pending.values()}
+        found = [self._member(peer, entries[each.invitation].name) for peer, each in roster.pending.items()]
+        for entry in entries.values():
+            if entry.kind == MEMBER and listing_denial(entry.key, entries.get) is None:
+                found.append(self._member(entry.key, entry.name))
+            elif entry.kind == MULTI_USE or (entry.kind == SINGLE_USE and entry.key not in redeemed):
+                found.append(Member(sanitise_text(entry.name), "", f"{entry.kind}-invitation"))
+        return sorted(found, key=lambda member: (name_key(member.name), member.peer))
+
+    def _member(self, peer: str, name: str) -> Member:
+        directory, is_own = queries.directory_of(self._shell.core), peer == self._shell.peer
+        entry = directory.entries.get(peer)
+        enforces = None if entry is None else enforces_list_of(entry.record.more, self._roster.enforced_founder)
+        return Member(sanitise_text(name), peer, MEMBER, is_own or directory.is_alive(peer), is_own or enforces)
+
+    def invite(self, base: Invitation, name: str, is_multi_use: bool) -> Invitation:
+        """Put an invitation on the list, creating the list if necessary, and return `base` with its ticket."""
+        editor, key = self._editor()
+        if not self._roster.lists:
+            editor.add_members(self._initial_names(name))
+        namesakes = _named(editor.entries.values(), name)
+        existing = next((entry for entry in namesakes if entry.kind == MULTI_USE), None)
+        if existing is not None and is_multi_use:
+            ticket = Ticket(TicketKind.MULTI_USE, invitation_seed(key, existing.name, existing.serial))
+            return attrs.evolve(base, ticket=ticket, list_version=self._roster.version)
+        if any(entry.kind != SINGLE_USE for entry in namesakes):
+            raise MembershipError(
+                f'"{name}" is already the name of a {"multi-use invitation" if existing else "member"}. Choose another '
+                "name, or expel that name first."
+            )
+        editor.remove(namesakes)
+        seed = invitation_seed(key, name, editor.version)
+        editor.add_invitation(self._shell.signer_from_seed(seed).peer, name, is_multi_use)
+        self._shell.publish_member_list(editor.sign())
+        ticket = Ticket(TicketKind.MULTI_USE if is_multi_use else TicketKind.SINGLE_USE, seed)
+        return attrs.evolve(base, ticket=ticket, list_version=editor.version)
+
+    def _initial_names(self, reserved: str) -> dict[str, str]:
+        """Name all known peers by their nicknames. Peers choose those themselves, so ambiguous ones get an id."""
+        core, own = self._shell.core, self._shell.peer
+        directory = queries.directory_of(core)
+        if directory.is_sample and len(directory.entries) >= core.config.max_known:
+            raise MembershipError(
+                "Cannot create the member list: with --max-known, this peer knows only some peers of the network, and "
+                "the list would lock out the rest. Invite by name before the network has that many peers."
+            )
+        abouts = {peer: entry.record.more for peer, entry in directory.entries.items()} | {own: directory.about}
+        nicks = {peer: _nickname(about) for peer, about in abouts.items()}
+        uses = Counter(map(name_key, [reserved, *nicks.values()]))
+        return {
+            peer: nick if nick and uses[name_key(nick)] == 1 else f"{nick}-{peer[:_SHORT_ID]}".removeprefix("-")
+            for peer, nick in nicks.items()
+        }
+
+    def expel(self, name: str) -> Expulsion:
+        """Remove the member or the invitation with this name or peer id."""
+        if not self._roster.is_enforcing:
+            raise MembershipError(
+                "This network has no member list. The founder creates it with the first invitation by name: p2p invite "
+                "NAME, or invite(name=NAME) in Python."
+            )
+        editor, _ = self._editor()
+        targets = _find(editor.entries, name)
+        editor.remove(targets)
+        if listing_denial(self._shell.peer, editor.entries.get) is not None and self._roster.admits(self._shell.peer):
+            raise MembershipError(
+                "A peer cannot expel itself. Copy founder.key into the data directory of another member, restart that "
+                "peer, and expel this one from there."
+            )
+        before = self.members()
+        self._shell.publish_member_list(editor.sign())
+        is_out = [member.peer != "" and not self._roster.admits(member.peer) for member in before]
+        neighbours = queries.neighbour_ids(self._shell.core)
+        return Expulsion(
+            peers=tuple(member for member, out in zip(before, is_out, strict=True) if out),
+            invitations=sum(entry.kind != MEMBER for entry in targets),
+            not_enforcing=tuple(m for m, out in zip(before, is_out, strict=True) if m.enforces is False and not out),
+            is_sent=any(map(self._roster.admits, neighbours)),
+        )
+
+    def _editor(self) -> tuple[ListEditor, ISigner]:
+        roster = self._roster
+        key = roster.founder_key
+        if key is None:
+            raise MembershipError(_NOT_FOUNDER)
+        if roster.is_enforcing and not roster.lists:
+            raise MembershipError("This peer has not received the member list yet. Try again once it has joined.")
+        return ListEditor(roster, key, queries.directory_of(self._shell.core).is_alive), key
+
+
+def _nickname(about: str) -> str:
+    """Return the nickname in a record's metadata if it is a valid name that leaves room for an id, or else ""."""
+    try:
+        return read_member_name(read_about(about).get("nick", "")[: MEMBER_NAME_MAX - _SHORT_ID - 1])
+    except ValueError:
+        return ""
+
+
+def _named(entries: Iterable[ListEntry], name: str) -> list[ListEntry]:
+    wanted = name_key(name)
+    return [entry for entry in entries if entry.kind in ACTIVE_KINDS and name_key(entry.name) == wanted]
+
+
+def _find(entries: Mapping[str, ListEntry], name: str) -> list[ListEntry]:
+    """Return the entries that `expel` removes for a name, an id or the start of an id. Raises UnknownMember."""
+    named, digits = _named(entries.values(), name), name.lower()
+    # Revoking a multi-use invitation removes its members, and leaves them free to use another invitation.
+    fleets = {entry.key for entry in named if entry.kind == MULTI_USE}
+    named = [entry for entry in named if entry.via not in fleets]
+    by_id = [entry for entry in entries.values() if entry.kind == MEMBER and entry.key.startswith(digits)]
+    by_id = by_id if len(digits) >= _MIN_ID_PREFIX else []
+    # A peer could have chosen another peer's id as its nickname, so a full id wins, and a partial one is ambiguous.
+    if by_id and by_id[0].key == digits:
+        return by_id
+    others = [entry for entry in by_id if entry not in named]
+    if len(others) + bool(named) > 1:
+        ids = ", ".join(entry.key for entry in [*named, *others][:3])
+        raise UnknownMember(f'"{name}" matches several members. Use a full id: {ids}.')
+    if not (named or others):
+        raise UnknownMember(f'No member or invitation is named "{name}". Run p2p members to list them.')
+    return named or others
