@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import attrs
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 
 from twisted_p2p.core.invitation import Invitation, TicketKind
@@ -16,6 +17,9 @@ from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 from twisted_p2p.store.invitationstore import InvitationStore
 from twisted_p2p.store.memberlistfiles import MemberListFiles
 
+SAVE_RETRY_DELAY = 10.0
+"""Seconds between attempts to store the roster after a failure."""
+
 _log = Logger(namespace="p2p")
 
 
@@ -25,8 +29,9 @@ class StoredRoster:
     def __init__(self) -> None:
         self.roster = Roster("", Ed25519Verifier())
         self._files: MemberListFiles | None = None
-        self._has_failed = False
-        """Whether the last attempt to store a change has failed."""
+        self._stored: object = None
+        """The lists and the enrolment that were stored last."""
+        self._retry: IDelayedCall | None = None
 
     def open(self, folder: Path | None, peer: str, network: str, invited: InvitationStore) -> None:
         """Load the roster of the peer with this id. Raises DataDirError."""
@@ -76,22 +81,33 @@ class StoredRoster:
 
     # --- storing
 
-    def save(self, has_new_lists: bool = True) -> None:
+    def save(self) -> None:
         """Store the roster, if the network has a list. Raises DataDirError."""
         if self._files is not None and self.roster.is_enforcing:
-            if has_new_lists:
-                self._files.save_lists(self.roster, self.roster.lists)
+            self._save_lists(self._files, self.roster.lists)
             self._files.save_redemptions(self.roster)
 
-    def save_or_log(self, has_new_lists: bool) -> None:
-        """Store a change that has come from another peer. Only the first of consecutive failures is logged."""
+    def _save_lists(self, files: MemberListFiles, lists: tuple[MemberList, ...]) -> None:
+        if (lists, self.roster.enrolment) != self._stored:
+            files.save_lists(self.roster, lists)
+            self._stored = lists, self.roster.enrolment
+
+    def save_or_retry(self, clock: IReactorTime) -> None:
+        """Store a change that has come from another peer. After a failure, log it once and keep trying."""
+        has_failed = self._retry is not None
+        self.stop()
         try:
-            self.save(has_new_lists or self._has_failed)
-            self._has_failed = False
+            self.save()
         except DataDirError as error:
-            if not self._has_failed:
+            if not has_failed:
                 _log.error("Cannot store the member list, so a restart would use an older one. {error}", error=error)
-            self._has_failed = True
+            self._retry = clock.callLater(SAVE_RETRY_DELAY, self.save_or_retry, clock)
+
+    def stop(self) -> None:
+        """Stop retrying."""
+        retry, self._retry = self._retry, None
+        if retry is not None and retry.active():
+            retry.cancel()
 
     def add_own_list(self, signed: MemberList) -> None:
         """Store a list that this peer has signed, and only then add it. Raises DataDirError, MembershipError."""
@@ -100,5 +116,5 @@ class StoredRoster:
                 "The founder needs a data directory, because the member list cannot be changed without the key that is "
                 "stored there. Create the network with --data-dir DIR (in Python: data_dir)."
             )
-        self._files.save_lists(self.roster, self.roster.lists_with(signed))
+        self._save_lists(self._files, self.roster.lists_with(signed))
         self.roster.add_list(signed)

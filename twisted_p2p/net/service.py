@@ -309,7 +309,7 @@ class PeerService(MultiService):
 
     def _save_roster(self, change: RosterChanged) -> None:
         if self._admission.pending is None:  # `settle` stores the lists of a provisional network
-            self._admission.members.save_or_log(change.has_new_lists)
+            self._admission.members.save_or_retry(self.clock)
 
     def _roll_back(self) -> None:
         """Return to the state before the pending invitation, because its join was abandoned."""
@@ -327,6 +327,7 @@ class PeerService(MultiService):
                 return
         except DataDirError as error:
             self.log.error("Cannot store the invitation, so the next start needs it again. {error}", error=error)
+            self._admission.members.save_or_retry(self.clock)
         self._joins_before = None
         self._apply_admission()
 
@@ -583,6 +584,7 @@ class PeerService(MultiService):
     def _release_resources(self) -> Deferred[None] | None:
         """Release the port, the log and the data directory."""
         self.connections.stop()
+        self._admission.members.stop()
         self._time.stop()
         self._storage.close()
         return self._listen_address.close()
