@@ -210,6 +210,14 @@ class BanTests(PairCase):
     def test_duration_beyond_the_range_of_floats_raises_value_error(self) -> None:
         self.assertRaises(ValueError, self.alice.ban, self.bob.peer, 10**400)
 
+    def test_lift_with_a_wrong_type_names_the_argument_and_lifts_nothing(self) -> None:
+        self.alice.ban(self.bob.peer)
+        self.network.advance(1)
+        bans = self.alice.bans
+        for subject in (None, 5, self.bob.peer.encode(), [self.bob.peer], bans[0]):
+            self.assertIn("subject must be", str(self.assertRaises(TypeError, self.alice.lift, subject)))
+        self.assertEqual(self.alice.bans, bans)
+
     def test_invalid_arguments_ban_nothing(self) -> None:
         bob = self.bob.peer
         wrong: list[Any] = [("bob",), (self.alice.peer,), (bob, 0), (bob, float("inf")), (bob, 1, ""), (bob, 1, "a\nb")]

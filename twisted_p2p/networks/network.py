@@ -329,6 +329,7 @@ class Network(NetworkBase):
         """Lift the ban on a peer or an IP address, and return whether it was banned.
 
         Raises:
+            TypeError: `subject` is not a string.
             DataDirError: the ban file cannot be written.
         """
         return outcome(self.__peer.current().call_sync(lambda node: node.lift(subject)))

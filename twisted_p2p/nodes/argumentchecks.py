@@ -9,6 +9,7 @@ import re
 import threading
 from collections.abc import Collection
 
+from twisted_p2p.core.addressparsing import canonical_ban_subject
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.nodes.topicfilters import TopicFilter
 from twisted_p2p.nodes.usertext import normalise_name
@@ -74,6 +75,13 @@ def read_ban_reason(value: object) -> str:
     if not (0 < len(value) <= BAN_REASON_MAX and value.isprintable()):
         raise ValueError(f"reason must have 1 to {BAN_REASON_MAX} printable characters, on one line.")
     return value
+
+
+def read_ban_subject(value: object) -> str:
+    """Return the canonical form of a banned peer id or IP address. Raises TypeError."""
+    if not isinstance(value, str):
+        raise TypeError(f"subject must be a peer id or an IP address as a string, such as ban.subject, not {value!r}.")
+    return canonical_ban_subject(value)
 
 
 def check_callback(name: str, value: object, may_wait: bool = False) -> None:
