@@ -23,10 +23,12 @@ from twisted_p2p.core.actions import (
     Kind,
     PauseReading,
     Reason,
+    RosterChanged,
     WriteLines,
 )
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.links.access import AccessRules
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Claim, Frame, Record
 from twisted_p2p.sim.fakesignatures import CheapSigner, CheapVerifier
@@ -232,6 +234,7 @@ class Stage:
         history: wire.History | None = None,
         now: float = BEGINNING,
         access: AccessRules | None = None,
+        roster: Roster | None = None,
     ) -> None:
         self.now = now
         self.address = ("10.0.0.1", 5050)
@@ -246,6 +249,7 @@ class Stage:
             rng=random.Random(seed),
             history=history,
             access=access,
+            roster=roster,
         )
         self.lines: dict[int, Line] = {}
         self.dials: list[Dial] = []
@@ -292,7 +296,7 @@ class Stage:
                 self.refused.append(action)
             elif isinstance(action, DirectEvent):
                 self.direct_events.append(action)
-            else:
+            elif not isinstance(action, RosterChanged):
                 self.changes.append(action)
         for line in self.lines.values():
             self._answer_pings(line)

@@ -100,7 +100,7 @@ class FrameDispatcher:
 
     def _on_bye(self, link: Link, frame: wire.Bye) -> None:
         """Close the link with the remote end's reason, if that reason is known."""
-        self._links.closed_by_peer(link, Reason.of(frame.reason), frame.detail)
+        self._links.closed_by_peer(link, Reason.of(frame.reason), frame.detail, frame.proof)
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:
         """Dispatch a #PUNCH. A relay is asked on a dedicated link, and signals on that link or a neighbour link."""

@@ -61,6 +61,17 @@ class FetchBaselineTests(SynchronousTestCase):
         self.assertTrue(self.has_joined())
         self.assertEqual(self.stage.changes_of(Kind.JOINED), [(Kind.JOINED, ALICE.peer), (Kind.JOINED, BOB.peer)])
 
+    def test_endless_pages_of_streams_do_not_grow_the_table_of_started_streams(self) -> None:
+        self.stage = Stage(attrs.evolve(LAN, max_streams=20), joined=False)
+        self.stage.perform(self.stage.core.join([ALICE.address], self.stage.now))
+        line, started = self.reach(), set()
+        for number in range(1, 200):
+            origin = f"{number:064x}"
+            line.send(self.page((origin, ALICE.epoch, 5), following=origin))
+            started |= {*self.stage.core.baseline._started_streams}
+        self.assertGreater(len(started), 100)
+        self.assertLessEqual(len(self.stage.core.baseline._started_streams), 40)
+
     def test_bundles_before_baseline_are_neither_requested_nor_delivered(self) -> None:
         line = self.reach()
         line.send(self.page((*ALICE.stream, 10)))

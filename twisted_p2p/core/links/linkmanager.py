@@ -24,10 +24,10 @@ from twisted_p2p.core.links.pings import PingMonitor
 from twisted_p2p.core.links.refusalreports import local_refusal, remote_refusal
 from twisted_p2p.core.links.samenetworkcheck import Screening
 from twisted_p2p.core.links.seedresolution import SeedTracker
-from twisted_p2p.core.memberlist.admissionrules import Denial
+from twisted_p2p.core.memberlist.admissionrules import FINAL_DENIALS, Denial
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.turncontext import TurnContext
-from twisted_p2p.core.wire import Bye, Frame, Hello, Proof, Record
+from twisted_p2p.core.wire import Bye, Frame, Hello, InclusionProof, Proof, Record
 
 PEER_ALIVE_REASONS = (Reason.TOO_MANY, Reason.LEAVING, Reason.BANNED, Reason.WRONG_CLOCK)
 """Reasons that, if received during the handshake, show that a peer is alive although it refuses the link."""
@@ -279,14 +279,17 @@ class LinkManager:
         self.penalties.on_link_closed(link, reason)
         silent = reason in (Reason.PING_TIMEOUT, Reason.STUCK)
         if not silent:
-            self.send(link, Bye(reason.value, link.denial.value if link.denial else None))
+            self.send(link, Bye(reason.value, link.denial.value if link.denial else None, link.denial_proof))
         self.turn.connect(Hangup(link.id, reason, abort=silent))
         self._forget(link, reason)
 
-    def closed_by_peer(self, link: Link, reason: Reason, detail: str | None = None) -> None:
+    def closed_by_peer(
+        self, link: Link, reason: Reason, detail: str | None = None, proof: InclusionProof | None = None
+    ) -> None:
         """Handle the remote end's notice that it is closing the link."""
         if detail is not None and reason is Reason.NOT_ADMITTED:
             link.denial = next((each for each in Denial if each.value == detail), None)
+            link.denial_proof = proof
         why = remote_refusal(reason, link.denial)
         if why is not None:
             self.turn.notify(AdmissionRefused(link.proven or link.peer or link.attempt.peer, link.host, why))
@@ -432,6 +435,8 @@ class LinkManager:
         denial = self.roster.denial(peer, link.credentials)
         if denial is not None and link.end is None:
             link.denial, link.is_denied_by_us = denial, True
+            if denial in FINAL_DENIALS:
+                link.denial_proof = self.roster.prove_removal(peer, link.credentials)
             if (why := local_refusal(denial)) is not None:
                 self.turn.notify(AdmissionRefused(peer, link.host, why))
             self.hang_up(link, Reason.NOT_ADMITTED)

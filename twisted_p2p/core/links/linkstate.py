@@ -10,7 +10,7 @@ from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.memberlist.admissionrules import Denial
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.wire import Credentials, Record
+from twisted_p2p.core.wire import Credentials, InclusionProof, Record
 
 Address = tuple[str, int]
 
@@ -138,6 +138,8 @@ class Link:
     """The evidence of membership in the remote end's HELLO."""
     denial: Denial | None = None
     """Why a member list has closed the link: ours if `is_denied_by_us`, and otherwise that of the remote end."""
+    denial_proof: InclusionProof | None = None
+    """The evidence for `denial`. That of the remote end has not been verified."""
     is_denied_by_us: bool = False
     baseline: bool = False
     """Whether the remote end can provide a baseline of stream positions."""

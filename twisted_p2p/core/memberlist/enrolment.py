@@ -46,4 +46,4 @@ class Enrolment:
             return attrs.evolve(kept, check=ticket.key.hex())
         key = signer_from_seed(ticket.key)
         redemption = Redemption(key.peer, peer, key.sign(redemption_bytes(kept.network, key.peer, peer)))
-        return attrs.evolve(kept, redemption=redemption)
+        return attrs.evolve(kept, redemption=redemption, check="")

@@ -56,9 +56,11 @@ class ListEditor:
         self._changed: dict[str, ListEntry] = {}
         self._active = sum(entry.kind in ACTIVE_KINDS for entry in self.entries.values())
         self._absent: list[ListEntry] | None = None
-        for other in roster.lists[1:]:
-            for rival in other.missing_from(roster.lists[0]):
-                self._put(self.entries[rival.key])
+        for key in roster.disputed_keys():
+            if key in self.entries:
+                self._put(self.entries[key])
+            elif (dropped := roster.lists[0].get(key)) is not None and dropped.kind in ACTIVE_KINDS:
+                self.remove([dropped])
         self._lapse_members_of_closed_invitations()
         for peer, redemption in sorted(roster.pending.items()):
             self._add_invited(peer, self.entries[redemption.invitation])

@@ -20,8 +20,8 @@ from twisted_p2p.core.memberlist.admissionrules import (
     redemption_denial,
 )
 from twisted_p2p.core.memberlist.enrolment import Enrolment
-from twisted_p2p.core.memberlist.entrykinds import SINGLE_USE, entry_rank
-from twisted_p2p.core.memberlist.signedlist import MemberList, is_included, is_signed_by_founder
+from twisted_p2p.core.memberlist.entrykinds import EXPELLED, SINGLE_USE, entry_rank
+from twisted_p2p.core.memberlist.signedlist import MemberList, is_by_founder, is_included, is_signed_by_founder
 from twisted_p2p.core.wire import (
     LISTS_MAX,
     Credentials,
@@ -57,7 +57,7 @@ class Roster:
     """The peer that has redeemed each single-use invitation in `pending`."""
     _pending_digest: int = 0
     _proven: dict[str, None] = attrs.field(factory=dict)
-    """The peers that have proven their membership on a list that is newer than ours."""
+    """The peers that have proven their membership on a list that we lack."""
     _credentials: Credentials | None = None
 
     # --- queries
@@ -104,10 +104,21 @@ class Roster:
     def entries(self) -> dict[str, ListEntry]:
         """Return all entries that apply, by key."""
         entries = {entry.key: entry for each in self.lists[:1] for entry in each}
-        for other in self.lists[1:]:
-            for rival in other.missing_from(self.lists[0]):
-                entries[rival.key] = self.entry(rival.key) or rival
+        for key in self.disputed_keys():
+            if (entry := self.entry(key)) is None:
+                entries.pop(key, None)
+            else:
+                entries[key] = entry
         return entries
+
+    def disputed_keys(self) -> list[str]:
+        """Return the keys for which another list overrules the newest, with a higher-ranked entry or its floor."""
+        keys: list[str] = []
+        for other in self.lists[1:]:
+            keys += (rival.key for rival in other.missing_from(self.lists[0]))
+            if other.head.floor > self.lists[0].head.floor:
+                keys += (entry.key for entry in self.lists[0] if other.has_dropped(entry))
+        return [*dict.fromkeys(keys)]
 
     def admits(self, peer: str) -> bool:
         """Return whether `peer` is known to be a member. Every peer is one if there is no list."""
@@ -122,9 +133,12 @@ class Roster:
     def wants(self, head: ListHead) -> bool:
         """Return whether `head` belongs to a list of our founder that we lack, and has a valid signature."""
         enrolment = self.enrolment
-        if head in self.heads or (not self.lists and head.version < enrolment.min_version):
-            return False
-        return is_signed_by_founder(head, enrolment.founder, enrolment.network, self.verifier)
+        return self.is_unknown(head) and is_signed_by_founder(head, enrolment.founder, enrolment.network, self.verifier)
+
+    def is_unknown(self, head: ListHead) -> bool:
+        """Return whether `head` belongs to a list of our founder that we lack, without verifying its signature."""
+        is_too_old = not self.lists and head.version < self.enrolment.min_version
+        return is_by_founder(head, self.enrolment.founder) and head not in self.heads and not is_too_old
 
     # --- the handshake
 
@@ -134,16 +148,31 @@ class Roster:
             own = self.enrolment.redemption
             is_listed = listing_denial(self.peer, self.entry) is None
             key = self.peer if is_listed or own is None else own.invitation
-            entry = self.entry(key)
-            proof = next((each.prove(key) for each in self.lists if entry and each.get(key) == entry), None)
-            self._credentials = Credentials(proof, own, self.enrolment.check)
+            self._credentials = Credentials(self._prove(key), own, self.enrolment.check)
         return self._credentials
+
+    def _prove(self, key: str) -> InclusionProof | None:
+        entry = self.entry(key)
+        return next((each.prove(key) for each in self.lists if entry and each.get(key) == entry), None)
+
+    def prove_removal(self, peer: str, credentials: Credentials | None) -> InclusionProof | None:
+        """Return the proof of the entry that has removed `peer`: its expulsion, or else its closed invitation."""
+        entry = self.entry(peer)
+        if entry is not None and listing_denial(peer, self.entry) in FINAL_DENIALS:
+            return self._prove(peer if entry.kind == EXPELLED else entry.via)
+        return self._prove(credentials.redemption.invitation) if credentials and credentials.redemption else None
+
+    def is_removal_proven(self, proof: InclusionProof | None) -> bool:
+        """Return whether our lists, together with another peer's proof, no longer admit this peer."""
+        lookup = self._with_proven_entry(proof) if proof is not None and self._proves_news(proof) else self.entry
+        return self._denial(self.peer, self.enrolment.redemption, lookup) is not None
 
     def denial(self, peer: str, credentials: Credentials | None) -> Denial | None:
         """Return why `peer` is not admitted with these credentials, or None if it is.
 
-        A peer that is missing from our list is admitted if it proves that it is on a newer list. A peer that was away
-        could otherwise never reconnect to a network whose members have all changed.
+        A peer that is missing from our list is admitted if it proves that it is on a newer or conflicting list. A peer
+        that was away, or a founder that was restored from a backup, could otherwise never reconnect to a network whose
+        members have all changed.
         """
         if self.admits(peer):
             return None
@@ -152,9 +181,7 @@ class Roster:
             return self._redemption_denial(peer, shown.check, self.entry) or Denial.INVITATION_VALID
         denial = self._denial(peer, shown.redemption, self.entry)
         proof = shown.proof
-        if denial is None or proof is None or proof.head.version <= self.version:
-            return denial
-        if not (self.wants(proof.head) and is_included(proof)):
+        if denial is None or proof is None or not self._proves_news(proof):
             return denial
         denial = self._denial(peer, shown.redemption, self._with_proven_entry(proof))
         if denial is None:
@@ -169,12 +196,18 @@ class Roster:
                 denial = Denial.INVITATION_UNKNOWN
         return denial if denial is None or self.lists else Denial.UNPROVEN
 
-    def _with_proven_entry(self, proof: InclusionProof) -> EntryLookup:
-        def lookup(key: str) -> ListEntry | None:
-            entries = (self.entry(key), proof.entry if key == proof.entry.key else None)
-            return max(filter(None, entries), key=entry_rank, default=None)
+    def _proves_news(self, proof: InclusionProof) -> bool:
+        """Return whether a proof is valid, and its entry would apply if we had its list.
 
-        return lookup
+        An entry of an earlier list never does: it is outranked by the current entry, or is not above the floor.
+        """
+        entry, known = proof.entry, self.entry(proof.entry.key)
+        if known is not None and entry_rank(entry) <= entry_rank(known):
+            return False
+        return all(entry.version > head.floor for head in self.heads) and is_included(proof) and self.wants(proof.head)
+
+    def _with_proven_entry(self, proof: InclusionProof) -> EntryLookup:
+        return lambda key: proof.entry if key == proof.entry.key else self.entry(key)
 
     def _redemption_denial(self, peer: str, key: str, lookup: EntryLookup) -> Denial | None:
         denial, invitation = redemption_denial(peer, key, lookup), lookup(key)

@@ -100,7 +100,8 @@ class MemberList:
 
     def supersedes(self, other: MemberList) -> bool:
         """Return whether this list is at least as new as `other`, and reflects everything that `other` states."""
-        return self.head.version >= other.head.version and next(other.missing_from(self), None) is None
+        is_as_new = self.head.version >= other.head.version and self.head.floor >= other.head.floor
+        return is_as_new and next(other.missing_from(self), None) is None
 
     def prove(self, key: str) -> InclusionProof:
         """Return the proof for the entry of `key`. Raises KeyError."""

@@ -11,12 +11,13 @@ from twisted_p2p.core.actions import Changed, Kind, RosterChanged
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
 from twisted_p2p.core.links.linkmanager import LinkManager
-from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 from twisted_p2p.core.memberlist.admissionrules import FINAL_DENIALS, Denial
 from twisted_p2p.core.memberlist.listeditor import ListEditor
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.overlay.memberlistgossip import MemberListGossip
 from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Redemption
 
@@ -24,6 +25,8 @@ BATCH_DELAY = 1.0
 """Seconds for which redemptions are collected, before the founder lists them and between two writes to disk."""
 _SAMPLE_INTERVALS = 5
 """The number of probe intervals between two checks of a random directory entry against the list."""
+_NOTICE_BURST, _NOTICE_INTERVAL = 5, 600.0
+"""The rate limit on notifying the application of an expulsion. A peer without a list cannot verify the notices."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -31,7 +34,8 @@ class MemberListEnforcer:
     """Keeps the links, the directory and the stored roster consistent with the member list.
 
     Attributes:
-        expulsion: The notice that this peer is no longer a member, until the peer that sent it admits us again.
+        expulsion: The notice that this peer is no longer a member, until the peer that sent it admits us again, or our
+            lists or our invitation change.
     """
 
     turn: TurnContext
@@ -40,6 +44,7 @@ class MemberListEnforcer:
     links: LinkManager
     gossip: MemberListGossip
     expulsion: Changed | None = None
+    _notices: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(_NOTICE_BURST, _NOTICE_INTERVAL))
     _saved_at: float = -inf
     _save_timer: Timer | None = None
     _edit_timer: Timer | None = None
@@ -56,6 +61,8 @@ class MemberListEnforcer:
 
     def on_lists_changed(self) -> None:
         """Apply new lists or a new enrolment."""
+        if self.roster.admits(self.roster.peer) or not self.roster.lists:
+            self.expulsion = None
         self.links.close_links_of_non_members()
         self.gossip.announce_lists()
         if self.membership.enforce_list_of(self.roster.enforced_founder):
@@ -104,11 +111,19 @@ class MemberListEnforcer:
             is_identified = link.is_open or link.proven or link.attempt.peer
             if is_identified and link.denial in (*FINAL_DENIALS, Denial.NOT_A_MEMBER):
                 self._declare_failed(peer)
-        elif link.denial in FINAL_DENIALS and self.expulsion is None:
-            was_member = bool(self.roster.lists) or link.is_open or link.denial is Denial.EXPELLED
-            if was_member and not self.roster.is_removed(peer):
-                self.expulsion = Changed(Kind.EXPELLED, peer, reason=Denial(link.denial).value)
+        elif link.denial in FINAL_DENIALS and self.expulsion is None and self._is_notice_credible(link):
+            self.expulsion = Changed(Kind.EXPELLED, peer, reason=Denial(link.denial).value)
+            if self._notices.try_take("", self.turn.now):
                 self.turn.notify(self.expulsion)
+
+    def _is_notice_credible(self, link: Link) -> bool:
+        """Return whether to accept the remote end's statement that this peer is no longer a member.
+
+        A peer with a list requires proof. One without a list trusts only open links, and addresses that it has dialled.
+        """
+        if self.roster.lists:
+            return self.roster.is_removal_proven(link.denial_proof)
+        return link.is_open or (link.purpose is not LinkPurpose.INBOUND and link.denial is Denial.EXPELLED)
 
     def _sample_later(self) -> None:
         interval = self.turn.jitter(_SAMPLE_INTERVALS * self.turn.config.probe_interval)

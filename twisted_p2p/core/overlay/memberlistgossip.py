@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from math import inf
 
 import attrs
 
@@ -36,7 +37,10 @@ from twisted_p2p.core.wire import (
 
 HEDGE_DELAY = 2.0
 """Seconds after which a list is also requested from another neighbour, so that a slow one cannot delay an expulsion."""
+_NEWCOMER_RATE = 500.0
+"""Entries per second (0.7 Mbit/s) at which a newcomer's download is not hedged, so that it loads the list only once."""
 _MAX_DOWNLOADS = 4
+_TIMER_SLACK = 0.01
 _FRUITLESS_BURST, _FRUITLESS_INTERVAL = 10, 10.0
 """The rate limit, per neighbour, on transfers that yield no new list. Each can cost a rehash of the whole list."""
 
@@ -60,7 +64,9 @@ class _NeighbourLists:
     """What the peer on one link has announced, and the transfers on that link.
 
     Attributes:
-        tried: The announced heads that are invalid, or have been requested.
+        tried: The announced heads that have been requested.
+        asked_at: When we last started a download. Neighbours take turns, so that none can keep us from the others.
+        is_awaited: Whether a request has no response yet. We send no other, so a late response is never mistaken.
         reconciled: Our heads at the time when we last sent all pending redemptions.
         serving: The list that the peer is downloading. It is kept, so that new versions cannot starve the download.
     """
@@ -68,6 +74,8 @@ class _NeighbourLists:
     link: Link
     announced: MemberLists | None = None
     tried: set[ListHead] = attrs.field(factory=set)
+    asked_at: float = -inf
+    is_awaited: bool = False
     reconciled: list[ListHead] = attrs.field(factory=list)
     serving: MemberList | None = None
     download: _ListDownload | None = None
@@ -130,10 +138,9 @@ class MemberListGossip:
                 self.links.send(link, page)
             self._announce(link)
         for state in self._states.values():
-            if state.download is None or state.download.head in self.roster.heads:
-                state.download = None
-            if not since:
-                state.tried.clear()  # we may have learned the founder only now
+            # After our first list, or a change of the founder, a download that is still needed starts again.
+            if state.download is not None and not (since and self._is_needed(state.download.head, state)):
+                self._abandon(state)
         self._download_next()
 
     def _announce(self, link: Link) -> None:
@@ -150,108 +157,139 @@ class MemberListGossip:
     # --- downloading
 
     def _download_next(self) -> None:
-        """Request the newest announced list that we lack, unless another download has only just started."""
+        """Request an announced list that we lack, unless a running download is too recent to be hedged."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, now, held = None, self.turn.now, self.roster.heads
-        running = [state.download for state in self._states.values() if state.download is not None]
+        self._timer, now = None, self.turn.now
         offers = [
             (head, state)
             for state in self._states.values()
-            if state.announced is not None and state.download is None and state.link.is_neighbour
+            if state.announced is not None and not state.is_awaited and state.link.is_neighbour
             for head in state.announced.heads
-            if head not in state.tried and head not in held and self._may_add_something(head, state.announced)
+            if head not in state.tried and self._is_needed(head, state)
         ]
         if not offers:
             return
-        self._timer = self.turn.timers.after(HEDGE_DELAY, self._download_next)
-        if any(now < download.started_at + HEDGE_DELAY / 2 for download in running):
+        wait = max(
+            (self._hedge_time(each.download) - now for each in self._states.values() if each.download), default=0
+        )
+        is_due = wait < _TIMER_SLACK
+        self._timer = self.turn.timers.after(HEDGE_DELAY if is_due else wait, self._download_next)
+        if not is_due:
             return
-        for head, state in sorted(offers, key=lambda offer: -offer[0].version):
+        for head, state in sorted(offers, key=lambda offer: (offer[1].asked_at, -offer[0].version)):
             if self._fruitless.has(state.link.peer, now):
                 state.tried.add(head)
-                if self.roster.wants(head):
+                if self._verify(state.link, head):
                     self._drop_slowest_download()
                     self._request(state, head, self._base_for(head))
                     return
 
-    def _may_add_something(self, head: ListHead, announced: MemberLists) -> bool:
+    def _hedge_time(self, download: _ListDownload) -> float:
+        """Return when a further download may start."""
+        credit = 0.0 if self.roster.lists else len(download.entries) / _NEWCOMER_RATE
+        return download.started_at + HEDGE_DELAY + credit
+
+    def _is_needed(self, head: ListHead, state: _NeighbourLists) -> bool:
         """Return whether a list is worth downloading. An older one is, if the neighbour keeps it beside our newest."""
-        return head.version >= self.roster.version or self.roster.heads[0] in announced.heads
+        roster, announced = self.roster, state.announced.heads if state.announced else []
+        return roster.is_unknown(head) and (head.version >= roster.version or roster.heads[0] in announced)
+
+    def _verify(self, link: Link, head: ListHead) -> bool:
+        """Return whether the founder has signed an unknown head. If not, count a fruitless transfer."""
+        is_signed = self.roster.wants(head)
+        if not is_signed:
+            self._count_fruitless(link)
+        return is_signed
 
     def _base_for(self, head: ListHead) -> MemberList | None:
-        return next((each for each in self.roster.lists if each.head.version < head.version), None)
+        """Return the list to which a difference can be applied. One below the floor has missed dropped entries."""
+        return next((each for each in self.roster.lists if head.floor <= each.head.version < head.version), None)
 
     def _drop_slowest_download(self) -> None:
+        """Make room for another download, if the maximum number is running."""
         rates = {
-            state: len(state.download.entries) / (self.turn.now - state.download.started_at + 1)
+            state: (len(state.download.entries) / (self.turn.now - state.download.started_at + 1), state.asked_at)
             for state in self._states.values()
             if state.download is not None
         }
         if len(rates) >= _MAX_DOWNLOADS:
-            min(rates, key=rates.__getitem__).download = None
+            self._abandon(min(rates, key=rates.__getitem__))
+
+    def _abandon(self, state: _NeighbourLists) -> None:
+        """End a download, and allow it to be tried again."""
+        state.download = None
+        state.tried.clear()
 
     def _request(self, state: _NeighbourLists, head: ListHead, base: MemberList | None) -> None:
-        state.download = _ListDownload(head, base, self.turn.now)
-        self.links.send(state.link, GiveMembers(head.sig, state.download.since))
+        state.download, state.asked_at = _ListDownload(head, base, self.turn.now), self.turn.now
+        self._request_page(state, state.download)
+
+    def _request_page(self, state: _NeighbourLists, download: _ListDownload) -> None:
+        state.is_awaited = True
+        after = download.entries[-1].key if download.entries else ""
+        self.links.send(state.link, GiveMembers(download.head.sig, download.since, after))
 
     def on_member_page(self, link: Link, frame: MemberPage) -> None:
         """Handle a pushed difference, or the next page of a download."""
-        state = self._state(link)
-        download = state.download
         if frame.pushed:
             self._on_push(link, frame)
-        elif download is not None and (frame.head, frame.since) == (download.head, download.since):
-            self._on_requested_page(state, download, frame)
-        elif download is not None and frame.head != download.head and not download.entries:
-            # The neighbour has replaced the list that we requested, and has announced the new one.
-            state.download = None
-            self._download_next()
+            return
+        state = self._state(link)
+        if not state.is_awaited:
+            return
+        download, state.is_awaited = state.download, False
+        if download is not None:
+            if frame.head != download.head and not download.entries and self.roster.wants(frame.head):
+                download.head = frame.head  # the neighbour has replaced the list that we requested
+            if frame.head == download.head:
+                self._on_requested_page(state, download, frame)
+            else:
+                state.download = None
+                self._count_fruitless(link)
+        self._download_next()
 
     def _on_push(self, link: Link, frame: MemberPage) -> None:
-        base = self._base_for(frame.head) if frame.since else None
-        is_applicable = frame.head.version > self.roster.version and frame.since <= (base.head.version if base else 0)
-        if is_applicable and self._fruitless.has(link.peer, self.turn.now) and self.roster.wants(frame.head):
-            self._adopt(link, MemberList.assemble(frame.head, base, frame.entries))
+        head = frame.head
+        base = self._base_for(head) if frame.since else None
+        is_newer = head.version > self.roster.version and self.roster.is_unknown(head)
+        is_applicable = is_newer and frame.since <= (base.head.version if base else 0)
+        if is_applicable and self._fruitless.has(link.peer, self.turn.now) and self._verify(link, head):
+            self._adopt(link, MemberList.assemble(head, base, frame.entries))
 
     def _on_requested_page(self, state: _NeighbourLists, download: _ListDownload, frame: MemberPage) -> None:
-        link, entries = state.link, download.entries
-        if entries and frame.entries and frame.entries[0].key <= entries[-1].key:
-            return  # a late response to an abandoned download of the same list
+        entries = download.entries
         entries += frame.entries
-        if len(entries) > download.head.size or (frame.more and not frame.entries):
-            self.links.hang_up(link, Reason.BAD_FRAME)
+        if len(entries) > download.head.size or (frame.more and len(frame.entries) < LIST_PAGE_MAX):
+            self.links.hang_up(state.link, Reason.BAD_FRAME)
         elif frame.more:
-            self.links.send(link, GiveMembers(download.head.sig, download.since, entries[-1].key))
+            self._request_page(state, download)
         else:
             state.download, new = None, MemberList.assemble(download.head, download.base, entries)
             if new is None and download.base is not None:
                 # Our list is not an ancestor of the new one.
                 self._request(state, download.head, None)
-            self._adopt(link, new)
-            self._download_next()
+            self._adopt(state.link, new)
 
     def _adopt(self, link: Link, new: MemberList | None) -> None:
         if new is not None and self.roster.add_list(new):
             self.events.on_member_lists_changed()
         else:
-            self.turn.counts["member_lists_fruitless"] += 1
-            self._fruitless.expire(self.turn.now)
-            self._fruitless.take(link.peer, self.turn.now)
+            self._count_fruitless(link)
+
+    def _count_fruitless(self, link: Link) -> None:
+        self.turn.counts["member_lists_fruitless"] += 1
+        self._fruitless.expire(self.turn.now)
+        self._fruitless.take(link.peer, self.turn.now)
 
     # --- serving
 
     def on_give_members(self, link: Link, frame: GiveMembers) -> None:
-        """Send the next page of a list. For a list that we no longer hold, send only the head of our newest."""
+        """Send the next page of a list. For a list that we no longer hold, send a page of our newest."""
         if not (self.roster.lists and link.is_neighbour):
             return
-        state = self._state(link)
-        wanted = next(
-            (each for each in (*self.roster.lists, state.serving) if each and each.head.sig == frame.sig), None
-        )
-        if wanted is None:
-            self.links.send(link, MemberPage(self.roster.heads[0], frame.since, [], more=True))
-            return
+        state, lists = self._state(link), self.roster.lists
+        wanted = next((each for each in (*lists, state.serving) if each and each.head.sig == frame.sig), lists[0])
         entries = [*islice(wanted.changes(frame.since, frame.after), LIST_PAGE_MAX + 1)]
         has_more = len(entries) > LIST_PAGE_MAX
         state.serving = wanted if has_more else None
@@ -270,7 +308,7 @@ class MemberListGossip:
         announced, roster = state.announced, self.roster
         if announced is None or announced.heads != roster.heads or state.reconciled == roster.heads:
             return
-        if announced.redemptions != roster.pending_digest:
+        if announced.redemptions != roster.pending_digest and state.link.is_neighbour:
             state.reconciled = roster.heads
             self._send_redemptions(state.link, [*roster.pending.values()])
 

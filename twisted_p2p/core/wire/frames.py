@@ -26,7 +26,14 @@ from twisted_p2p.core.wire.fields import (
     Seq,
     Signature,
 )
-from twisted_p2p.core.wire.memberlistframes import Credentials, GiveMembers, MemberLists, MemberPage, Redemptions
+from twisted_p2p.core.wire.memberlistframes import (
+    Credentials,
+    GiveMembers,
+    InclusionProof,
+    MemberLists,
+    MemberPage,
+    Redemptions,
+)
 from twisted_p2p.core.wire.signedpayloads import Claim, Record
 
 # --- links
@@ -56,10 +63,16 @@ class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
 
 
 class Bye(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#BYE"):
-    """Gives the reason why the sender is closing the link. `detail` says why a member list refuses the receiver."""
+    """Gives the reason why the sender is closing the link.
+
+    Attributes:
+        detail: Why a member list refuses the receiver.
+        proof: The entry of that list which has removed the receiver.
+    """
 
     reason: ReasonCode
     detail: ReasonCode | None = None
+    proof: InclusionProof | None = None
 
 
 class Ping(Struct, frozen=True, tag_field="title", tag="#PING"):
