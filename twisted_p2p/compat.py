@@ -628,7 +628,7 @@ _PACKAGES_WITH_MOVED_MODULES = {path.rpartition(".")[0] for path in MOVED_MODULE
 RENAMED: dict[str, str] = {
     "cli.admincommands": (
         "DONE=EXIT_SUCCESS NO=EXIT_FAILURE NO_PEER=run.exitcodes:EXIT_NO_PEER WRONG_USE=run.exitcodes:EXIT_USAGE "
-        "WrongUse=CommandLineError"
+        "WrongUse=CommandLineError invite=cli.membercommands:invite qr_lines=cli.membercommands:qr_lines"
     ),
     "cli.controlsocketclient": (
         "PATIENCE=RESPONSE_TIMEOUT SILENCE=STREAM_IDLE_TIMEOUT AGAIN=RECONNECT_DELAY NoPeer=PeerUnavailable "

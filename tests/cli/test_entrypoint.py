@@ -19,7 +19,6 @@ from tests.cli.test_progressbar import Terminal
 from tests.nodes.archive.test_database import bundle
 from tests.web.client import connect
 from twisted_p2p.cli import outputerrors
-from twisted_p2p.cli.admincommands import qr_lines
 from twisted_p2p.cli.controlsocketclient import (
     ControlClient,
     PeerStalled,
@@ -30,6 +29,7 @@ from twisted_p2p.cli.controlsocketclient import (
 from twisted_p2p.cli.entrypoint import COMMANDS, main, make_parser
 from twisted_p2p.cli.formatting import TerminalColours
 from twisted_p2p.cli.joindiagnosis import STEPS, check_steps
+from twisted_p2p.cli.membercommands import qr_lines
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.core.actions import Banned, Changed, Kind, Reason
 from twisted_p2p.core.invitation import Invitation, read_invitation

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
-import io
 import json
 import time
 from argparse import Namespace
@@ -201,32 +199,6 @@ def reload(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     same = "" if answer.get("changed", True) else ", unchanged"  # older peers omit this field
     screen.print([f"Reloaded{same}: {', '.join(parts)}.{rest}"])
     return EXIT_SUCCESS
-
-
-def invite(peer: ControlClient, screen: Screen, options: Namespace) -> int:
-    """Run `p2p invite`. Print the invitation to standard output, and notes about it to standard error."""
-    answer = peer.request("POST", "/api/invitations", {"days": options.days})
-    if options.json:
-        screen.print_json([answer])
-        return EXIT_SUCCESS
-    screen.print([answer["line"]])
-    if screen.is_terminal:
-        screen.print(
-            [
-                "",
-                *qr_lines(answer["line"]),
-                "To join, run p2p run --join - and paste the invitation. In Python, call join_network(INVITATION).",
-            ]
-        )
-    screen.print_error(usertext.invitation_notice(answer["addresses"]))
-    return EXIT_SUCCESS
-
-
-def qr_lines(text: str) -> list[str]:
-    """Render a QR code for a terminal. The text is upper-cased, because alphanumeric mode gives a smaller code."""
-    shown = io.StringIO()
-    importlib.import_module("segno").make(text.upper(), error="l", micro=False).terminal(shown, compact=True, border=2)
-    return shown.getvalue().splitlines()
 
 
 def leave(peer: ControlClient, screen: Screen, options: Namespace) -> int:

@@ -15,7 +15,15 @@ from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from typing import Any, NoReturn
 
-from twisted_p2p.cli import admincommands, dictionarycommands, filecommands, idcommand, outputerrors, sendcommands
+from twisted_p2p.cli import (
+    admincommands,
+    dictionarycommands,
+    filecommands,
+    idcommand,
+    membercommands,
+    outputerrors,
+    sendcommands,
+)
 from twisted_p2p.cli.argumenttypes import (
     NoRecipient,
     StoreOnce,
@@ -41,11 +49,13 @@ SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 
 COMMANDS = (
     *("run", "archive", "status", "peers", "send", "ask", "follow", "share", "unshare", "fetch"),
-    *("get", "set", "unset", "watch", "forget", "id", "bans", "reload", "invite", "leave", "doctor"),
+    *("get", "set", "unset", "watch", "forget", "id", "bans", "reload"),
+    *("invite", "members", "expel", "leave", "doctor"),
 )
 _COMMAND_SYNONYMS = {
     "run": ("start", "join", "up", "serve", "connect", "chat"),
-    "peers": ("list", "ls", "nodes", "who", "members"),
+    "peers": ("list", "ls", "nodes", "who"),
+    "expel": ("kick", "revoke", "evict"),
     "send": ("say", "message", "broadcast", "publish"),
     "follow": ("listen", "messages", "log", "logs", "tail", "subscribe"),
     "share": ("offer", "upload", "files"),
@@ -328,7 +338,18 @@ def make_parser(with_run: bool = False) -> _CommandParser:
     lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="lift the ban on this peer or address")
     lift.completer = lambda **_: []  # type: ignore[attr-defined]  # disables file name completion
     add("reload", admincommands.reload, "reload the network keys and the allow and deny lists")
-    invite = add("invite", admincommands.invite, "print an invitation to join the network, as text and a QR code")
+    invite = add("invite", membercommands.invite, "print an invitation to join the network, as text and a QR code")
+    invite.add_argument(
+        "name",
+        nargs="?",
+        type=parse_name,
+        metavar="NAME",
+        help="admit one peer under this name, so that it can be expelled later; the first NAME creates the member list",
+    )
+    invite.add_argument(
+        "--multi-use", action="store_true", help="with NAME: admit any number of peers, until NAME is expelled"
+    )
+    invite.add_argument("--yes", action="store_true", help="create the member list without asking for confirmation")
     invite.add_argument(
         "--days",
         type=int,
@@ -336,6 +357,12 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         metavar="N",
         help="days until the invitation expires; 0 for never [default: %(default)d]",
     )
+    add("members", membercommands.members, "list the members and the open invitations")
+    expel = add("expel", membercommands.expel, "remove a member from the network, or revoke an invitation")
+    member = expel.add_argument(
+        "name", type=parse_name, metavar="NAME", help="a name from p2p members, or at least six digits of a peer id"
+    )
+    member.completer = _member_names  # type: ignore[attr-defined]  # read by argcomplete
     add("leave", admincommands.leave, "leave the network and stop the peer")
     doctor = add("doctor", admincommands.doctor, "diagnose problems and suggest fixes")
     doctor.add_argument(
@@ -372,6 +399,15 @@ def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
         for peer in peers
         if not peer["self"] and peer["state"] == "here"
     ]
+
+
+def _member_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
+    """Return the names on the member list, for tab completion."""
+    try:
+        listed = find_peer(parsed_args.data_dir, parsed_args.port).request("GET", "/api/members")
+    except (PeerUnavailable, RequestRejected):
+        return []
+    return sorted({sanitise_text(each["name"]) for each in listed})
 
 
 def main(argv: Sequence[str] | None = None) -> int:

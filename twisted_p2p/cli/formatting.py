@@ -58,6 +58,8 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
         f"neighbours  {neighbours}",
         f"messages    {messages_text(status)}",
     ]
+    if status.get("member_list"):
+        lines.append(f"members     {member_list_text(status['member_list'])}")
     if status.get("rejected") or status.get("banned_senders"):
         rejected, banned = count(status["rejected"], "invalid bundle"), count(status["banned_senders"], "sender")
         lines.append(f"rejected    {rejected}; {banned} banned (see p2p bans)")
@@ -66,6 +68,14 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
     if status["page"]:
         lines.append(f"page        {status['page']}")
     return [*lines, *(warning_line(warning, paint) for warning in status["warnings"])]
+
+
+def member_list_text(summary: Mapping[str, int]) -> str:
+    """Describe the size and the version of the member list."""
+    if not summary["version"]:
+        return "the member list has not been received yet"
+    invitations = count(summary["invitations"], "open invitation")
+    return f"{summary['members']}, and {invitations}; list version {summary['version']}"
 
 
 def relay_text(status: Mapping[str, Any]) -> str:
@@ -80,6 +90,8 @@ def relay_text(status: Mapping[str, Any]) -> str:
 def headline(status: Mapping[str, Any], others: int) -> str:
     """Return the first line of `p2p status`: whether the peer has joined and is up to date."""
     name, network = name_of(status), status["network"]
+    if any(warning["code"] == "expelled" for warning in status["warnings"]):
+        return f"{name} is no longer a member of the network {network}."
     if not status["ready"]:
         return f"{name} has not joined the network {network} yet."
     if any(warning["code"] == "alone" for warning in status["warnings"]):

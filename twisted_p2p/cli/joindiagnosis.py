@@ -8,18 +8,23 @@ import queue
 import threading
 import time
 from collections.abc import Iterator, Sequence
+from itertools import takewhile
 from typing import Any
+
+import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.addressparsing import address_text, read_contact
-from twisted_p2p.core.invitation import is_invitation, read_invitation
+from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind, is_invitation, read_invitation
 from twisted_p2p.core.ipaddressranges import is_this_machine
 from twisted_p2p.core.links.samenetworkcheck import is_on_lan
+from twisted_p2p.core.memberlist.admissionrules import Denial
 from twisted_p2p.errors import JoinError, NotRunning
 from twisted_p2p.net.ownaddress import address_towards
 from twisted_p2p.networks.network import Network
 from twisted_p2p.nodes import usertext
 from twisted_p2p.nodes.usertext import explain_join_failure
+from twisted_p2p.store.identity import Ed25519Signer
 
 JOIN_TIMEOUT = 15.0
 """Seconds to wait for the result, per address."""
@@ -49,7 +54,8 @@ The last step lists no reasons, and fails for any reason that no earlier step li
 def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]]:
     """Try to join, and return the result of each step up to the first failure, in the format of `GET /api/doctor`.
 
-    An invitation fails only if all its addresses fail. The result then describes the address that got furthest.
+    An invitation fails only if all its addresses fail. The result then describes the address that got furthest. An
+    invitation by name is only checked, so that it stays unused and no member is added.
 
     Args:
         address: HOST:PORT, or an invitation, which includes the network name and key.
@@ -59,8 +65,10 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
         P2PError, ValueError: The settings are invalid.
     """
     reasons, to, is_invited, grace = queue.Queue[Changed | None](), address, is_invitation(address), 0.0
+    ticket = None
     if is_invited:
         invitation = read_invitation(address)
+        to, ticket = check_only(invitation).line(), invitation.ticket
         network, contacts = invitation.network, invitation.addresses
         grace = DISCOVERY_WAIT if is_on_lan(invitation) else 0.0
     else:
@@ -89,6 +97,9 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
     if has_joined:
         contact = min(contacts, key=lambda each: (each in failures, each not in members))
         return [*check_steps(address_text(*contact), network, None, count)]
+    valid = next((why for why in failures.values() if why.met == Denial.INVITATION_VALID), None)
+    if valid is not None and ticket is not None:
+        return valid_invitation_steps(address_text(valid.ip_addr, valid.port), network, ticket.kind)
     timed_out = Changed(Kind.RETRY, "", *contacts[0], Reason.HANDSHAKE_TIMEOUT.value)
     reports = [
         [*check_steps(address_text(why.ip_addr, why.port), network, why, count, is_invited)]
@@ -97,17 +108,39 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
     return max(reports, key=len)
 
 
+def check_only(invitation: Invitation) -> Invitation:
+    """Replace an invitation's secret by its public key, with which a peer can only ask whether it is valid."""
+    ticket = invitation.ticket
+    if ticket is None or ticket.kind is TicketKind.CHECK:
+        return invitation
+    public_key = bytes.fromhex(Ed25519Signer.from_seed(ticket.key).peer)
+    return attrs.evolve(invitation, ticket=Ticket(TicketKind.CHECK, public_key))
+
+
+def valid_invitation_steps(address: str, network: str, kind: TicketKind) -> list[dict[str, Any]]:
+    """Return the results for an invitation that a member has confirmed. The handshake ends at admission."""
+    passed = takewhile(lambda step: step["check"] != "key", check_steps(address, network, None, 0))
+    state = "valid and unused" if kind is TicketKind.SINGLE_USE else "valid"
+    text = f"the invitation is {state}; this check has not used it"
+    return [*passed, {"check": "members", "ok": True, "text": text, "do": ""}]
+
+
 def _wait(
     reasons: queue.Queue[Changed | None],
     contacts: Sequence[tuple[str, int]],
     failures: dict[tuple[str, int], Changed],
     grace: float,
 ) -> bool:
-    """Collect failures until the join succeeds (True), or until `grace` seconds after all addresses have failed."""
+    """Collect failures until the join succeeds (True), or until `grace` seconds after all addresses have failed.
+
+    The confirmation of a checked invitation arrives as a failure, and ends the wait.
+    """
     deadline = time.monotonic() + JOIN_TIMEOUT * len(contacts)
     with contextlib.suppress(queue.Empty):
         while (why := reasons.get(timeout=max(0.0, deadline - time.monotonic()))) is not None:
             failures[why.ip_addr, why.port] = why
+            if why.met == Denial.INVITATION_VALID:
+                return False
             if failures.keys() >= set(contacts):
                 deadline = min(deadline, time.monotonic() + grace)
         return True

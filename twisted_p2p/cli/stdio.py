@@ -74,6 +74,16 @@ class Screen:
         return self._is_terminal
 
     @property
+    def is_interactive(self) -> bool:
+        """Whether a user can see and answer a prompt: standard input and standard error are terminals."""
+        return self._source is not None and self._source.isatty() and self._err.isatty()
+
+    def confirm(self, question: str) -> bool:
+        """Prompt on standard error, and return whether the user answers yes. Raises OutputClosed, OutputError."""
+        outputerrors.write(self._err, f"{question} [y/N] ")
+        return self.source.readline().strip().lower() in (b"y", b"yes")
+
+    @property
     def max_message_length(self) -> int | None:
         """The maximum number of characters to show of a message, or None for no limit."""
         return MAX_SHOWN_CHARACTERS if self._is_terminal else None

@@ -214,7 +214,12 @@ class PeerService(MultiService):
             self._release_resources()
             raise
         self._advertise()
-        if self.core.lacks_key:
+        if self.core.lacks_key and self._admission.members.roster.is_enforcing:
+            self.log.warn(
+                "This data directory's network had a key, but the peer was started without one, so it cannot connect "
+                "to members that use the key. Start it with --network-key-file FILE (in Python: network_key_file)."
+            )
+        elif self.core.lacks_key:
             self.log.warn(
                 "OPEN TO EVERYBODY: this data directory's network had a key, but the peer was started without one. "
                 "Anyone can join and read all stored messages. Start it with --network-key-file FILE (in Python: "

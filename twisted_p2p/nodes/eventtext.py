@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from twisted_p2p.nodes.peernameresolution import short_name
-from twisted_p2p.nodes.usertext import clock_text, sanitise_text, shortened, topic_text
+from twisted_p2p.nodes.usertext import clock_text, explain_expulsion, sanitise_text, shortened, topic_text
 
 
 class TerminalColours:
@@ -47,7 +47,7 @@ def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | 
     if kind == "fork":
         return notice_line(event["at"], f"two processes are using the key of {name}", paint)
     if kind == "expelled":
-        return notice_line(event["at"], f"this peer was removed from the member list, according to {name}", paint)
+        return notice_line(event["at"], explain_expulsion(event["reason"], name), paint)
     if kind == "forgotten":
         return f"-- {event['text']}"
     if kind == "dropped":

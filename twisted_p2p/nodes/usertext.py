@@ -173,8 +173,39 @@ def explain_join_failure(address: str, reason: str, network: str, met: str = "",
     )
 
 
-def invitation_notice(addresses: Sequence[str]) -> str:
-    """Return the notice about who can use an invitation with these HOST:PORT addresses."""
+_EXPULSION_CAUSES = {
+    "invitation-revoked": "the invitation with which this peer joined was revoked",
+    "invitation-used": "another peer used this peer's single-use invitation first",
+}
+EXPULSION_ADVICE = (
+    "To return, ask the founder for a new invitation, and start this peer with --join - and the same --data-dir."
+)
+ENFORCEMENT_ADVICE = (
+    "Upgrade each of these peers to release 1.2 or later. A peer that joined by address, and not by invitation, must "
+    "then join once with the line from a plain p2p invite."
+)
+"""What to do about members that do not enforce the member list."""
+
+
+def explain_expulsion(reason: str, reporter: str) -> str:
+    """Return a sentence that explains an EXPELLED event with this reason. `reporter` names the peer that sent it."""
+    cause = _EXPULSION_CAUSES.get(reason, "the founder expelled it")
+    return f"This peer is no longer a member of the network, according to {reporter}: {cause}."
+
+
+_INVITATION_SCOPES = {
+    "open": "Anyone who has this invitation can join, read all retained messages, and invite further peers.",
+    "single-use": "The first peer that uses this invitation becomes a member, and can read all retained messages. "
+    "Send it privately.",
+    "multi-use": "Any number of peers can join with this invitation and read all retained messages, until you expel "
+    "its name, which also removes those peers. Keep it secret.",
+    "members-only": "This network has a member list, so this invitation admits only peers that are already members. "
+    "To add a member, run p2p invite NAME on the founder's peer.",
+}
+
+
+def invitation_notice(addresses: Sequence[str], kind: str = "open") -> str:
+    """Return the notice about who can use an invitation of this kind, with these HOST:PORT addresses."""
     from twisted_p2p.core.ipaddressranges import is_address, is_public  # imported lazily: `p2p` must start quickly
 
     where = ""
@@ -183,7 +214,7 @@ def invitation_notice(addresses: Sequence[str]) -> str:
         where = " Only programs on this machine can use it; for other machines, start this peer with --lan."
     elif all(not is_public(host) if is_address(host) else host.endswith(".local") for host in hosts):
         where = " It works only on your local network, because no member is reachable from the Internet."
-    return f"Anyone who has this invitation can join, read all retained messages, and invite further peers.{where}"
+    return _INVITATION_SCOPES.get(kind, "Keep this invitation secret.") + where
 
 
 LOOPBACK_WARNING = (

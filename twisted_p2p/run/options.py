@@ -16,7 +16,7 @@ from twisted.python import usage
 from twisted_p2p.core.addressparsing import PORT, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.config import LAN, WAN, Config
 from twisted_p2p.core.directory.metadata import write_about
-from twisted_p2p.core.invitation import is_invitation, read_invitation
+from twisted_p2p.core.invitation import Ticket, TicketKind, is_invitation, read_invitation
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.packageversion import installed_version
@@ -27,6 +27,7 @@ from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.invitationinput import read_join
 from twisted_p2p.run.logstream import redirect_parent_log
+from twisted_p2p.run.memberdirectories import find_stopped_member, member_label
 from twisted_p2p.run.optionhints import KnownOptions, check_arguments
 from twisted_p2p.run.redaction import is_credential, redact
 from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_synchronous
@@ -108,7 +109,7 @@ class Options(usage.Options):
             None,
             None,
             "DIR for the key, message log and peer list. [default: $P2P_DATA_DIR, else a directory per network and "
-            "port; port 0 implies --ephemeral]",
+            "port; port 0 implies --ephemeral, except for a peer with a single-use invitation]",
         ],
         [
             "synchronous",
@@ -181,6 +182,10 @@ class Options(usage.Options):
         self["web-origin"] = []
         self.warnings: list[str] = []
         """Describes options that are accepted, but may not do what the user expects."""
+        self.resumes_member = False
+        """Whether the data directory was chosen because it has the only stopped peer that joined by invitation."""
+        self.has_member_list = False
+        """Whether the peer's network has a member list. The service sets this, because it depends on stored data."""
         self._given: Collection[str] = ()
         """The long names of the options on the command line or in the configuration file."""
         self._file = ConfigFile()
@@ -198,8 +203,11 @@ class Options(usage.Options):
                 invitation, earlier = read_invitation(text), read_invitation(self["invitation"] or text)
                 if (invitation.network, invitation.key) != (earlier.network, earlier.key):
                     raise ValueError("the invitations have different networks or keys: give one of them.")
+                if invitation.ticket and earlier.ticket and invitation.ticket != earlier.ticket:
+                    raise ValueError("a peer can use only one invitation by name: give one of them.")
                 self["join"] += invitation.addresses
-                self["invitation"] = text
+                if invitation.ticket or not earlier.ticket:
+                    self["invitation"] = text
             else:
                 self["join"].append(read_address(text))
 
@@ -361,7 +369,30 @@ class Options(usage.Options):
                 raise usage.UsageError("--data-dir and --ephemeral are mutually exclusive. Give only one.")
             self["data-dir"] = _parse_path("data-dir", self["data-dir"])
         elif not self["ephemeral"]:
-            self["data-dir"] = choose_data_dir(self["network"], self.role or self["port"], self.warnings.append)
+            ticket = self.single_use_ticket
+            label = self.role or self["port"] or (member_label(ticket) if ticket else 0)
+            self["data-dir"] = choose_data_dir(self["network"], label, self.warnings.append)
+            if self["data-dir"] is None:
+                self._resume_member()
+        elif self.single_use_ticket:
+            raise usage.UsageError(
+                "--ephemeral: this invitation can be used only once, so the peer must store its key to remain a "
+                "member. Omit --ephemeral, or ask for a multi-use invitation. The invitation was not used."
+            )
+
+    @property
+    def single_use_ticket(self) -> Ticket | None:
+        """The ticket of the invitation in --join, if that can be used only once."""
+        ticket = None if self["invitation"] is None else read_invitation(self["invitation"]).ticket
+        return ticket if ticket and ticket.kind is TicketKind.SINGLE_USE else None
+
+    def _resume_member(self) -> None:
+        """Continue as the stopped peer that joined by a single-use invitation, unless an option asks for another."""
+        if any(self[name] for name in ("genesis", "join", "network-key-file", "app", "config")):
+            return
+        found = find_stopped_member(self["network"] if "network" in self._given else None)
+        if found is not None:
+            self["data-dir"], self["network"], self.resumes_member = str(found[0]), found[1], True
 
     def _warn_of_ambiguous_units(self) -> None:
         """Warn of units that are read as bytes, but usually mean minutes or bits."""

@@ -19,6 +19,7 @@ def greeting(peer: str, address: tuple[str, int], options: Options) -> list[str]
     invitation = " Type a line to broadcast it; press Ctrl-C to leave." if has_console(options) else ""
     lines = [
         f"{name} is up, {state}.{invitation}",
+        *how_to_restart(options),
         how_to_join(address, options),
     ]
     if is_local(options["interface"]):
@@ -40,6 +41,7 @@ def banner(peer: str, address: tuple[str, int], options: Options) -> list[str]:
         f"The key and the message log are stored in {options['data-dir']}."
         if options["data-dir"]
         else "Nothing is stored on disk, so this peer gets a new identity at each start.",
+        *how_to_restart(options),
         how_to_join(address, options),
     ]
     if is_local(options["interface"]):
@@ -52,8 +54,24 @@ def banner(peer: str, address: tuple[str, int], options: Options) -> list[str]:
     return lines
 
 
+def how_to_restart(options: Options) -> list[str]:
+    """Return the lines that explain where the membership from a single-use invitation is stored, if that applies."""
+    if options.resumes_member:
+        return [f"Resuming the member in {options['data-dir']}. To start a new peer instead, add --ephemeral."]
+    if options.single_use_ticket is None or options.role:
+        return []
+    words = ["--data-dir", options["data-dir"]]
+    words += ["--port", str(options["port"])] if options["port"] else []
+    words += ["--profile", options["profile"]] if options["profile"] != "lan" else []
+    words += [word for name, text in options["about"].items() for word in ("--about", f"{name}={text}")]
+    command = f"p2p run {' '.join(map(machine.quoted, words))}{join_options(GENESIS, options)}"
+    return [f"Once this peer has joined, it needs no invitation to restart: {command}"]
+
+
 def how_to_join(address: tuple[str, int], options: Options) -> str:
     """Return the line that explains how to join. It omits any invitation, whose key must not be logged."""
+    if options.has_member_list:
+        return "This network has a member list. Its founder invites another peer with: p2p invite NAME"
     if options["invitation"] is not None:
         return "To invite another peer: p2p invite"
     return f"To start another peer on this machine: p2p run{join_options(address, options)}"

@@ -17,6 +17,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressparsing import address_text
+from twisted_p2p.core.queries import roster_of
 from twisted_p2p.errors import (
     AccessError,
     BadAddress,
@@ -30,7 +31,7 @@ from twisted_p2p.errors import (
 from twisted_p2p.net.clocks import make_monotonic, wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import short_name
-from twisted_p2p.nodes.usertext import explain_join_failure
+from twisted_p2p.nodes.usertext import EXPULSION_ADVICE, explain_expulsion, explain_join_failure
 from twisted_p2p.run.apploader import ApplicationError, HostedApplication
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 from twisted_p2p.run.eventsfileresume import BOOKMARK_FILE
@@ -137,6 +138,7 @@ class PeerProcess(Service):
             self.node.reopen_dictionaries()
         except DataDirError as error:
             _log.error("{error}", error=error)
+        self._options.has_member_list = roster_of(self.node.shell.core).is_enforcing
         for line in self.greet(self.node.peer, self.node.address, self._options):
             self._log_info(line)
         if self._page is not None:
@@ -199,6 +201,10 @@ class PeerProcess(Service):
         if changed.kind is Kind.RETRY and (self._skips_discovery or self.node.is_refused):
             address = address_text(changed.ip_addr, changed.port)
             why = explain_join_failure(address, changed.reason, self._options["network"], changed.met)
+            notify_supervisor(f"STATUS={why}")
+        elif changed.kind is Kind.EXPELLED:
+            why = explain_expulsion(changed.reason, _make_name_lookup(self.node)(changed.peer))
+            _log.warn("{why} {advice}", why=why, advice=EXPULSION_ADVICE)
             notify_supervisor(f"STATUS={why}")
 
     def _reload_soon(self) -> None:

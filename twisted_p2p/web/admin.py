@@ -11,7 +11,7 @@ from twisted.web.server import Request
 
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.invitation import read_invitation
-from twisted_p2p.core.queries import is_leave_acknowledged
+from twisted_p2p.core.queries import is_leave_acknowledged, roster_of
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.store.bans import match_banned
 from twisted_p2p.web.apibase import ApiEndpoint, read_body
@@ -19,9 +19,11 @@ from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
 
 class InvitationRequestBody(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of `POST /api/invitations`. `days` is the invitation's intended lifetime."""
+    """The body of `POST /api/invitations`. The fields are the arguments of `Node.invite`."""
 
     days: int = 7
+    name: str | None = None
+    multi_use: bool = False
 
 
 @attrs.define(eq=False, repr=False)
@@ -65,10 +67,19 @@ class AdminHandlers:
         return {"whom": lifted[0]}
 
     def invite(self, body: InvitationRequestBody) -> JsonObject:
-        """Return an invitation and the addresses in it. Raises DataDirError, ValueError."""
-        line = self.overview.node.invite(body.days)
-        addresses = read_invitation(line).addresses
-        return {"line": line, "addresses": [address_text(*address) for address in addresses]}
+        """Return the response to `POST /api/invitations`. Raises DataDirError, MembershipError, ValueError."""
+        node = self.overview.node
+        line = node.invite(body.days, name=body.name, multi_use=body.multi_use)
+        invitation = read_invitation(line)
+        kind = "members-only" if invitation.list_version else "open"
+        if body.name is not None:
+            kind = "multi-use" if body.multi_use else "single-use"
+        return {
+            "line": line,
+            "addresses": [address_text(*address) for address in invitation.addresses],
+            "kind": kind,
+            "founder": roster_of(node.shell.core).founder_key is not None,
+        }
 
     def reload_files(self) -> JsonObject:
         """Reload the files and return a summary of the result; see docs/reference/http-api.md."""

@@ -15,12 +15,14 @@ from twisted.web.server import NOT_DONE_YET, Request
 from twisted_p2p.errors import (
     AskError,
     LogError,
+    MembershipError,
     MessageTooBig,
     NoAnswer,
     NotRunning,
     P2PError,
     PeerAway,
     PeerLost,
+    UnknownMember,
 )
 from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.eventjson import escaped
@@ -43,6 +45,8 @@ class Overloaded(P2PError):
 
 _STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
     (PeerLookupError, 404),
+    (UnknownMember, 404),
+    (MembershipError, 409),
     (MessageTooBig, 413),
     (RequestLimitExceeded, 413),
     (Overloaded, 503),

@@ -76,6 +76,7 @@ def render_metrics(findings: HealthMonitor) -> bytes:
     version = installed_version()
     metrics = (
         *_network_metrics(findings),
+        *_member_list_metrics(findings),
         *_message_metrics(findings),
         *_job_metrics(findings),
         *_log_metrics(findings),
@@ -103,6 +104,17 @@ def _network_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     yield counter("p2p_links_ended_total", "Links closed, by protocol reason.", ended)
     refused = by_label("reason", {why.name.lower(): count for why, count in node.shell.tally.refused.items()})
     yield counter("p2p_refused_total", "Links refused by either end, by reason.", refused)
+
+
+def _member_list_metrics(findings: HealthMonitor) -> Iterator[Metric]:
+    summary = findings.member_list.summary()
+    if summary is None:
+        return
+    yield gauge("p2p_member_list_version", "Version of the member list; 0 until it is received.", summary.version)
+    yield gauge("p2p_members", "Number of peers that the member list admits.", summary.members)
+    yield gauge("p2p_open_invitations", "Number of invitations on the member list that are valid.", summary.invitations)
+    not_enforcing = len(findings.member_list.not_enforcing())
+    yield gauge("p2p_members_not_enforcing", "Number of live members that do not enforce the list.", not_enforcing)
 
 
 def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:

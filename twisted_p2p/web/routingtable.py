@@ -15,6 +15,7 @@ from twisted_p2p.web.dictionaryroutes import dictionary_routes
 from twisted_p2p.web.eventstream import serve_events
 from twisted_p2p.web.fileroutes import file_routes
 from twisted_p2p.web.folderroutes import folder_routes
+from twisted_p2p.web.memberroutes import member_routes
 from twisted_p2p.web.messageroutes import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
 from twisted_p2p.web.monitor.doctor import run_checks
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -28,7 +29,7 @@ def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Reso
     It does no authentication; that is left to the control socket's file permissions or the web page's guard.
 
     Args:
-        owner: Adds the routes reserved for the peer's owner: reload, leave, bans, invitations and files.
+        owner: Adds the routes reserved for the peer's owner: reload, leave, bans, invitations, expulsion and files.
     """
     api, pending = ApiParentResource(), PendingBytes()
     endpoints = {
@@ -44,6 +45,7 @@ def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Reso
         "questions": ApiEndpoint({"POST": lambda request: ask(overview, read_body(request, QuestionRequestBody))}),
         "doctor": ApiEndpoint({"GET": lambda request: run_checks(overview.findings)}),
         **dictionary_routes(overview.node),
+        **member_routes(overview.node, is_owner=owner is not None),
         **({} if owner is None else {**owner.routes(), **file_routes(overview.node), **folder_routes(overview.node)}),
     }
     for name, answer in endpoints.items():

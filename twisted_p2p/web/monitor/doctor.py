@@ -10,34 +10,36 @@ from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 
 CHECKS = {
-    "joined": ("not-joined", "alone"),
+    "joined": ("not-joined", "alone", "expelled"),
     "messages": ("behind", "gap", "sync-stalled"),
     "clock": ("clock",),
     "reachable": ("unreachable",),
     "disk": ("log-failed", "disk-full", "disk-slow", "archive-stuck"),
     "machine": ("busy",),
     "keys": ("no-key", "key-copied", "wrong-key"),
+    "members": ("list-not-enforced",),
 }
 """The warning codes that each check covers."""
+_AT_ONCE = ("not-joined", "list-not-enforced")
+"""The warnings that are reported without their usual delay, so that a peer that has just started does not pass."""
 
 
 def run_checks(findings: HealthMonitor) -> list[JsonObject]:
     """Run all checks, and return objects with "check", "ok", "text" and "do". A check may have several results."""
     findings.vitals.measure()
-    # Report "not-joined" without its usual delay, so that a peer that has just started does not pass without a network.
-    warnings = {warning["code"]: warning for warning in findings.warnings(at_once=("not-joined",))}
+    warnings = {warning["code"]: warning for warning in findings.warnings(at_once=_AT_ONCE)}
     passing = dict(_passing_texts(findings))
     checks = []
     for check, codes in CHECKS.items():
         found = [warnings[code] for code in codes if code in warnings]
         checks += [{"check": check, "ok": False, "text": each["text"], "do": each["do"]} for each in found]
-        if not found:
+        if not found and check in passing:
             checks.append({"check": check, "ok": True, "text": passing[check], "do": ""})
     return checks
 
 
 def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
-    """Yield each check with the text to show if it passes."""
+    """Yield each check that applies to this peer, with the text to show if it passes."""
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
     membership = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
@@ -46,7 +48,10 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
     elif not others:
         membership = "no other peers in the network"
     yield "joined", membership
-    yield "messages", "up to date"
+    if not findings.member_list.expulsion():
+        yield "messages", "up to date"
+        if (summary := findings.member_list.summary()) and summary.version:
+            yield "members", f"list version {summary.version} admits {count(summary.members, 'member')}"
     ahead = vitals.clock_offset
     yield (
         "clock",

@@ -82,6 +82,7 @@ class NodeOverview:
     def status(self) -> JsonObject:
         """Return the response to `GET /api/status`."""
         state, node = self.findings.vitals.state, self.node
+        member_list = self.findings.member_list.summary()
         return {
             "peer": node.peer,
             "nick": self.nick(node.peer),
@@ -99,6 +100,7 @@ class NodeOverview:
             "relays": relay_circuit_count(node.shell.core),
             "relayed": node.shell.tally.relayed,
             "relay_rate": node.shell.core.config.relay_rate,
+            "member_list": None if member_list is None else attrs.asdict(member_list),
             "since": self._since,
             "page": self.page(),
             "warnings": self.findings.warnings(),

@@ -12,6 +12,8 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
+    ENFORCEMENT_ADVICE,
+    EXPULSION_ADVICE,
     behind_text,
     explain_join_failure,
     is_local,
@@ -21,11 +23,13 @@ from twisted_p2p.nodes.usertext import (
     span_text,
 )
 from twisted_p2p.system import machine
+from twisted_p2p.web.monitor.memberliststatus import MemberListStatus
 from twisted_p2p.web.monitor.vitals import PeerVitals
 
 WARNING_DELAYS = {
     "not-joined": 10.0,
     "alone": 10.0,
+    "expelled": 0.0,
     "behind": 30.0,
     "gap": 0.0,
     "sync-stalled": 0.0,
@@ -39,6 +43,7 @@ WARNING_DELAYS = {
     "no-key": 0.0,
     "key-copied": 0.0,
     "wrong-key": 0.0,
+    "list-not-enforced": 10.0,
 }
 """Every warning code, with the seconds that its condition must last before it is reported.
 
@@ -65,6 +70,7 @@ class HealthMonitor:
     """Checks a peer for problems once per second, and records when each problem started."""
 
     vitals: PeerVitals
+    member_list: MemberListStatus = attrs.field(init=False)
     _since: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """The start of each current problem, on the node's clock and as Unix time."""
     _found: dict[str, Finding] = attrs.field(factory=dict)
@@ -84,10 +90,11 @@ class HealthMonitor:
     def __attrs_post_init__(self) -> None:
         self.vitals.watch(self.check)
         node = self.vitals.node
+        self.member_list = MemberListStatus(node)
         node.on_change(self._on_change)
         node.on_gap(self._on_gap)
         node.on_fork(self._on_fork)
-        node.outline.set_warning_source(self.codes)
+        node.outline.set_warning_source(self._own_codes)
 
     def _on_change(self, changed: Changed) -> None:
         if changed.kind is Kind.RETRY:
@@ -120,6 +127,10 @@ class HealthMonitor:
         """Return the codes of the current warnings."""
         return [warning["code"] for warning in self.warnings()]
 
+    def _own_codes(self) -> list[str]:
+        """Return the codes that other peers show next to this peer's name, which must describe this peer itself."""
+        return [code for code in self.codes() if code != "list-not-enforced"]
+
     @property
     def is_ready(self) -> bool:
         """Whether the peer has joined, and has caught up at least once since it started."""
@@ -138,8 +149,7 @@ class HealthMonitor:
             has_synced = state.is_synchronised or self.vitals.now - self._started_at > _READY_GRACE
             self.has_caught_up = state.is_member and not state.behind and has_synced
         found = [
-            *self._check_network(state),
-            *self._check_jobs(),
+            *self._check_connectivity(state),
             *self._check_disk(),
             *self._check_machine(),
             *self._check_keys(state),
@@ -150,6 +160,20 @@ class HealthMonitor:
         }
         now, date = self.vitals.now, self.vitals.date()
         self._since = {code: self._since.get(code, (now, date)) for code in self._found}
+
+    def _check_connectivity(self, state: PeerSnapshot) -> Iterator[Finding]:
+        if expulsion := self.member_list.expulsion():
+            # The other warnings would be its symptoms, with advice about firewalls and addresses.
+            yield "expelled", expulsion, EXPULSION_ADVICE
+            return
+        yield from self._check_network(state)
+        yield from self._check_jobs()
+        if names := self.member_list.not_enforcing():
+            yield (
+                "list-not-enforced",
+                f"Non-members can connect through members that do not enforce the member list: {names_text(names)}.",
+                ENFORCEMENT_ADVICE,
+            )
 
     def _check_network(self, state: PeerSnapshot) -> Iterator[Finding]:
         if self._log_failure is not None:
@@ -260,7 +284,14 @@ class HealthMonitor:
             )
 
     def _check_keys(self, state: PeerSnapshot) -> Iterator[Finding]:
-        if state.lacks_key:
+        if state.lacks_key and self.member_list.exists:
+            yield (
+                "no-key",
+                "This peer previously used a network key but was started without one, so it cannot connect to members "
+                "that use the key.",
+                "Start it with --network-key-file FILE.",
+            )
+        elif state.lacks_key:
             yield (
                 "no-key",
                 "This peer previously used a network key but was started without one, so anyone can join and read "

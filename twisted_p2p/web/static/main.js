@@ -8,6 +8,7 @@ import { PeerList } from "./peers.js";
 import { NetworkGraph } from "./graph.js";
 import { findProblems } from "./reasons.js";
 import { DictionaryPanel } from "./dictionaries.js";
+import { MemberPanel } from "./members.js";
 import { MessagePanel } from "./messages.js";
 import { Waves } from "./waves.js";
 import { make, plural, formatLatency, formatInteger } from "./words.js";
@@ -21,6 +22,7 @@ const peerList = new PeerList(find("people"), find("card"), network, select, set
 const messagePanel = new MessagePanel(find("talk"), find("lines"), find("say"), network, graph);
 find("to").addEventListener("click", () => setRecipient(null));
 const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
+const memberPanel = new MemberPanel(find("members"), find("tab-members"));
 const charts = new Charts(find("curves"));
 new GraphInput(graph, select);
 let status = null;
@@ -147,6 +149,7 @@ async function repeat(task) {
 
 async function pollStatus(signal) {
   status = await get("status", signal);
+  memberPanel.update(status.member_list);
   render();
   return 5;
 }
@@ -164,6 +167,11 @@ async function pollMap(signal) {
   changed();
   charts.show(await get("figures", signal)); // the latency series depends on a recent map
   return map.every;
+}
+
+/** Unlike `repeat`, this does not mark the peer as responding, because most rounds send no request. */
+async function pollMembers(signal) {
+  while (!signal.aborted) await sleep(await memberPanel.poll(signal).catch(() => 5));
 }
 
 let isStale = false;
@@ -203,6 +211,7 @@ function restartPolling() {
   if (document.hidden) return;
   controller = new AbortController();
   for (const task of [pollStatus, follow, pollMap, signal => dictionaryPanel.poll(signal)]) repeat(task);
+  pollMembers(controller.signal);
   repeat(async signal => {
     await sleep(60);
     return signal.aborted ? 0 : pollPeers(signal).then(() => 0);
@@ -211,7 +220,7 @@ function restartPolling() {
 
 // --- the tabs
 
-const tabs = [find("tab-talk"), find("tab-people"), find("tab-shared")];
+const tabs = [find("tab-talk"), find("tab-people"), find("tab-members"), find("tab-shared")];
 
 function open(tab) {
   for (const other of tabs) {

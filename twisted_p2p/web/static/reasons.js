@@ -11,6 +11,7 @@ const CAUSES = {
   "archive-stuck": ["unable to write to the archive's database", "Restore the database before the log fills up."],
   busy: ["overloaded", "Another program is using the CPU there, or a callback is slow."],
   clock: ["using a wrong clock", "Synchronise that machine's clock with NTP."],
+  expelled: ["reported as expelled", "It is still connected through a member that does not enforce the member list."],
   gap: ["permanently missing messages", "The peer was offline for longer than other peers retain messages."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "no-key": ["running without a network key", "The network had a key. Restart the peer with --network-key-file."],
