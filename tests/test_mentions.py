@@ -10,6 +10,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.syntaxtrees import nodes_of, parse_file
+
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "twisted_p2p"
 IMPORT_ROOTS = (ROOT, PACKAGE, PACKAGE / "core")
@@ -38,17 +40,18 @@ def prose_of(path: Path) -> str:
     source = path.read_text(encoding="utf-8")
     if path.suffix == ".md":
         return source
-    return "\n".join(re.findall(r'(?:^|\s)# .*$|"""(?:.|\n)*?"""', source, re.MULTILINE))
+    return "\n".join(re.findall(r'#(?<!\S#) .*|"""(?s:.*?)"""', source))
 
 
 @cache
 def names_in(module: Path) -> set[str]:
     """Return all names that a module uses or defines."""
-    tree = ast.parse(module.read_text(encoding="utf-8"))
-    fields = ("id", "attr", "name", "asname", "arg")
-    return {str(getattr(node, field, "")) for node in ast.walk(tree) for field in fields}
+    fields = {"id", "attr", "name", "asname", "arg"}
+    nodes = nodes_of(parse_file(module))
+    return {str(getattr(node, field)) for node in nodes for field in node._fields if field in fields}
 
 
+@cache
 def name_exists(dotted: str) -> bool:
     """Return whether a dotted name is a module or a name in one. Names outside our packages are accepted."""
     first, *rest = dotted.split(".")
@@ -74,7 +77,7 @@ def members() -> dict[str, set[str]]:
     bases: dict[str, list[str]] = {}
     for path in SOURCES:
         if PACKAGE in path.parents:
-            for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            for node in nodes_of(parse_file(path)):
                 if isinstance(node, ast.ClassDef):
                     found.setdefault(node.name, set()).update(names_in(path))
                     bases.setdefault(node.name, []).extend(ast.unparse(base).rpartition(".")[2] for base in node.bases)
@@ -98,6 +101,7 @@ def missing_in(path: Path) -> Iterator[str]:
             yield name
 
 
+@cache
 def anchors(page: Path) -> set[str]:
     """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)

@@ -7,6 +7,7 @@ from graphlib import CycleError, TopologicalSorter
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.syntaxtrees import nodes_of
 from tests.test_layers import PACKAGE, ROOT, Module, imports_of, modules_below
 
 PLATFORM_MODULES = {f"{PACKAGE}.system.posix", f"{PACKAGE}.system.windows"}
@@ -36,7 +37,7 @@ def find_class_name_clashes(modules: Iterable[Module]) -> dict[str, list[str]]:
     """Return each class name that is defined more than once, ignoring leading underscores, with its modules."""
     defined_in: dict[str, list[str]] = defaultdict(list)
     for module in modules:
-        for node in ast.walk(module.tree):
+        for node in nodes_of(module.tree):
             if isinstance(node, ast.ClassDef):
                 defined_in[node.name.lstrip("_")].append(module.name)
     return {name: found for name, found in defined_in.items() if len(found) > 1 and {*found} != PLATFORM_MODULES}

@@ -23,17 +23,18 @@ from twisted_p2p.nodes import messagecodec
 
 RUNS = {
     "log-file": sized(20, 100),
-    "framing": 1500,
-    "decoding": 3000,
-    "frames": 1000,
-    "bodies": 3000,
-    "messages": 300,
-    "core": sized(40, 300),
+    "framing": sized(300, 1500),
+    "decoding": sized(500, 3000),
+    "frames": sized(200, 1000),
+    "bodies": sized(500, 3000),
+    "messages": sized(50, 300),
+    "core": sized(10, 300),
     "pieces": sized(30, 150),
-    "archive": 1000,
-    "dictionary": 300,
+    "archive": sized(200, 1000),
+    "dictionary": sized(60, 300),
 }
-"""The number of generated inputs per target, chosen to take at most two seconds. The default is 100."""
+"""The number of generated inputs per target. The smaller sequence is the start of the full one, which CI runs."""
+DEFAULT_RUNS = sized(30, 100)
 
 
 class CorpusTests(SynchronousTestCase):
@@ -43,7 +44,7 @@ class CorpusTests(SynchronousTestCase):
         """Run a target on its corpus, and then on mutations of it."""
         target = TARGETS[name]
         corpus = target.corpus()
-        for data in islice(inputs(corpus, target.length, seed=1), len(corpus) + RUNS.get(name, 100)):
+        for data in islice(inputs(corpus, target.length, seed=1), len(corpus) + RUNS.get(name, DEFAULT_RUNS)):
             try:
                 target.call(data)
             except Exception as error:

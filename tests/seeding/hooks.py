@@ -11,6 +11,7 @@ from hypothesis.internal.conjecture import providers
 from twisted.python.components import proxyForInterface
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
+from twisted.trial import _synctest
 from twisted.trial.itrial import IReporter
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -42,6 +43,9 @@ def install() -> None:
     # Hypothesis also draws literals from all imported project modules, so a test run alone would get other examples
     # than in the whole suite. No setting disables this; `_local_constants` stays empty if the scan never runs.
     providers._get_local_constants = lambda: providers._local_constants
+    # Before each test, trial clears the warning registry of every imported module, which takes up to a millisecond.
+    # Python already discards those registries when trial then changes the warning filters.
+    _synctest._setWarningRegistryToNone = lambda modules: None
 
 
 def is_seeded(case: type | None) -> bool:

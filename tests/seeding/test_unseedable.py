@@ -21,6 +21,15 @@ UNSEEDABLE = re.compile(
     """,
     re.VERBOSE,
 )
+KEYWORDS = ("random", "RAND", "uuid", "SealedBox", "_key", "generate")
+"""Every match of `UNSEEDABLE` contains one of these. Searching for them first is much faster than the pattern."""
+
+
+def find_unseedable(source: str) -> list[str]:
+    """Return the uses of unseedable sources in a text."""
+    present = [word for word in KEYWORDS if word in source]
+    lines = dict.fromkeys(line for word in present for line in source.splitlines(keepends=True) if word in line)
+    return [match[0].strip() for match in UNSEEDABLE.finditer("".join(lines))]
 
 
 class UnseedableSourceTests(SynchronousTestCase):
@@ -29,10 +38,10 @@ class UnseedableSourceTests(SynchronousTestCase):
     def test_project_uses_no_unseedable_source(self) -> None:
         """If this fails, draw from `os.urandom`, `secrets` or `random`, or add the source to `seeded`."""
         found = [
-            f"{name}: {match[0].strip()}"
+            f"{name}: {use}"
             for path in sorted([*ROOT.glob("twisted_p2p/**/*.py"), *ROOT.glob("tests/**/*.py")])
             if not (name := path.relative_to(ROOT).as_posix()).startswith(EXEMPT)
-            for match in UNSEEDABLE.finditer(path.read_text(encoding="utf-8"))
+            for use in find_unseedable(path.read_text(encoding="utf-8"))
         ]
         self.assertEqual(found, [])
 
@@ -46,7 +55,10 @@ class UnseedableSourceTests(SynchronousTestCase):
             "bindings.crypto_sign_keypair()",
             "SealedBox(key).encrypt(data)",
             "ec.generate_private_key(curve)",
+            "crypto_secretbox_keygen()",
+            "lib.RAND_bytes(buffer, 8)",
+            "X448PrivateKey.generate()",
             "np.random.default_rng()",
             "SELECT peer FROM peers ORDER BY random()",
         ):
-            self.assertRegex(line, UNSEEDABLE)
+            self.assertNotEqual(find_unseedable(line), [], line)

@@ -59,6 +59,12 @@ class DamagedDatabase:
     connection: sqlite3.Connection
     failures: int = 0
 
+    def has_table(self, name: str) -> bool:
+        """Return whether the definition of a table is readable. Without it, every query of the table fails."""
+        failures = self.failures
+        list(self.rows(f"SELECT * FROM {name} WHERE 0"))  # noqa: S608  # callers pass a constant
+        return self.failures == failures
+
     def rows(self, query: str, *parameters: object) -> Iterator[tuple[Any, ...]]:
         """Yield the rows of `query`, which must have no LIMIT, up to the first unreadable one."""
         count = 0

@@ -53,7 +53,7 @@ def _salvage(damaged: DamagedDatabase, database: sqlite3.Connection) -> None:
 def _readable_rows(damaged: DamagedDatabase) -> Iterator[tuple[Any, ...]]:
     """Yield rows, some of them repeatedly. After an unreadable page, search for the next readable row number."""
     yield from damaged.rows("SELECT * FROM files ORDER BY number DESC")
-    if not damaged.failures:
+    if not damaged.failures or not damaged.has_table("files"):
         return
     number = 0
     for _ in range(FILES_MAX):

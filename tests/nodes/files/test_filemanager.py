@@ -142,12 +142,8 @@ class FetchTests(FileTestCase):
     def has_begun(self, part: Path) -> bool:
         """Return whether more than one piece has been written."""
         data = part.read_bytes()[: len(self.data)] if part.exists() else b""
-        return (
-            sum(
-                bool(data[begin : begin + MIN_PIECE_SIZE].strip(b"\0")) for begin in range(0, len(data), MIN_PIECE_SIZE)
-            )
-            > 1
-        )
+        pieces = (data[begin : begin + MIN_PIECE_SIZE] for begin in range(0, len(data), MIN_PIECE_SIZE))
+        return sum(piece != bytes(len(piece)) for piece in pieces) > 1
 
     def test_interrupted_fetch_resumes_from_the_partial_file(self) -> None:
         descriptor = self.share()
