@@ -155,7 +155,7 @@ class TLSFreeingTests(FreedCase):
     def setUp(self) -> None:
         """Skip under pytest-twisted, where the frames of failures keep the connections alive."""
         if "pytest_twisted" in sys.modules:
-            raise SkipTest("runs only under trial")
+            raise SkipTest("needs trial, or pytest with -p no:twisted")
         super().setUp()
 
     def _connect_partially(self, first: bytes) -> Wire:

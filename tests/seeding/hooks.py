@@ -20,6 +20,8 @@ from tests.seeding.sources import seeded
 
 QUICK_EXAMPLES, FULL_EXAMPLES = 25, 100
 """The default number of examples of a Hypothesis property, without and with pytest's --full."""
+GC_THRESHOLD = 200_000
+"""Allocations between garbage collections. With the default, simulations spend much of their time in the collector."""
 
 _run_unseeded = SynchronousTestCase.run
 _frozen_modules = 0
@@ -57,6 +59,7 @@ def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
     if not is_seeded(type(test)):
         _run_unseeded(test, result)
         return
+    gc.set_threshold(GC_THRESHOLD)
     _freeze_imports()
     # pytest needs the original exception to show its traceback, so conftest.py adds the hint there.
     if IReporter.providedBy(result) and not type(result).__module__.startswith("_pytest."):

@@ -8,8 +8,8 @@ from tests.nodes.folders.histories import play_history
 
 
 class FolderHistoryTests(SynchronousTestCase):
-    """`tests.nodes.folders.test_sharing` plays the first seeds."""
+    """`tests.nodes.folders.test_sharing` plays the first seed."""
 
     def test_random_histories_end_with_equal_trees_and_lose_no_local_edit(self) -> None:
-        for seed in range(4, 80):
+        for seed in range(1, 80):
             play_history(seed)

@@ -6,7 +6,7 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from tests.sim.test_fuzz import BrokenCoreCase, command
+from tests.sim.test_fuzz import BrokenCoreCase, RegressionPlanCase, command
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, describe
 from twisted_p2p.sim.faults import FAULTS
@@ -67,3 +67,11 @@ class BrokenCoreTests(BrokenCoreCase):
         for n in range(len(plan.steps)):
             fewer = attrs.evolve(plan, steps=plan.steps[:n] + plan.steps[n + 1 :])
             self.assertFalse(fuzz.play(fewer).violations)
+
+
+class RegressionPlanTests(RegressionPlanCase):
+    """Minimal plans that once violated the contract."""
+
+    def test_duplicate_identity_catches_up_after_the_one_ahead_is_killed(self) -> None:
+        for chance in (0, 8, 30):
+            self.hold(FaultStep(1.0, "two with one key", chance), FaultStep(12.0, "all talk", 1))

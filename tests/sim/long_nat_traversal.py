@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import random
 
-from tests.sim.test_nat_traversal import RelayCase
+from tests.released import BEFORE_1
+from tests.sim.test_nat_traversal import RelayCase, ReleasedCase, ScheduledPunchCase
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import WriteLines
+from twisted_p2p.core.actions import Kind, WriteLines
 from twisted_p2p.core.wire import Punch
 from twisted_p2p.sim.natrouters import NatPortPolicy
+from twisted_p2p.sim.natscenarios import broadcast_and_check
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 
@@ -75,3 +77,34 @@ class RandomPunchFrameTests(RelayCase):
             self.assertLess(max(len(peer.core.punching._attempts) for peer in self.nat_peers), 4)
             self.assertEqual(self.relay.core.relay_server._rendezvous, {})
             self.assertEqual([peer for peer in self.world.peers if peer.banned or not peer.core.overlay.active], [])
+
+
+class ScheduledPunchTests(ScheduledPunchCase):
+    """The only public peer fails while a NATed peer is down."""
+
+    def test_scheduled_punch_fails_harmlessly_with_clock_skew_or_changed_ports(self) -> None:
+        self.assertIsNone(self.come_back(clock_error=9.0))
+        self.assertIsNone(self.come_back(NatPortPolicy.CHOOSES))
+        self.assertEqual([peer.banned for peer in self.nat_peers if peer.banned], [])
+        self.world.run(600)
+        others = {peer.peer for peer in self.nat_peers[1:]}
+        accused = [
+            c.peer for peer in self.nat_peers[1:] for c in peer.changes if c.kind is Kind.FAILED and c.peer in others
+        ]
+        self.assertEqual(accused, [])
+
+
+class ReleasedTests(ReleasedCase):
+    """Relays and NATed peers of earlier releases, which do not support hole punching."""
+
+    def test_old_nat_peer_is_sent_no_punch_while_new_peers_link_directly(self) -> None:
+        for release in BEFORE_1:
+            world, relay, nat_peers = self.begin(release, is_relay_old=False)
+            new = {nat_peer.peer for nat_peer in nat_peers[:2]}
+            self.assertEqual(
+                [{*nat_peer.core.overlay.active} for nat_peer in nat_peers[:2]],
+                [{relay.peer, *new - {nat_peer.peer}} for nat_peer in nat_peers[:2]],
+            )
+            self.assertEqual([*nat_peers[2].core.overlay.active], [relay.peer])
+            broadcast_and_check(world, 20)
+            self.assertNotIn(b"#PUNCH", self.titles)

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import attrs
 
+from tests.released import RELEASES
+from tests.released.peers import add_released, released
 from tests.scale import sized
 from tests.sim.test_receipts import FaultCase, ReceiptCase
 from twisted_p2p.core.config import LAN
+from twisted_p2p.sim import messageindex
 from twisted_p2p.sim.paper.networkmodel import PAPER
+from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.world import World
 
@@ -71,3 +75,49 @@ class FaultTests(FaultCase):
         self.world.run(40)
         self.assertEqual(str(near[0].seen[caller]), "15 of 15 have it")
         self.assertHold()
+
+    def test_receipt_never_lists_peers_that_joined_later(self) -> None:
+        for step in range(12):
+            speaker = self.peers[step % 4]
+            broadcast_from([speaker])
+            there = {peer.peer for peer in self.world.peers}
+            speaker.ask_who_has(speaker.sent[-1][1], 20.0)
+            self.world.newcomer()
+            victim = self.peers[4 + step]
+            victim.kill()
+            self.world.run(1.5)
+            if step % 2:
+                victim.restart()
+            for receipt in filter(None, [*speaker.seen.values()][-1:]):
+                self.assertLessEqual({*receipt.has, *receipt.waiting}, there)
+        self.world.run(40)
+        self.assertHold()
+        self.assertTrue(all(receipt and receipt.complete for peer in self.peers[:4] for receipt in peer.seen.values()))
+
+
+class ReleasedTests(ReceiptCase):
+    """Half of the peers run an earlier release."""
+
+    def test_peers_without_wave_support_are_sent_none_and_listed_as_silent(self) -> None:
+        for release in RELEASES:
+            self.world = World(5)
+            peers, old = [self.world.genesis()], list[SimPeer]()
+            for number in range(1, 16):
+                if number % 2:
+                    old.append(add_released(self.world, release))
+                    old[-1].start()
+                    old[-1].join([peers[0].address])
+                else:
+                    peers.append(self.world.newcomer())
+            self.world.run(10)
+            self.talk(*peers[:2], *old[:2])
+            broadcast_from(peers[:1])
+            receipt = self.receipt(peers[0])
+            is_first = not hasattr(released(release, "core.wire"), "Wave")
+            silent = old if is_first else []
+            self.assertEqual({*receipt.has}, {peer.peer for peer in [*peers[1:], *old] if peer not in silent})
+            self.assertEqual({*receipt.silent}, {peer.peer for peer in silent})
+            self.assertEqual(str(receipt), "7 of 15 have it, 8 silent" if is_first else "15 of 15 have it")
+            for peer in old:
+                self.assertEqual(peer.core.turn.counts["unknown_title"], 0)
+                self.assertIn(peers[0].sent[-1][1], messageindex.delivered(peer)[peers[0].stream])

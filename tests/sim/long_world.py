@@ -9,6 +9,9 @@ import sys
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.test_world import digest
+from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.scenarios import SCENARIOS
+from twisted_p2p.sim.world import World
 
 
 class DeterminismTests(SynchronousTestCase):
@@ -24,3 +27,15 @@ class DeterminismTests(SynchronousTestCase):
             self.assertEqual((done.returncode, done.stderr), (0, ""))
             found.add(done.stdout.strip())
         self.assertEqual(found, {digest(3)})
+
+
+class NarrowLinkTests(SynchronousTestCase):
+    """Low-bandwidth connections that a burst saturates for seconds."""
+
+    def test_pongs_queued_behind_bundles_cause_no_suspicion_or_timeout(self) -> None:
+        world = World(0)
+        SCENARIOS["narrow-links"](world, 12)
+        self.assertEqual(settles(world, 60), [])
+        for peer in world.peers:
+            self.assertEqual(peer.core.turn.counts["link_end_ping-timeout"], 0)
+            self.assertEqual(peer.core.turn.counts["suspicions"], 0)

@@ -28,17 +28,17 @@ def command(*arguments: str) -> tuple[int, str]:
     return code, output.getvalue()
 
 
-class RegressionPlanTests(SynchronousTestCase):
-    """Minimal plans that once violated the contract."""
+class RegressionPlanCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `RegressionPlanTests`."""
 
     def hold(self, *steps: FaultStep) -> None:
         """Assert that the plan with these steps has no violations."""
         plan = FaultPlan(1, 5, LAN, (0.05, 0.4), 0.0, 0.0, steps)
         self.assertEqual(list(fuzz.play(plan).violations), [])
 
-    def test_duplicate_identity_catches_up_after_the_one_ahead_is_killed(self) -> None:
-        for chance in (0, 8, 30):
-            self.hold(FaultStep(1.0, "two with one key", chance), FaultStep(12.0, "all talk", 1))
+
+class RegressionPlanTests(RegressionPlanCase):
+    """Minimal plans that once violated the contract."""
 
     def test_polls_that_expire_while_queued_are_not_sent_as_invalid_frames(self) -> None:
         for chance in range(3):

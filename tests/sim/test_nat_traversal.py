@@ -131,8 +131,8 @@ class DirectLinkTests(RelayCase):
         self.assertEqual(received, [20 * 5] * 6)
 
 
-class ScheduledPunchTests(RelayCase):
-    """The only public peer fails while a NATed peer is down."""
+class ScheduledPunchCase(RelayCase):
+    """The set-up and helpers of the quick and the long `ScheduledPunchTests`."""
 
     def come_back(self, ports: NatPortPolicy = NatPortPolicy.KEEPS, clock_error: float = 0.0) -> float | None:
         """Return the seconds until the restarted peer has a neighbour, or None if it finds none."""
@@ -148,6 +148,10 @@ class ScheduledPunchTests(RelayCase):
         has_found = self.world.run_until(lambda: self.ann.core.overlay.active, 100)
         return self.world.now - began if has_found else None
 
+
+class ScheduledPunchTests(ScheduledPunchCase):
+    """The only public peer fails while a NATed peer is down."""
+
     def test_restarted_peer_reconnects_in_the_next_slot_and_catches_up(self) -> None:
         for clock_error in (0.0, 3.0, -3.0):
             took = self.come_back(clock_error=clock_error)
@@ -156,25 +160,14 @@ class ScheduledPunchTests(RelayCase):
             self.world.run(5)
             self.assertEqual(len({bundle.origin for bundle in self.ann.received}), 3)
 
-    def test_scheduled_punch_fails_harmlessly_with_clock_skew_or_changed_ports(self) -> None:
-        self.assertIsNone(self.come_back(clock_error=9.0))
-        self.assertIsNone(self.come_back(NatPortPolicy.CHOOSES))
-        self.assertEqual([peer.banned for peer in self.nat_peers if peer.banned], [])
-        self.world.run(600)
-        others = {peer.peer for peer in self.nat_peers[1:]}
-        accused = [
-            c.peer for peer in self.nat_peers[1:] for c in peer.changes if c.kind is Kind.FAILED and c.peer in others
-        ]
-        self.assertEqual(accused, [])
-
     def test_no_punch_is_scheduled_while_a_relay_exists(self) -> None:
         self.begin(NatPortPolicy.KEEPS)
         self.world.run(SLOT_SECONDS)
         self.assertEqual([peer.core.scheduled_punches._timer for peer in self.world.peers], [None] * 5)
 
 
-class ReleasedTests(SynchronousTestCase):
-    """Relays and NATed peers of earlier releases, which do not support hole punching."""
+class ReleasedCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `ReleasedTests`."""
 
     def setUp(self) -> None:
         self.titles = Counter[bytes]()
@@ -204,6 +197,10 @@ class ReleasedTests(SynchronousTestCase):
         world.run(20)
         return world, relay, nat_peers
 
+
+class ReleasedTests(ReleasedCase):
+    """Relays and NATed peers of earlier releases, which do not support hole punching."""
+
     def test_old_relay_is_sent_no_punch_and_remains_the_only_neighbour(self) -> None:
         for release in BEFORE_1:
             world, relay, nat_peers = self.begin(release, is_relay_old=True)
@@ -213,18 +210,6 @@ class ReleasedTests(SynchronousTestCase):
             broadcast_and_check(world, 20)
             self.assertEqual([each.link for each in nat_peers[0].handed], [0])
             self.assertGreater(self.titles[b"#PING"], 0)
-            self.assertNotIn(b"#PUNCH", self.titles)
-
-    def test_old_nat_peer_is_sent_no_punch_while_new_peers_link_directly(self) -> None:
-        for release in BEFORE_1:
-            world, relay, nat_peers = self.begin(release, is_relay_old=False)
-            new = {nat_peer.peer for nat_peer in nat_peers[:2]}
-            self.assertEqual(
-                [{*nat_peer.core.overlay.active} for nat_peer in nat_peers[:2]],
-                [{relay.peer, *new - {nat_peer.peer}} for nat_peer in nat_peers[:2]],
-            )
-            self.assertEqual([*nat_peers[2].core.overlay.active], [relay.peer])
-            broadcast_and_check(world, 20)
             self.assertNotIn(b"#PUNCH", self.titles)
 
 

@@ -12,7 +12,6 @@ from zope.interface.verify import verifyObject
 from twisted_p2p.core.actions import Dial, Hangup, Reason, WriteLines
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.sim.hostile import MAX_QUEUED, make_hostile
-from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.scenarios import SCENARIOS
@@ -487,15 +486,3 @@ class RepublishTests(SynchronousTestCase):
 
         peer.do(lambda now: peer.core._run_turn(now, renew_twice))
         self.assertEqual(peer.places[message], ((peer.peer, spread.epoch - 1), range(1, 2)))
-
-
-class NarrowLinkTests(SynchronousTestCase):
-    """Low-bandwidth connections that a burst saturates for seconds."""
-
-    def test_pongs_queued_behind_bundles_cause_no_suspicion_or_timeout(self) -> None:
-        world = World(0)
-        SCENARIOS["narrow-links"](world, 12)
-        self.assertEqual(settles(world, 60), [])
-        for peer in world.peers:
-            self.assertEqual(peer.core.turn.counts["link_end_ping-timeout"], 0)
-            self.assertEqual(peer.core.turn.counts["suspicions"], 0)

@@ -15,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.forked import in_child
 from tests.store.disk import Disk
-from tests.store.log.test_logs import A, filled, seqs
+from tests.store.log.entries import A, filled, seqs
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN
 from twisted_p2p.errors import DataDirError

@@ -71,14 +71,6 @@ class StatusTests(ApiCase):
         self.assertEqual({peer["nick"] for peer in peers}, {"ann", "bob", ""})
         self.assertEqual({peer["state"] for peer in peers}, {"here"})
 
-    def test_departed_peer_is_listed_for_an_hour(self) -> None:
-        self.network.result(self.bob.stopService())
-        self.network.advance(1.0)
-        (gone,) = [peer for peer in self.request("GET", "/api/peers").json if peer["state"] != "here"]
-        self.assertEqual((gone["nick"], gone["state"]), ("bob", "left"))
-        self.network.advance(3_700.0)
-        self.assertEqual(len(self.request("GET", "/api/peers").json), 2)
-
 
 class ApiDocumentationTests(ApiCase):
     """Tests for docs/reference/http-api.md and docs/guides/web-ui.md."""

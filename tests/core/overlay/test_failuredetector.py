@@ -404,8 +404,8 @@ class BrokenLinkTests(DetectionCase):
         self.assertEqual((self.stage.counts["suspicions"], self.asked(self.lines[0])), (0, []))
 
 
-class WitnessTests(DetectionCase):
-    """A neighbour asks the local peer for an indirect probe."""
+class WitnessCase(DetectionCase):
+    """The set-up and helpers of the quick and the long `WitnessTests`."""
 
     def setUp(self) -> None:
         """Make Alice a neighbour, and add Carol to the directory."""
@@ -418,6 +418,57 @@ class WitnessTests(DetectionCase):
         self.alice.send(wire.Suspect(puppet.peer, puppet.record().incarnation))
         return self.stage.take_dials()
 
+    def verdicts(self, line: Line) -> list[bool]:
+        """Return the verdicts on Carol that were sent on `line`."""
+        frames = [frame for frame in line.take_all() if isinstance(frame, wire.Verdict)]
+        self.assertTrue(all((f.peer, f.incarnation) == (CAROL.peer, CAROL.record().incarnation) for f in frames))
+        return [frame.reached for frame in frames]
+
+    def spam(self, seconds: float, *puppets: Puppet, answer: Puppet | None = None) -> int:
+        """Let Alice ask about `puppets` ten times per second, and check that no verdict is positive.
+
+        Args:
+            answer: The peer that accepts the dials, if any.
+
+        Returns:
+            The number of dials to the first puppet's address.
+        """
+        count = 0
+        for _ in range(round(seconds * 10)):
+            self.alice.send(*(wire.Suspect(puppet.peer, puppet.record().incarnation) for puppet in puppets))
+            self.assertLessEqual({f.reached for f in self.alice.take() if isinstance(f, wire.Verdict)}, {False})
+            for dial in self.stage.take_dials():
+                count += (dial.host, dial.port) == puppets[0].address
+                if answer is None:
+                    self.stage.fail(dial)
+                else:
+                    self.stage.connect(answer, dial).shake_hands()
+            self.stage.pass_time(0.1)
+        return count
+
+    def probe_again(self) -> Dial:
+        """Wait for the next dial, for up to a minute."""
+        for _ in range(600):
+            dials = self.stage.take_dials()
+            if dials:
+                return dials[0]
+            self.stage.pass_time(0.1)
+        self.fail("Carol was not dialled")
+
+    def silent_neighbour(self) -> Line:
+        """Make Carol a neighbour that does not answer pings automatically."""
+        line = self.stage.connect(CAROL, self.ask()[0])
+        line.shake_hands()
+        self.assertTrue(line.become_neighbour())
+        self.alice.take()
+        line.answers = False
+        line.take_all()
+        return line
+
+
+class WitnessTests(WitnessCase):
+    """A neighbour asks the local peer for an indirect probe."""
+
     def test_flood_of_requests_about_neighbour_does_not_flood_it_with_pings(self) -> None:
         carol = self.stage.befriend(CAROL)
         carol.take_all()
@@ -426,12 +477,6 @@ class WitnessTests(DetectionCase):
             self.stage.pass_time(0.01)
         self.assertLess(sum(isinstance(frame, wire.Ping) for frame in carol.take_all()), LAN.requests_burst / 10)
         self.assertIsNone(carol.ended)
-
-    def verdicts(self, line: Line) -> list[bool]:
-        """Return the verdicts on Carol that were sent on `line`."""
-        frames = [frame for frame in line.take_all() if isinstance(frame, wire.Verdict)]
-        self.assertTrue(all((f.peer, f.incarnation) == (CAROL.peer, CAROL.record().incarnation) for f in frames))
-        return [frame.reached for frame in frames]
 
     def test_witness_dials_immediately_and_reports_failure(self) -> None:
         [dial] = self.ask()
@@ -486,40 +531,11 @@ class WitnessTests(DetectionCase):
         line.send(wire.Suspect(CAROL.peer, CAROL.record().incarnation))
         self.assertEqual(self.stage.take_dials(), [])
 
-    def spam(self, seconds: float, *puppets: Puppet, answer: Puppet | None = None) -> int:
-        """Let Alice ask about `puppets` ten times per second, and check that no verdict is positive.
-
-        Args:
-            answer: The peer that accepts the dials, if any.
-
-        Returns:
-            The number of dials to the first puppet's address.
-        """
-        count = 0
-        for _ in range(round(seconds * 10)):
-            self.alice.send(*(wire.Suspect(puppet.peer, puppet.record().incarnation) for puppet in puppets))
-            self.assertLessEqual({f.reached for f in self.alice.take() if isinstance(f, wire.Verdict)}, {False})
-            for dial in self.stage.take_dials():
-                count += (dial.host, dial.port) == puppets[0].address
-                if answer is None:
-                    self.stage.fail(dial)
-                else:
-                    self.stage.connect(answer, dial).shake_hands()
-            self.stage.pass_time(0.1)
-        return count
-
     def test_repeated_requests_respect_dial_backoff_and_get_cached_verdict(self) -> None:
         self.assertEqual(self.spam(LAN.redial_first - 0.1, CAROL), 1)
         self.assertEqual(self.ask(), [])
         self.assertEqual(self.verdicts(self.alice), [False])
         self.assertLessEqual(self.spam(600, CAROL), 6 + 600 / LAN.redial_max)
-
-    def test_invented_peers_at_one_address_share_dial_backoff(self) -> None:
-        there = [Puppet(number) for number in range(0x50, 0x60)]
-        for puppet in there:
-            puppet.address = CAROL.address
-            self.alice.send(wire.JoinedInNetwork(puppet.record()))
-        self.assertLessEqual(self.spam(600, *there), 6 + 600 / LAN.redial_max)
 
     def test_dial_backoff_applies_if_different_peer_responds(self) -> None:
         self.assertLessEqual(self.spam(600, CAROL, answer=DAVE), 6 + 600 / LAN.redial_max)
@@ -533,15 +549,6 @@ class WitnessTests(DetectionCase):
         self.stage.fail(dial)
         self.stage.pass_time(LAN.redial_first + 0.1)
         self.assertEqual(len(self.ask()), 1)
-
-    def probe_again(self) -> Dial:
-        """Wait for the next dial, for up to a minute."""
-        for _ in range(600):
-            dials = self.stage.take_dials()
-            if dials:
-                return dials[0]
-            self.stage.pass_time(0.1)
-        self.fail("Carol was not dialled")
 
     def test_peer_with_too_many_links_causes_no_backoff_and_no_verdict(self) -> None:
         for _ in range(3):
@@ -565,16 +572,6 @@ class WitnessTests(DetectionCase):
         self.assertEqual(self.verdicts(self.alice), [])
         self.assertEqual(self.stage.core.detection.suspicions, {})
         self.assertEqual(len(self.ask()), 1)
-
-    def silent_neighbour(self) -> Line:
-        """Make Carol a neighbour that does not answer pings automatically."""
-        line = self.stage.connect(CAROL, self.ask()[0])
-        line.shake_hands()
-        self.assertTrue(line.become_neighbour())
-        self.alice.take()
-        line.answers = False
-        line.take_all()
-        return line
 
     def test_suspect_that_is_a_neighbour_is_vouched_for_after_pong(self) -> None:
         line = self.silent_neighbour()

@@ -1,6 +1,6 @@
 """Runs the table of misbehaving peers against a dictionary's rounds."""
 
-from tests.nodes.dictionary.test_mergerounds import KEYS, MisbehaviourCase, dictionary_dialect
+from tests.nodes.dictionary.test_mergerounds import KEYS, MisbehaviourCase, RoundCase, dictionary_dialect, silence
 from tests.nodes.pull.misbehaviours import CASES
 
 
@@ -25,3 +25,30 @@ class MisbehaviourTests(MisbehaviourCase):
                 self.assertEqual(dict(copy), KEYS)
                 network.result(done, 20)
                 self.assertLessEqual({*copy.skipped}, {faulty.peer})
+
+
+class RoundTests(RoundCase):
+    """A holder, another member, and a requesting peer."""
+
+    def test_repeated_failure_of_anti_entropy_is_reported_until_it_ends(self):
+        """One bad member is reported, although the turns with the others succeed."""
+        self.network.result(self.node.dictionary("d").when_complete())
+        silence(self.other, "p2p.dictionary.")
+        self.network.advance(1_000)
+        self.assertEqual([[*problem.reasons] for problem in self.node.puller.health.problems()], [[self.other.peer]])
+        self.other.directs.remove_internal_handler("p2p.dictionary.")
+        self.network.advance(400)
+        self.assertEqual(self.node.puller.health.problems(), [])
+
+    def test_many_dictionaries_opened_together_are_all_complete(self):
+        """The rate limit of polls causes waiting, and no empty result."""
+        for _ in range(16):
+            self.network.node()
+        for number in range(14):
+            self.holder.dictionary(f"room {number}")["title"] = number
+        self.network.advance(20)
+        node, sizes = self.network.node(), []
+        for room in [node.dictionary(f"room {number}") for number in range(14)]:
+            room.when_complete().addCallback(lambda _, room=room: sizes.append(len(room)))
+        self.network.world.run_until(lambda: len(sizes) == 14, 30)
+        self.assertEqual(sizes, [1] * 14)

@@ -105,8 +105,8 @@ class MisbehaviourTests(MisbehaviourCase):
                 self.assertLessEqual({*node.catch_up_skipped}, {faulty.peer})
 
 
-class RoundTests(SynchronousTestCase):
-    """A holder, another member, and a requesting peer."""
+class RoundCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `RoundTests`."""
 
     def setUp(self):
         self.network = MemoryNetwork()
@@ -115,6 +115,10 @@ class RoundTests(SynchronousTestCase):
         self.network.advance(3)
         self.node = self.network.node()
         self.network.settle()
+
+
+class RoundTests(RoundCase):
+    """A holder, another member, and a requesting peer."""
 
     def test_silent_member_is_skipped_and_listed_beside_a_complete_holder(self):
         """The caller can see whose state is missing, until a later round includes it."""
@@ -192,16 +196,6 @@ class RoundTests(SynchronousTestCase):
         self.network.result(copy.when_complete())
         self.assertEqual([*copy.skipped], [self.holder.peer])
 
-    def test_repeated_failure_of_anti_entropy_is_reported_until_it_ends(self):
-        """One bad member is reported, although the turns with the others succeed."""
-        self.network.result(self.node.dictionary("d").when_complete())
-        silence(self.other, "p2p.dictionary.")
-        self.network.advance(1_000)
-        self.assertEqual([[*problem.reasons] for problem in self.node.puller.health.problems()], [[self.other.peer]])
-        self.other.directs.remove_internal_handler("p2p.dictionary.")
-        self.network.advance(400)
-        self.assertEqual(self.node.puller.health.problems(), [])
-
     def test_waiting_call_fails_at_a_close_and_at_a_stop(self):
         silence(self.holder, TOPIC)
         for end in (lambda: self.node.dictionary("d").close(), self.node.stopService):
@@ -209,19 +203,6 @@ class RoundTests(SynchronousTestCase):
             self.network.advance(1)
             end()
             self.failureResultOf(done, NotRunning)
-
-    def test_many_dictionaries_opened_together_are_all_complete(self):
-        """The rate limit of polls causes waiting, and no empty result."""
-        for _ in range(16):
-            self.network.node()
-        for number in range(14):
-            self.holder.dictionary(f"room {number}")["title"] = number
-        self.network.advance(20)
-        node, sizes = self.network.node(), []
-        for room in [node.dictionary(f"room {number}") for number in range(14)]:
-            room.when_complete().addCallback(lambda _, room=room: sizes.append(len(room)))
-        self.network.world.run_until(lambda: len(sizes) == 14, 30)
-        self.assertEqual(sizes, [1] * 14)
 
     def test_dictionary_arrives_over_a_slow_link(self):
         """At 64 kbit/s, pages stay small enough for the pings."""

@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 
 from tests.nodes.files.test_filemanager import FileTestCase
 from twisted_p2p import NoAnswer
 from twisted_p2p.nodes.files.serving import FILE
 
 
-class FaultyHolderTests(FileTestCase):
-    """Some holders do not deliver the data that they claim to have."""
+class FaultyHolderCase(FileTestCase):
+    """The set-up and helpers of the quick and the long `FaultyHolderTests`."""
 
     def lie(self, part: Any, answer: Any) -> dict[str, Any]:
         """Make one of two holders return `answer` for `part`, or for all pieces if `part` is `int`."""
@@ -28,6 +28,18 @@ class FaultyHolderTests(FileTestCase):
 
         liar.directs._own[FILE] = respond  # type: ignore[index]  # it is a dict
         return descriptor
+
+    def silent_for(self, silent: Any, honest: Any) -> Any:
+        def respond(direct: Any) -> Any:
+            part = direct.message.get("part")
+            is_silent = part == silent or (silent is int and isinstance(part, int))
+            return Deferred() if is_silent else honest(direct)
+
+        return respond
+
+
+class FaultyHolderTests(FaultyHolderCase):
+    """Some holders do not deliver the data that they claim to have."""
 
     def test_invalid_pieces_lists_and_replies_are_fetched_from_another_holder(self) -> None:
         for part, answer in (
@@ -54,14 +66,6 @@ class FaultyHolderTests(FileTestCase):
         self.assertEqual(self.network.result(self.others[0].fetch(descriptor, timeout=None)), self.data)
         self.assertLess(self.network.world.now - began, 50)
 
-    def silent_for(self, silent: Any, honest: Any) -> Any:
-        def respond(direct: Any) -> Any:
-            part = direct.message.get("part")
-            is_silent = part == silent or (silent is int and isinstance(part, int))
-            return Deferred() if is_silent else honest(direct)
-
-        return respond
-
     def test_fetch_fails_without_delivering_corrupt_data_when_the_only_holder_is_faulty(self) -> None:
         descriptor = self.lie(int, "A" * 256_000)
         self.alice.unshare(descriptor)
@@ -77,31 +81,6 @@ class FaultyHolderTests(FileTestCase):
         self.network.kill(self.others[1])
         self.network.freeze(self.others[2])
         self.assertEqual(self.network.result(fetching), self.data)
-
-    def test_ten_concurrent_fetches_complete_despite_crashes_and_a_faulty_holder(self) -> None:
-        """Broadcasts are still delivered during the transfers."""
-        descriptor = self.lie(int, "AAAA")
-        self.others[1].unshare(descriptor)
-        nodes = [self.network.node() for _ in range(10)]
-        received: list[Any] = []
-        nodes[-1].on_message(lambda message: received.append(message.message))
-        self.network.settle()
-        paths = [self.folder / str(number) for number in range(10)]
-        liar = self.others[1].fetch(descriptor)
-        fetching = [node.fetch(descriptor, path) for node, path in zip(nodes, paths, strict=True)]
-        self.network.advance(0.02)
-        for number in range(3):
-            self.network.kill(nodes[number])
-            fetching[number].cancel()
-            self.failureResultOf(fetching[number], CancelledError)
-            fetching[number] = self.network.node().fetch(descriptor, paths[number])
-        self.alice.broadcast("hello")
-        self.network.advance(1)
-        self.assertEqual(received, ["hello"])
-        for each, path in zip(fetching, paths, strict=True):
-            self.network.result(each)
-            self.assertEqual(path.read_bytes(), self.data)
-        self.assertEqual(self.network.result(liar), self.data)
 
     def test_malformed_requests_get_an_error_and_are_not_logged(self) -> None:
         descriptor = self.share()

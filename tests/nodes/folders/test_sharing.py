@@ -160,8 +160,8 @@ class TransferTests(FolderCase):
         self.assertRaisesRegex(FileError, "only to folders", self.network.result, sharing)
 
     def test_random_histories_end_with_equal_trees_and_lose_no_local_edit(self) -> None:
-        for seed in range(4):
-            play_history(seed)
+        """`tests.sim.long_folders` plays the other seeds."""
+        play_history(0)
 
 
 class NameTests(FolderCase):

@@ -2,7 +2,7 @@
 
 import contextlib
 
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, seqs
+from tests.store.log.entries import NO_BYTE_LIMIT, A, B, seqs
 from tests.store.log.test_lost_writes import HoleCase
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.errors import LogDamaged

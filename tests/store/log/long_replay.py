@@ -4,8 +4,8 @@ import os
 import subprocess
 import sys
 
+from tests.store.log.entries import A, B, seqs
 from tests.store.log.test_crashrecovery import SMALL, ReplayCase
-from tests.store.log.test_logs import A, B, seqs
 from tests.store.log.test_sqlitelog import ROOT
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
@@ -42,7 +42,7 @@ class CrashTests(ReplayCase):
 KILLED = """
 import os, random, sys
 from unittest.mock import patch
-from tests.store.log.test_logs import A, B
+from tests.store.log.entries import A, B
 from tests.store.log.test_crashrecovery import SMALL
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 patch("twisted_p2p.store.log.unindexedwrites.BATCH_BYTES", 50_000).start()

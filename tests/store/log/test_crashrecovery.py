@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import attrs
 
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
+from tests.store.log.entries import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
 from tests.store.log.test_sqlitelog import SqliteLogCase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import LogEntry, SavedState

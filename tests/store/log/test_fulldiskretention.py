@@ -5,8 +5,8 @@ import shutil
 import attrs
 
 from tests.store.disk import Disk
+from tests.store.log.entries import A, filled, seqs
 from tests.store.log.test_crashrecovery import ReplayCase
-from tests.store.log.test_logs import A, filled, seqs
 from twisted_p2p.core.config import LAN
 from twisted_p2p.errors import LogError
 from twisted_p2p.store.log.sqlitelog import SqliteLog

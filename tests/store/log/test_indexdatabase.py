@@ -7,7 +7,7 @@ from pathlib import Path
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B
+from tests.store.log.entries import NO_BYTE_LIMIT, A, B
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.wire import bundle_line

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, seqs
+from tests.store.log.entries import NO_BYTE_LIMIT, A, B, filled, seqs
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import LogEntry, SavedState
 from twisted_p2p.errors import LogDamaged, LogError

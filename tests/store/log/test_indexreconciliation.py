@@ -6,8 +6,8 @@ from pathlib import Path
 import attrs
 
 from tests.logs import logged, texts
+from tests.store.log.entries import NO_BYTE_LIMIT, A, filled, numbers_and_seqs, seqs
 from tests.store.log.test_crashrecovery import ReplayCase
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, filled, numbers_and_seqs, seqs
 from twisted_p2p.core.config import LAN
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.store.log.uncleanshutdowndetection import LOSS_JUMP

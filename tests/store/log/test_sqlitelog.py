@@ -14,7 +14,7 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.store.disk import Disk
-from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
+from tests.store.log.entries import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import LogEntry
@@ -31,7 +31,7 @@ PROGRAM = """
 import contextlib, os, signal, sys
 with contextlib.suppress(ImportError): import resource
 KILLED = getattr(signal, "SIGKILL", signal.SIGTERM)  # on Windows either ends a process at once
-from tests.store.log.test_logs import A, B, filled, seqs
+from tests.store.log.entries import A, B, filled, seqs
 from twisted_p2p.core.config import LAN
 from twisted_p2p.errors import LogError
 from twisted_p2p.store.log.sqlitelog import SqliteLog

@@ -9,12 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.testing import MemoryNetwork
-from twisted_p2p.web.monitor.timeseries import MAX_SAMPLES, SAMPLE_INTERVAL, ChartSeries, count_messages
+from twisted_p2p.web.monitor.timeseries import SAMPLE_INTERVAL, ChartSeries, count_messages
 from twisted_p2p.web.monitor.topologymap import TopologyMap
 
 
-class ChartSeriesTests(SynchronousTestCase):
-    """Three peers in virtual time; the series belong to the first."""
+class ChartSeriesCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `ChartSeriesTests`."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -30,6 +30,10 @@ class ChartSeriesTests(SynchronousTestCase):
     def next_step(self) -> None:
         """Advance to the start of the next sample interval."""
         self.network.advance(SAMPLE_INTERVAL - self.network.world.seconds() % SAMPLE_INTERVAL + 0.001)
+
+
+class ChartSeriesTests(ChartSeriesCase):
+    """Three peers in virtual time; the series belong to the first."""
 
     def test_every_message_in_a_bundle_is_counted_and_still_delivered(self) -> None:
         self.others[0].broadcast_all([*range(20)])
@@ -63,14 +67,6 @@ class ChartSeriesTests(SynchronousTestCase):
         self.next_step()
         self.next_step()
         self.assertEqual(self.figures.to_json()["farthest"][-3:], [last, None, None])
-
-    def test_series_are_limited_to_one_hour_and_have_equal_length(self) -> None:
-        for _ in range(MAX_SAMPLES + 5):
-            self.others[0].broadcast("x")
-            self.next_step()
-        facts = self.figures.to_json()
-        self.assertEqual({len(facts[name]) for name in ("messages", "farthest", "peers", "behind")}, {MAX_SAMPLES})
-        self.assertEqual({*facts["messages"]}, {0.1})
 
     def test_undecodable_bundle_counts_as_one_message(self) -> None:
         texts = (b"", b"[1]", b'[{"time":5,"values":[1,2]}]', b"\xff")

@@ -10,7 +10,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.web.client import HttpResponse, connect
-from twisted_p2p.core.actions import AdmissionRefused, Fork, Gap, RefusalReason
+from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
 from twisted_p2p.core.directory.reachabilityformat import behind_nat
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.links.access import AccessRules
@@ -127,19 +127,6 @@ class WarningTests(FindingsCase):
         self.network.result(self.bob.stopService())
         self.network.advance(60.0)
         self.assertEqual(self.codes(), [])
-
-    def test_one_off_events_warn_for_an_hour_and_stay_in_the_counters(self) -> None:
-        self.ann._Node__parts.on_shell_event(Gap(self.bob.peer, 1, 1, 2))
-        self.ann._Node__parts.on_shell_event(Fork(self.ann.peer, 1, 1, b"", b""))
-        self.refuse(RefusalReason.WRONG_KEY)
-        self.assertEqual(self.codes(), [])
-        self.network.advance(1.5)
-        self.assertEqual(self.codes(), ["gap", "key-copied", "wrong-key"])
-        self.network.advance(3_700.0)
-        self.assertEqual(self.codes(), [])
-        metrics = self.metrics()
-        self.assertEqual((metrics["p2p_gaps_total",], metrics["p2p_forks_total",]), (1, 1))
-        self.assertEqual(metrics["p2p_refused_total", ("reason", "wrong_key")], 1)
 
     def test_retired_key_warns_only_if_the_client_lacks_the_new_key(self) -> None:
         old, new = b"o" * 32, b"n" * 32
