@@ -75,3 +75,10 @@ class RegressionPlanTests(RegressionPlanCase):
     def test_duplicate_identity_catches_up_after_the_one_ahead_is_killed(self) -> None:
         for chance in (0, 8, 30):
             self.hold(FaultStep(1.0, "two with one key", chance), FaultStep(12.0, "all talk", 1))
+
+
+class SamplePlanTests(SynchronousTestCase):
+    """A generated plan for four peers."""
+
+    def test_contract_holds_for_a_small_plan(self) -> None:
+        self.assertEqual(list(fuzz.play(fuzz.generate_plan(0, 4)).violations), [])

@@ -7,12 +7,12 @@ import attrs
 from tests.released import RELEASES
 from tests.released.peers import add_released, released
 from tests.scale import sized
-from tests.sim.test_receipts import FaultCase, ReceiptCase
+from tests.sim.test_receipts import ReceiptCase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim import messageindex
+from twisted_p2p.sim import messageindex, resultchecks
 from twisted_p2p.sim.paper.networkmodel import PAPER
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.scenariohelpers import broadcast_from
+from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 
@@ -45,8 +45,16 @@ class CostTests(ReceiptCase):
         self.assertLess(took, 0.2)
 
 
-class FaultTests(FaultCase):
+class FaultTests(ReceiptCase):
     """Receipts list the missing peers, and list only real recipients as having the message."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.peers = build(self.world, 16)
+        self.talk(*self.peers[:2], seconds=4)
+
+    def assertHold(self) -> None:
+        self.assertEqual(resultchecks.receipts_accurate(self.world, self.world.honest), [])
 
     def test_receipt_lists_survivors_at_once_and_crashed_peers_once_detected(self) -> None:
         broadcast_from(self.peers[:1])

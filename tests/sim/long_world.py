@@ -1,4 +1,4 @@
-"""Checks in subprocesses that the simulator does not depend on the hash seed."""
+"""Long tests of the simulator: independence from the hash seed, and narrow links."""
 
 from __future__ import annotations
 

@@ -109,10 +109,3 @@ class BrokenCoreTests(BrokenCoreCase):
     def test_fuzz_exits_with_1_if_a_fault_never_occurred(self) -> None:
         code, output = command("fuzz", "--seeds", "0")
         self.assertEqual((code, "did not occur: one talks" in output), (1, True))
-
-
-class SamplePlanTests(SynchronousTestCase):
-    """A quick sample of the plans in `long_fuzz.py`."""
-
-    def test_contract_holds_for_a_small_plan(self) -> None:
-        self.assertEqual(list(fuzz.play(fuzz.generate_plan(0, 4)).violations), [])

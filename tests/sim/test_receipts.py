@@ -7,7 +7,6 @@ from collections import Counter
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Receipt, WriteLines
-from twisted_p2p.sim import resultchecks
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -60,15 +59,3 @@ class CostTests(ReceiptCase):
         self.count()
         self.talk(*peers)
         self.assertEqual((self.frames["#WAVE"], self.frames["#ECHO"]), (0, 0))
-
-
-class FaultCase(ReceiptCase):
-    """The set-up and helpers of the quick and the long `FaultTests`."""
-
-    def setUp(self) -> None:
-        super().setUp()
-        self.peers = build(self.world, 16)
-        self.talk(*self.peers[:2], seconds=4)
-
-    def assertHold(self) -> None:
-        self.assertEqual(resultchecks.receipts_accurate(self.world, self.world.honest), [])

@@ -9,8 +9,9 @@ from tests.store.sqlitepages import live_cells
 from tests.store.test_sharedfiles import hashed
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import auxiliarydatabase
+from twisted_p2p.store.dbsalvage import open_damaged
 from twisted_p2p.store.dictionarydb import DictionaryDatabase, DictionaryRow
-from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
+from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase, _readable_rows
 
 PAGE = 4_096
 NAMES = "basket", "prices", "recipes"
@@ -144,3 +145,9 @@ class DamagedOffersTests(SynchronousTestCase):
         """The peer does not offer a file under an id that its content does not have."""
         self.data[self.data.rindex(self.offers[50].manifest.hashes)] ^= 1
         self.assertEqual(self.names(), [offer.name for offer in self.offers if offer.name != "file050"])
+
+    def test_file_without_a_readable_table_is_not_searched_row_by_row(self) -> None:
+        self.path.write_bytes(b"no table" * 1_000)
+        with open_damaged(self.path) as damaged:
+            self.assertEqual([*_readable_rows(damaged)], [])
+        self.assertLessEqual(damaged.failures, 2)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from tests.nodes.files.peers import files_of
 from tests.nodes.files.test_misbehaving import DATA, STAGES, MisbehavingHolderCase
-from tests.nodes.pull.misbehaviours import CASES
+from tests.nodes.pull.misbehaviours import CASES, MISBEHAVIOURS
+from twisted_p2p import FileAbsent, NoAnswer
 from twisted_p2p.nodes.files.pulljobtypes import FEATURE
 
 
@@ -23,3 +24,17 @@ class MisbehavingHolderTests(MisbehavingHolderCase):
                     self.misbehave(behaviour, stage)
                     self.assertEqual(self.network.result(self.fetcher.fetch(file), limit=8), DATA)
                     self.assertEqual(files_of(self.fetcher).puller.health.running, {})
+
+    def test_only_holder_is_faulty_and_fetch_ends_naming_it(self) -> None:
+        """The fetch succeeds or names the holder. It never reports an absence, and junk does not keep it running."""
+        for behaviour in MISBEHAVIOURS:
+            with self.subTest(behaviour=behaviour.name):
+                self.setUp()
+                file = self.share(DATA, self.faulty)
+                self.misbehave(behaviour, "pieces")
+                try:
+                    self.assertEqual(self.network.result(self.fetcher.fetch(file), limit=200), DATA)
+                except NoAnswer as error:
+                    # The restarted node has lost what it shared from memory.
+                    self.assertEqual(isinstance(error, FileAbsent), behaviour.name == "restart in the middle")
+                    self.assertEqual(self.faulty.peer in str(error), not isinstance(error, FileAbsent))

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.files.peers import HUGE_CLAIM, JUNK, dialect_of, files_of, honest_reply, intercept
 from tests.nodes.pull.misbehaviours import MISBEHAVIOURS, Misbehaviour
-from twisted_p2p import FileAbsent, NoAnswer, Node
+from twisted_p2p import NoAnswer, Node
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.testing import MemoryNetwork
@@ -63,20 +63,6 @@ class MisbehavingHolderCase(SynchronousTestCase):
 
 class MisbehavingHolderTests(MisbehavingHolderCase):
     """A fetcher, a healthy peer and a faulty one."""
-
-    def test_only_holder_is_faulty_and_fetch_ends_naming_it(self) -> None:
-        """The fetch succeeds or names the holder. It never reports an absence, and junk does not keep it running."""
-        for behaviour in MISBEHAVIOURS:
-            with self.subTest(behaviour=behaviour.name):
-                self.setUp()
-                file = self.share(DATA, self.faulty)
-                self.misbehave(behaviour, "pieces")
-                try:
-                    self.assertEqual(self.network.result(self.fetcher.fetch(file), limit=200), DATA)
-                except NoAnswer as error:
-                    # The restarted node has lost what it shared from memory.
-                    self.assertEqual(isinstance(error, FileAbsent), behaviour.name == "restart in the middle")
-                    self.assertEqual(self.faulty.peer in str(error), not isinstance(error, FileAbsent))
 
     def test_faulty_peer_gets_no_receipt_and_hides_none(self) -> None:
         """`who_has` counts the healthy holder, and not the faulty peer that lacks the file."""
