@@ -62,7 +62,7 @@ class DamagedDatabase:
     def has_table(self, name: str) -> bool:
         """Return whether the definition of a table is readable. Without it, every query of the table fails."""
         failures = self.failures
-        list(self.rows(f"SELECT * FROM {name} WHERE 0"))  # noqa: S608  # callers pass a constant
+        list(self.rows(f"SELECT * FROM {name} WHERE 0"))
         return self.failures == failures
 
     def rows(self, query: str, *parameters: object) -> Iterator[tuple[Any, ...]]:
