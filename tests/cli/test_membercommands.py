@@ -152,6 +152,8 @@ class ExpelTests(MemberCommandCase):
         self.p2p("status", at="Zoë/2")
         self.assertIn("Zoë/2 is no longer a member of the network", self.out)
         self.assertIn("the founder expelled it", self.out)
+        self.p2p("members", at="Zoë/2")
+        self.assertIn("Its copy of the list is outdated", self.err)
         self.p2p("status")
         self.assertIn("members     2, and 0 open invitations; list version 5\n", self.out)
 

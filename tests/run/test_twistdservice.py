@@ -248,6 +248,10 @@ class PeerProcessTests(SynchronousTestCase):
 class MakeServiceTests(SynchronousTestCase):
     """Tests for building the service without starting it."""
 
+    def setUp(self) -> None:
+        # Without options, a peer would resume a member in the developer's own state folder.
+        self.patch(os, "environ", {**os.environ, "XDG_STATE_HOME": os.path.abspath(self.mktemp())})
+
     def test_options_reach_the_node_and_unusable_files_cause_an_exit(self) -> None:
         folder = self.mktemp()
         options = ["-g", "--network", "chat", "--port", "7", "--interface", "127.0.0.2", "--data-dir", folder]
@@ -269,7 +273,6 @@ class MakeServiceTests(SynchronousTestCase):
 
     @posix_only("Windows stores the locations of user folders in its registry")
     def test_second_genesis_exits_with_the_command_for_joining_the_first(self) -> None:
-        self.patch(os, "environ", {**os.environ, "XDG_STATE_HOME": os.path.abspath(self.mktemp())})
         for options, command in (["-g"], "p2p run"), (["-g", "-p", "7"], "p2p run --join 127.0.0.1:7"):
             makeService(parsed(*options))
             error = self.assertRaises(SystemExit, makeService, parsed(*options))

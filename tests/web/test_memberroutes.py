@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.members.club import Club
 from tests.web.client import HttpResponse, connect
-from twisted_p2p.core.actions import RefusalReason
+from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.routingtable import make_root
@@ -133,7 +133,7 @@ class MonitoringTests(MemberApiCase):
         self.assertEqual(self.warnings("ann"), {})
 
     def test_every_refusal_reason_has_its_own_metric_label(self) -> None:
-        self.club["ann"].shell.tally.refused.update(RefusalReason)
+        self.club.peers["ann"].refused += [AdmissionRefused("", "192.0.2.1", why) for why in RefusalReason]
         labelled = [line for line in self.metrics() if line.startswith("p2p_refused_total{")]
         self.assertEqual(len(labelled), len(RefusalReason.__members__))
         self.assertIn('p2p_refused_total{reason="not_a_member"} 1.0', labelled)

@@ -58,7 +58,7 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
         f"neighbours  {neighbours}",
         f"messages    {messages_text(status)}",
     ]
-    if status.get("member_list"):
+    if status.get("member_list") and not expulsion_warning(status):
         lines.append(f"members     {member_list_text(status['member_list'])}")
     if status.get("rejected") or status.get("banned_senders"):
         rejected, banned = count(status["rejected"], "invalid bundle"), count(status["banned_senders"], "sender")
@@ -68,6 +68,11 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
     if status["page"]:
         lines.append(f"page        {status['page']}")
     return [*lines, *(warning_line(warning, paint) for warning in status["warnings"])]
+
+
+def expulsion_warning(status: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the warning that the peer is no longer a member, if it has one. Its member list is then outdated."""
+    return next((warning for warning in status["warnings"] if warning["code"] == "expelled"), None)
 
 
 def member_list_text(summary: Mapping[str, int]) -> str:
@@ -90,7 +95,7 @@ def relay_text(status: Mapping[str, Any]) -> str:
 def headline(status: Mapping[str, Any], others: int) -> str:
     """Return the first line of `p2p status`: whether the peer has joined and is up to date."""
     name, network = name_of(status), status["network"]
-    if any(warning["code"] == "expelled" for warning in status["warnings"]):
+    if expulsion_warning(status):
         return f"{name} is no longer a member of the network {network}."
     if not status["ready"]:
         return f"{name} has not joined the network {network} yet."

@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import quote
 
 from twisted_p2p.cli.controlsocketclient import ControlClient, RequestRejected
-from twisted_p2p.cli.formatting import name_of, padded, width_of
+from twisted_p2p.cli.formatting import expulsion_warning, name_of, padded, width_of
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import ENFORCEMENT_ADVICE, count, invitation_notice, names_text, sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
@@ -23,16 +23,15 @@ _LIST_TIMEOUT = 15.0
 _ONLY_MEMBERS = "From now on, the network admits only its members, and peers that you invite by name."
 
 
-def _member_list_summary(peer: ControlClient) -> Mapping[str, int] | None:
-    """Return the list's version and size, or None if the network has no list. Raises RequestRejected."""
-    status = peer.request("GET", "/api/status")
+def _read_status(peer: ControlClient) -> Mapping[str, Any]:
+    """Return the status of a peer that supports member lists. Raises RequestRejected."""
+    status: Mapping[str, Any] = peer.request("GET", "/api/status")
     if "member_list" not in status:
         raise RequestRejected(
             "The running peer is from a release before 1.2, which has no member list. Upgrade it if necessary, and "
             "restart it."
         )
-    summary: Mapping[str, int] | None = status["member_list"]
-    return summary
+    return status
 
 
 # --- invite
@@ -43,7 +42,7 @@ def invite(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     body, creates_list = {"days": options.days}, False
     if options.name is not None:
         body |= {"name": options.name, "multi_use": options.multi_use}
-        creates_list = _member_list_summary(peer) is None
+        creates_list = _read_status(peer)["member_list"] is None
     elif options.multi_use:
         raise CommandLineError("--multi-use needs a NAME, by which you can revoke the invitation.")
     if creates_list and screen.is_interactive and not options.yes and not _confirm_new_list(peer, screen):
@@ -93,7 +92,10 @@ def qr_lines(text: str) -> list[str]:
 
 def members(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p members`. Return 0 if the peer has a member list."""
-    summary = _member_list_summary(peer)
+    status = _read_status(peer)
+    summary = status["member_list"]
+    if expelled := expulsion_warning(status):
+        screen.print_error(f"warning: {expelled['text']} Its copy of the list is outdated.")
     if summary is None:
         raise RequestRejected(
             "This peer has no member list. The network's founder creates one with p2p invite NAME; a peer that joined "
@@ -155,7 +157,7 @@ def _warn_of_not_enforcing(screen: Screen, listed: Sequence[ListedMember], intru
 
 def expel(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p expel`. Return 0 if the peer has stored the new list."""
-    _member_list_summary(peer)
+    _read_status(peer)
     answer = peer.request("DELETE", f"/api/members/{quote(options.name, safe='')}", server_timeout=_LIST_TIMEOUT)
     if options.json:
         screen.print_json([answer])

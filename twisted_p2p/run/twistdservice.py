@@ -138,7 +138,6 @@ class PeerProcess(Service):
             self.node.reopen_dictionaries()
         except DataDirError as error:
             _log.error("{error}", error=error)
-        self._options.has_member_list = roster_of(self.node.shell.core).is_enforcing
         for line in self.greet(self.node.peer, self.node.address, self._options):
             self._log_info(line)
         if self._page is not None:
@@ -303,6 +302,7 @@ def makeService(options: Options) -> PeerProcess:
         deny_file=options["deny"],
         about=options["about"],
     )
+    options.has_member_list = roster_of(node.shell.core).is_enforcing
     events = None
     if options["events"] is not None:
         data_path = options["data-dir"]

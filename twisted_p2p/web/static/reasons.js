@@ -18,7 +18,7 @@ const CAUSES = {
   "key-copied": ["sharing an identity key with another process", "Run each data directory in one process only."],
   "wrong-key": ["refusing clients with a wrong network key", "A client is trying to join, perhaps with an old key."],
 };
-const IGNORED_CODES = new Set(["unreachable", "alone", "not-joined"]);
+const IGNORED_CODES = new Set(["unreachable", "alone", "not-joined", "list-not-enforced"]);
 
 const describePeers = (peers, what) =>
   `${formatNames(peers.map(peer => peer.name))} ${peers.length > 1 ? "are" : "is"} ${what}`;
