@@ -18,7 +18,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.seeding.seed import SEED, reproduction_hint
 from tests.seeding.sources import seeded
 
-QUICK_EXAMPLES, FULL_EXAMPLES = 25, 100
+QUICK_EXAMPLES, FULL_EXAMPLES = 10, 100
 """The default number of examples of a Hypothesis property, without and with pytest's --full."""
 GC_THRESHOLD = 200_000
 """Allocations between garbage collections. With the default, simulations spend much of their time in the collector."""

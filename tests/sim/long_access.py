@@ -7,6 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from tests.sim.test_access import failed
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.scenarios import key_steps
@@ -48,3 +49,25 @@ class KeyChangeTests(SynchronousTestCase):
             self.assertEqual(failed(members), set())
             links = (link for peer in members for link in peer.core.links.by_id.values() if link.is_open)
             self.assertEqual({link.key for link in links}, {*steps[2].keys})
+
+
+class DeniedPeerTests(SynchronousTestCase):
+    """Peers that are not admitted."""
+
+    def test_peer_denied_by_all_is_isolated_and_catches_up_once_readmitted(self) -> None:
+        """It is never declared failed."""
+        world = World(1)
+        members = build(world, 12)
+        denied, others = members[3], members[:3] + members[4:]
+        for number, peer in enumerate(others):
+            peer.admit(AccessRules(deny=PeerList.of([denied.peer])))
+            world.run(1 if number % 2 else 0)
+        broadcast_from(others)
+        world.run(120)
+        self.assertEqual(denied.core.overlay.active, {})
+        self.assertEqual(denied.received, [])
+        self.assertEqual(failed(members), set())
+        for peer in others:
+            peer.admit(AccessRules())
+        self.assertEqual(settles(world, 60), [])
+        self.assertEqual(len(denied.received), len(others))

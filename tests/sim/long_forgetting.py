@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 from tests.sim.test_forgetting import FORGET_TIME, ForgettingCase
+from twisted_p2p.sim.deliverychecks import integrity
+from twisted_p2p.sim.hostile import make_hostile
+from twisted_p2p.sim.scenariohelpers import broadcast_from
 
 
 class ForgettingTests(ForgettingCase):
@@ -47,3 +50,15 @@ class ForgettingTests(ForgettingCase):
             peer.restart()
         self.world.run(10)
         self.assert_once()
+
+    def test_replay_of_forgotten_stream_is_not_delivered(self) -> None:
+        make_hostile(self.other, "replayer")
+        speaker = self.world.newcomer()
+        self.world.run(5)
+        broadcast_from([speaker], 5)
+        self.world.run(5)
+        speaker.leave()
+        self.world.run(FORGET_TIME + 120)
+        honest = self.world.honest
+        self.assertFalse(any(peer.core.positions.epochs(speaker.peer) for peer in honest))
+        self.assertEqual(integrity(self.world, honest), [])

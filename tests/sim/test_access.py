@@ -70,24 +70,6 @@ class DeniedPeerTests(SynchronousTestCase):
             for peer in members:
                 self.assertNotIn(outsider.peer, peer.core.membership.entries)
 
-    def test_peer_denied_by_all_is_isolated_and_catches_up_once_readmitted(self) -> None:
-        """It is never declared failed."""
-        world = World(1)
-        members = build(world, 12)
-        denied, others = members[3], members[:3] + members[4:]
-        for number, peer in enumerate(others):
-            peer.admit(AccessRules(deny=PeerList.of([denied.peer])))
-            world.run(1 if number % 2 else 0)
-        broadcast_from(others)
-        world.run(120)
-        self.assertEqual(denied.core.overlay.active, {})
-        self.assertEqual(denied.received, [])
-        self.assertEqual(failed(members), set())
-        for peer in others:
-            peer.admit(AccessRules())
-        self.assertEqual(settles(world, 60), [])
-        self.assertEqual(len(denied.received), len(others))
-
     def test_messages_of_denied_peer_still_arrive_through_other_peers(self) -> None:
         """A deny list is not a message filter."""
         world = World(1)

@@ -7,7 +7,6 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.deliverychecks import integrity
-from twisted_p2p.sim.hostile import make_hostile
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.scenariohelpers import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -45,18 +44,6 @@ class ForgettingTests(ForgettingCase):
         self.world.run(2)
         self.other.restart()
         self.assert_once()
-
-    def test_replay_of_forgotten_stream_is_not_delivered(self) -> None:
-        make_hostile(self.other, "replayer")
-        speaker = self.world.newcomer()
-        self.world.run(5)
-        broadcast_from([speaker], 5)
-        self.world.run(5)
-        speaker.leave()
-        self.world.run(FORGET_TIME + 120)
-        honest = self.world.honest
-        self.assertFalse(any(peer.core.positions.epochs(speaker.peer) for peer in honest))
-        self.assertEqual(integrity(self.world, honest), [])
 
     def test_messages_that_expired_while_waiting_to_join_are_reported_as_gap(self) -> None:
         lonely, away = self.world.add(), ("10.9.9.9", 5050)

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from twisted.internet.defer import Deferred
+
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
-from tests.nodes.archive.test_misbehaving import ALL, COUNT
+from tests.nodes.archive.test_misbehaving import ALL, COUNT, ReaderCase
 from tests.nodes.pull.misbehaviours import CASES, Misbehaviour
-from twisted_p2p.nodes.archive.archiveselection import TIMEOUT
+from twisted_p2p.nodes.archive.archiveselection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.backfill import START_DELAY
 from twisted_p2p.nodes.archive.writer import HEAD_START
 
@@ -75,3 +77,14 @@ class TableTests(ArchiveCase):
             self.assertEqual(gaps_of(archive), [])
 
         self.run_table(check)
+
+
+class ReaderTests(ReaderCase):
+    def test_gap_is_reported_only_after_the_grace_period_of_a_silent_archive(self) -> None:
+        """The caller can see which archive was skipped."""
+        silent, _ = self.mock(lambda request: Deferred()), self.mock(self.dialect.nothing)
+        reading = self.read()
+        self.network.advance(GRACE - 1)
+        self.assertEqual(reading.order, [])
+        self.wait_for(lambda: reading.reader.is_live, TIMEOUT)
+        self.assertEqual((reading.lost, [*reading.reader.skipped]), (ALL, [silent.peer]))

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from twisted_p2p import LAN, AskError, NoAnswer
-from twisted_p2p.nodes.archive.archiveselection import GRACE, TIMEOUT
+from twisted_p2p.nodes.archive.archiveselection import TIMEOUT
 from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.writer import HEAD_START
@@ -19,12 +19,16 @@ COUNT = 20
 ALL = [*range(COUNT)]
 
 
-class ReaderTests(ArchiveCase):
+class ReaderCase(ArchiveCase):
+    """The set-up and helpers of the quick and the long `ReaderTests`."""
+
     def setUp(self) -> None:
         self.begin()
         self.send(COUNT)
         self.dialect = dialect_of(self.history)
 
+
+class ReaderTests(ReaderCase):
     def test_busy_archive_beside_an_empty_one_causes_no_gap(self) -> None:
         """The reader waits, and the status names the busy archive meanwhile."""
 
@@ -41,15 +45,6 @@ class ReaderTests(ArchiveCase):
         self.assertEqual([[*problem.reasons] for problem in node.puller.health.problems()], [[holder.peer]])
         self.wait_for(lambda: reading.reader.is_live, 100)
         self.assertEqual((reading.numbers, reading.lost, reading.reader.skipped), (ALL, [], {}))
-
-    def test_gap_is_reported_only_after_the_grace_period_of_a_silent_archive(self) -> None:
-        """The caller can see which archive was skipped."""
-        silent, _ = self.mock(lambda request: Deferred()), self.mock(self.dialect.nothing)
-        reading = self.read()
-        self.network.advance(GRACE - 1)
-        self.assertEqual(reading.order, [])
-        self.wait_for(lambda: reading.reader.is_live, TIMEOUT)
-        self.assertEqual((reading.lost, [*reading.reader.skipped]), (ALL, [silent.peer]))
 
     def test_error_names_the_only_archive_if_it_is_silent(self) -> None:
         """The reader raises instead of reporting gaps."""

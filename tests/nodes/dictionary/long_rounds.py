@@ -1,7 +1,8 @@
 """Runs the table of misbehaving peers against a dictionary's rounds."""
 
 from tests.nodes.dictionary.test_mergerounds import KEYS, MisbehaviourCase, RoundCase, dictionary_dialect, silence
-from tests.nodes.pull.misbehaviours import CASES
+from tests.nodes.pull.misbehaviours import CASES, Dialect
+from twisted_p2p.nodes import streampositionsrequest
 
 
 class MisbehaviourTests(MisbehaviourCase):
@@ -25,6 +26,32 @@ class MisbehaviourTests(MisbehaviourCase):
                 self.assertEqual(dict(copy), KEYS)
                 network.result(done, 20)
                 self.assertLessEqual({*copy.skipped}, {faulty.peer})
+
+    def test_catching_up_returns(self):
+        """`when_caught_up` returns with the missed message, whatever the faulty member replies."""
+        for behaviour, is_first in CASES:
+            with self.subTest(behaviour=behaviour.name, is_first=is_first):
+                network, faulty, sender = self.begin(is_first)
+                node, received = network.node(), []
+                network.settle()
+                network.kill(node)
+                sender.broadcast("missed")
+                network.advance(1)
+                dialect = Dialect(
+                    streampositionsrequest.TOPIC,
+                    lambda request, core=sender.shell.core: streampositionsrequest.answer_positions(
+                        core, request, True
+                    ),
+                    nothing=lambda request: [True, False, []],
+                    everything=lambda request: [True, False, [["e" * 64, 1, 2**50]]],
+                    endless=lambda request: [True, True, [["e" * 64, request[2] + 1, 1]]],
+                )
+                behaviour.install(network, faulty, dialect)
+                node = network.restart(node)
+                node.on_message(received.append)
+                network.result(node.when_caught_up(), 20)
+                self.assertEqual([message.value for message in received], ["missed"])
+                self.assertLessEqual({*node.catch_up_skipped}, {faulty.peer})
 
 
 class RoundTests(RoundCase):

@@ -78,32 +78,6 @@ class MisbehaviourTests(MisbehaviourCase):
                 node.dictionaries.open("d").replica.entries.restore("key 7", None)
                 self.assertTrue(network.world.run_until(lambda node=node: "key 7" in node.dictionary("d"), 330))
 
-    def test_catching_up_returns(self):
-        """`when_caught_up` returns with the missed message, whatever the faulty member replies."""
-        for behaviour, is_first in CASES:
-            with self.subTest(behaviour=behaviour.name, is_first=is_first):
-                network, faulty, sender = self.begin(is_first)
-                node, received = network.node(), []
-                network.settle()
-                network.kill(node)
-                sender.broadcast("missed")
-                network.advance(1)
-                dialect = Dialect(
-                    streampositionsrequest.TOPIC,
-                    lambda request, core=sender.shell.core: streampositionsrequest.answer_positions(
-                        core, request, True
-                    ),
-                    nothing=lambda request: [True, False, []],
-                    everything=lambda request: [True, False, [["e" * 64, 1, 2**50]]],
-                    endless=lambda request: [True, True, [["e" * 64, request[2] + 1, 1]]],
-                )
-                behaviour.install(network, faulty, dialect)
-                node = network.restart(node)
-                node.on_message(received.append)
-                network.result(node.when_caught_up(), 20)
-                self.assertEqual([message.value for message in received], ["missed"])
-                self.assertLessEqual({*node.catch_up_skipped}, {faulty.peer})
-
 
 class RoundCase(SynchronousTestCase):
     """The set-up and helpers of the quick and the long `RoundTests`."""

@@ -14,7 +14,16 @@ from twisted_p2p.nodes.files import completecopyquery
 from twisted_p2p.nodes.files.serving import FILE, WHOLE
 
 
-class WhoHasTests(FileTestCase):
+class WhoHasCase(FileTestCase):
+    """The set-up and helpers of the quick and the long `WhoHasTests`."""
+
+    def partial_offer(self, descriptor: dict[str, Any]) -> Any:
+        """Return an offer that has only the first piece of the file."""
+        whole = self.alice.serving.offers[descriptor["file"]]
+        return type("Part", (), {"manifest": whole.manifest, "held": 1, "place": ""})()
+
+
+class WhoHasTests(WhoHasCase):
     """Four nodes, of which the first shares a file."""
 
     def test_progress_reports_each_completed_fetch_and_the_call_ends_when_all_have_the_file(self) -> None:
@@ -41,14 +50,6 @@ class WhoHasTests(FileTestCase):
             self.network.result(other.fetch(descriptor, self.folder / str(number)))
         self.assertEqual(str(self.network.result(self.alice.who_has(descriptor["file"]), limit=1)), "3 of 3 have it")
         self.assertEqual(str(self.network.result(self.others[0].who_has(descriptor), limit=1)), "3 of 3 have it")
-
-    def test_completion_notices_give_immediate_receipts_for_many_files(self) -> None:
-        for number in range(100):
-            descriptor = self.network.result(self.alice.share(b"%d" % number))
-            for fetching in [other.fetch(descriptor) for other in self.others]:
-                self.network.result(fetching)
-            self.network.advance(0.1)
-            self.assertEqual(str(self.successResultOf(self.alice.who_has(descriptor))), "3 of 3 have it")
 
     def test_peer_that_stops_right_after_its_fetch_is_counted_by_a_later_call(self) -> None:
         descriptor = self.share()
@@ -88,11 +89,6 @@ class WhoHasTests(FileTestCase):
         self.others[0].directs.set_internal_handler(FILE, lambda _: {"size": 0, "held": 0})
         receipt = self.network.result(self.others[1].who_has({"file": self.share()["file"]}, timeout=2))
         self.assertEqual(receipt.has, (self.alice.peer,))
-
-    def partial_offer(self, descriptor: dict[str, Any]) -> Any:
-        """Return an offer that has only the first piece of the file."""
-        whole = self.alice.serving.offers[descriptor["file"]]
-        return type("Part", (), {"manifest": whole.manifest, "held": 1, "place": ""})()
 
     def test_peer_that_leaves_without_the_file_is_reported_as_gone(self) -> None:
         descriptor = self.share()

@@ -82,10 +82,12 @@ class LogSuite:
 
     def test_long_stream_serves_retained_bundles_after_repeated_expiry(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=100))
-        filled(log, A, 1, 5000)
-        self.assertEqual(seqs(log, A, log.floor(A)), list(range(4901, 5001)))
-        self.assertEqual(seqs(log, A, 4950, 20), [4950, 4951])
-        self.assertEqual((log.first, log.last, numbers_and_seqs(log, 0, 10)), (4901, 5000, [(4901, 4901)]))
+        last = sized(500, 5000)
+        first, middle = last - 99, last - 50
+        filled(log, A, 1, last)
+        self.assertEqual(seqs(log, A, log.floor(A)), list(range(first, last + 1)))
+        self.assertEqual(seqs(log, A, middle, 20), [middle, middle + 1])
+        self.assertEqual((log.first, log.last, numbers_and_seqs(log, 0, 10)), (first, last, [(first, first)]))
 
     # --- entries
 
@@ -492,7 +494,7 @@ class MemoryLogTests(LogSuite, SynchronousTestCase):
         log.close()
         return log, log.load()
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -532,7 +534,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         log.rollback()
         self.assertEqual(seqs(log, A, 2), [2, 3])
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -541,7 +543,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         with patch.multiple("twisted_p2p.store.log.linecache", MIN_LINE_BYTES=10, MAX_CACHE_BYTES=60):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_model_with_small_batches_and_segments(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -553,7 +555,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         ):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_model_when_every_run_is_killed(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
