@@ -105,3 +105,7 @@ class SeedTests(SynchronousTestCase):
     def test_peer_restarts_with_a_fast_clock_while_another_clock_is_further_ahead(self) -> None:
         """The other peer's clock does not confirm a downtime of years, so the restarted peer keeps its positions."""
         self.check(35000917)
+
+    def test_68_peers_request_receipts_at_once_on_lossy_links(self) -> None:
+        """They exceed the rate limit on waves, and all receipts are complete after further waves."""
+        self.check(36001004)

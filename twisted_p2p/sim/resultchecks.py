@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from math import ceil
 
 from twisted_p2p.core.actions import PollUpdate, RequestReceived
+from twisted_p2p.core.broadcast.echoalgorithm import WAVE_RATE
 from twisted_p2p.core.shellinterface import ApplicationEvent
 from twisted_p2p.core.wire import GROUP_ID
 from twisted_p2p.sim.messageindex import delivered
@@ -17,6 +19,8 @@ from twisted_p2p.sim.world import World
 
 RESPONSE_TIMEOUT = 10.0
 """Virtual seconds within which every peer must respond to a receipt query or a poll."""
+_QUERIES_PER_TIMEOUT = WAVE_RATE // 2
+"""How many simultaneous receipt queries stay within the rate limit. Each first repeats its wave twice a second."""
 
 
 def receipts_accurate(world: World, members: Sequence[SimPeer]) -> list[str]:
@@ -47,11 +51,14 @@ def receipts_accurate(world: World, members: Sequence[SimPeer]) -> list[str]:
 def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that each member soon gets a complete receipt for its last broadcast since it last started.
 
-    This holds only once the network has settled.
+    This holds only once the network has settled. All members ask at once, and each wave crosses most links, so in a
+    large network they exceed the rate limit on waves and get more time.
     """
-    asked = {peer: peer.ask_who_has(peer.sent[-1][1], RESPONSE_TIMEOUT) for peer in members if peer.sent}
+    senders = [peer for peer in members if peer.sent]
+    timeout = RESPONSE_TIMEOUT * max(1, ceil(len(senders) / _QUERIES_PER_TIMEOUT))
+    asked = {peer: peer.ask_who_has(peer.sent[-1][1], timeout) for peer in senders}
     lives = {peer: peer.lives for peer in asked}
-    world.run(RESPONSE_TIMEOUT)
+    world.run(timeout)
     # A commit failure that was scheduled earlier can still restart a peer, which ends its open `who_has` calls.
     receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items() if peer.lives == lives[peer]}
     found = [
