@@ -11,6 +11,7 @@ from hypothesis.internal.conjecture import providers
 from twisted.python.components import proxyForInterface
 from twisted.python.failure import Failure
 from twisted.python.reflect import safe_str
+from twisted.trial import _synctest
 from twisted.trial.itrial import IReporter
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -19,6 +20,8 @@ from tests.seeding.sources import seeded
 
 QUICK_EXAMPLES, FULL_EXAMPLES = 25, 100
 """The default number of examples of a Hypothesis property, without and with pytest's --full."""
+GC_THRESHOLD = 200_000
+"""Allocations between garbage collections. With the default, simulations spend much of their time in the collector."""
 
 _run_unseeded = SynchronousTestCase.run
 _frozen_modules = 0
@@ -42,6 +45,9 @@ def install() -> None:
     # Hypothesis also draws literals from all imported project modules, so a test run alone would get other examples
     # than in the whole suite. No setting disables this; `_local_constants` stays empty if the scan never runs.
     providers._get_local_constants = lambda: providers._local_constants
+    # Before each test, trial clears the warning registry of every imported module, which takes up to a millisecond.
+    # Python already discards those registries when trial then changes the warning filters.
+    _synctest._setWarningRegistryToNone = lambda modules: None
 
 
 def is_seeded(case: type | None) -> bool:
@@ -53,6 +59,7 @@ def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
     if not is_seeded(type(test)):
         _run_unseeded(test, result)
         return
+    gc.set_threshold(GC_THRESHOLD)
     _freeze_imports()
     # pytest needs the original exception to show its traceback, so conftest.py adds the hint there.
     if IReporter.providedBy(result) and not type(result).__module__.startswith("_pytest."):

@@ -28,17 +28,17 @@ def command(*arguments: str) -> tuple[int, str]:
     return code, output.getvalue()
 
 
-class RegressionPlanTests(SynchronousTestCase):
-    """Minimal plans that once violated the contract."""
+class RegressionPlanCase(SynchronousTestCase):
+    """The set-up and helpers of the quick and the long `RegressionPlanTests`."""
 
     def hold(self, *steps: FaultStep) -> None:
         """Assert that the plan with these steps has no violations."""
         plan = FaultPlan(1, 5, LAN, (0.05, 0.4), 0.0, 0.0, steps)
         self.assertEqual(list(fuzz.play(plan).violations), [])
 
-    def test_duplicate_identity_catches_up_after_the_one_ahead_is_killed(self) -> None:
-        for chance in (0, 8, 30):
-            self.hold(FaultStep(1.0, "two with one key", chance), FaultStep(12.0, "all talk", 1))
+
+class RegressionPlanTests(RegressionPlanCase):
+    """Minimal plans that once violated the contract."""
 
     def test_polls_that_expire_while_queued_are_not_sent_as_invalid_frames(self) -> None:
         for chance in range(3):
@@ -109,10 +109,3 @@ class BrokenCoreTests(BrokenCoreCase):
     def test_fuzz_exits_with_1_if_a_fault_never_occurred(self) -> None:
         code, output = command("fuzz", "--seeds", "0")
         self.assertEqual((code, "did not occur: one talks" in output), (1, True))
-
-
-class SamplePlanTests(SynchronousTestCase):
-    """A quick sample of the plans in `long_fuzz.py`."""
-
-    def test_contract_holds_for_a_small_plan(self) -> None:
-        self.assertEqual(list(fuzz.play(fuzz.generate_plan(0, 4)).violations), [])
