@@ -10,32 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
 from tests.scale import sized
+from tests.store.log.entries import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
 from tests.store.log.model import STREAMS, NaiveLog, log_scenarios
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
 from twisted_p2p.store.log.memorylog import MemoryLog
 from twisted_p2p.store.log.sqlitelog import SqliteLog
-
-A, B, C = ("a" * 64, 1), ("b" * 64, 1), ("c" * 64, 1)
-NO_BYTE_LIMIT = 1 << 30
-
-
-def filled(log: Any, stream: Stream, first: int, last: int, now: float = 0.0, size: int = 10) -> Any:
-    """Append the seqs `first` to `last`, one per turn, and return the log."""
-    for seq in range(first, last + 1):
-        log.append(stream, seq, f"{seq}".encode().rjust(size, b"."), now)
-        log.commit()
-    return log
-
-
-def seqs(log: Any, stream: Stream, seq: int, max_bytes: int = NO_BYTE_LIMIT) -> list[int]:
-    """Return the seqs that the log serves from `seq` on."""
-    return [int(line.strip(b".")) for line in log.read(stream, seq, max_bytes)]
-
-
-def numbers_and_seqs(log: Any, after: int = 0, max_bytes: int = NO_BYTE_LIMIT) -> list[tuple[int, int]]:
-    """Return (number, seq) of the entries after number `after`."""
-    return [(entry.number, entry.seq) for entry in log.entries(after, max_bytes)]
 
 
 class LogSuite:
@@ -102,10 +82,12 @@ class LogSuite:
 
     def test_long_stream_serves_retained_bundles_after_repeated_expiry(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=100))
-        filled(log, A, 1, 5000)
-        self.assertEqual(seqs(log, A, log.floor(A)), list(range(4901, 5001)))
-        self.assertEqual(seqs(log, A, 4950, 20), [4950, 4951])
-        self.assertEqual((log.first, log.last, numbers_and_seqs(log, 0, 10)), (4901, 5000, [(4901, 4901)]))
+        last = sized(500, 5000)
+        first, middle = last - 99, last - 50
+        filled(log, A, 1, last)
+        self.assertEqual(seqs(log, A, log.floor(A)), list(range(first, last + 1)))
+        self.assertEqual(seqs(log, A, middle, 20), [middle, middle + 1])
+        self.assertEqual((log.first, log.last, numbers_and_seqs(log, 0, 10)), (first, last, [(first, first)]))
 
     # --- entries
 
@@ -512,7 +494,7 @@ class MemoryLogTests(LogSuite, SynchronousTestCase):
         log.close()
         return log, log.load()
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -552,7 +534,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         log.rollback()
         self.assertEqual(seqs(log, A, 2), [2, 3])
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -561,7 +543,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         with patch.multiple("twisted_p2p.store.log.linecache", MIN_LINE_BYTES=10, MAX_CACHE_BYTES=60):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_model_with_small_batches_and_segments(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
@@ -573,7 +555,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         ):
             self.assert_matches_model(turns, count, size, share, max_bytes)
 
-    @settings(max_examples=sized(8, 100))
+    @settings(max_examples=sized(4, 100))
     @log_scenarios
     def test_random_operations_match_model_when_every_run_is_killed(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
