@@ -132,6 +132,13 @@ class MonitoringTests(MemberApiCase):
         self.club.run(10)
         self.assertEqual(self.warnings("ann"), {})
 
+    def test_missing_network_key_opens_only_a_network_without_a_list(self) -> None:
+        self.patch(type(self.club["ann"].shell.core), "lacks_key", True)
+        self.assertIn("anyone can join", self.warnings("ann")["no-key"])
+        self.club.invite("bob")
+        self.club.run()
+        self.assertNotIn("anyone can join", self.warnings("ann")["no-key"])
+
     def test_every_refusal_reason_has_its_own_metric_label(self) -> None:
         self.club.peers["ann"].refused += [AdmissionRefused("", "192.0.2.1", why) for why in RefusalReason]
         labelled = [line for line in self.metrics() if line.startswith("p2p_refused_total{")]
