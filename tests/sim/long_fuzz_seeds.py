@@ -109,3 +109,7 @@ class SeedTests(SynchronousTestCase):
     def test_68_peers_request_receipts_at_once_on_lossy_links(self) -> None:
         """They exceed the rate limit on waves, and all receipts are complete after further waves."""
         self.check(36001004)
+
+    def test_scheduled_commit_failure_stops_a_peer_during_the_final_poll(self) -> None:
+        """A peer that has crashed need not respond."""
+        self.check(36000323)

@@ -15,7 +15,7 @@ import attrs
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.faults import FAULTS, inject_fault
-from twisted_p2p.sim.invariants import UNDER_FAULTS, settles
+from twisted_p2p.sim.invariants import AT_REST, UNDER_FAULTS, Check, settles
 from twisted_p2p.sim.resultchecks import all_members_respond, receipts_complete, requests_completed
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 from twisted_p2p.sim.validatorhelpers import ValidationPhase, draw_validation_steps
@@ -162,7 +162,7 @@ def play(plan: FaultPlan) -> FuzzResult:
     broadcast_from(world.honest)
     found = list[str]()
     if world.honest != world.running:
-        found = [f"under attack: {each}" for each in settles(world, SETTLE_LIMIT, checks=UNDER_FAULTS)]
+        found = [f"under attack: {each}" for each in _wait_until_settled(world, UNDER_FAULTS)]
         for peer in world.running:
             if peer.mask is not None:
                 peer.kill()
@@ -182,15 +182,16 @@ def play(plan: FaultPlan) -> FuzzResult:
     return FuzzResult(plan, found, playing.happened, world.events)
 
 
-def _wait_until_settled(world: World) -> list[str]:
+def _wait_until_settled(world: World, checks: Sequence[Check] = AT_REST) -> list[str]:
     """Wait `SETTLE_LIMIT` seconds, up to four times while new gaps are reported, and return the violations.
 
     If a stream has expired everywhere, confirming its gap needs a link to its origin. A peer opens one such link per
-    `bridges_interval`, so a merge with many expired streams takes minutes. The guarantee sets no deadline for that.
+    `bridges_interval`, so a merge with many expired streams takes minutes. A hostile member can also fill the few slots
+    for missing streams with gaps in ended streams. The guarantee sets no deadline for either.
     """
     gaps = _counted("gaps")
     for _ in range(4):
-        before, left = gaps(world), settles(world, SETTLE_LIMIT)
+        before, left = gaps(world), settles(world, SETTLE_LIMIT, checks=checks)
         if not left or gaps(world) == before:
             break
     return left
