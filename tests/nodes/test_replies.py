@@ -247,6 +247,22 @@ class StreamedReplyTests(SynchronousTestCase):
         blocked[0].callback(None)
         self.assertIsNone(self.next(self.open()))
 
+    def test_garbage_collection_of_a_blocked_iterator_logs_no_failure(self) -> None:
+        async def never_closes(request: Direct) -> AsyncIterator[None]:
+            try:
+                while True:
+                    yield None
+            finally:
+                await Deferred()
+
+        self.alice.on_direct(never_closes)
+        with self.open() as stream:
+            self.next(stream)
+        self.network.advance(1)
+        del self.network, self.alice, self.bob, stream
+        gc.collect()
+        self.assertEqual(self.flushLoggedErrors(), [])
+
     def test_streams_closed_before_the_handler_returns_free_their_slots(self) -> None:
         for handler in (lambda _: Deferred(), lambda _: Deferred().addErrback(lambda _: iter([1]))):
             self.alice.on_direct(handler)

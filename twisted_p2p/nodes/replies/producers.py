@@ -86,6 +86,8 @@ class ReactorProducer(ItemProducer):
                 await self._produce(buffer)
             finally:
                 await close_iterator(self._iterator)
+        except GeneratorExit:  # this coroutine is being garbage-collected
+            raise
         except BaseException as error:  # noqa: BLE001  # logged later, or sent to the caller
             buffer.finish(None if self._is_stopped and isinstance(error, CancelledError) else Failure())
         else:
