@@ -28,6 +28,7 @@ from twisted_p2p.core.actions import (
     RequestCancelled,
     RequestOutcome,
     RequestReceived,
+    RosterChanged,
     WriteLines,
 )
 from twisted_p2p.core.broadcast.forgottenstreams import MAX_TOMBSTONES
@@ -35,6 +36,7 @@ from twisted_p2p.core.broadcast.scattergather import POLL_NUMBER_OFFSET
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.direct.requestserver import MAX_OPEN_PER_PEER
 from twisted_p2p.core.links.linkstate import LinkPurpose
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.fakesignatures import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.memorylog import MemoryLog
@@ -104,6 +106,7 @@ class CheckingShell:
 
     config: Config
     now: float = BEGINNING
+    roster: Roster | None = None
     ends: dict[int, RemoteEnd] = attrs.field(factory=dict)
     dials: dict[int, Dial] = attrs.field(factory=dict)
     hashes: list[str] = attrs.field(factory=lambda: ["0" * 16])
@@ -143,6 +146,7 @@ class CheckingShell:
             verifier=CheapVerifier(),
             log=self.log,
             rng=random.Random(0),
+            roster=self.roster,
         )
         self.perform(self.core.start(("10.0.0.1", 5050), self.now))
         self._forget()
@@ -341,12 +345,15 @@ _ORDER = {
     RequestOutcome: 2,
     RequestReceived: 2,
     RequestCancelled: 2,
+    RosterChanged: 2,
     Finished: 2,
 }
 BOUNDS = {
     "TurnContext.counts": 120,
     "BucketDigest._keys": 256,
     "Tombstones.positions": MAX_TOMBSTONES,
+    "MemberList._buckets": 256,
+    "_ListDownload.entries": wire.LIST_ENTRIES_MAX,
     "TimerHeap._heap": 5_000,
 }
 """The tables that have their own limits."""

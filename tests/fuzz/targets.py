@@ -17,6 +17,7 @@ from tests.fuzz.folder import fuzz_folder
 from tests.fuzz.framing import fuzz_framing
 from tests.fuzz.logfile import fuzz_log_file
 from tests.fuzz.meeting import fuzz_invitation, fuzz_nearby
+from tests.fuzz.members import fuzz_members
 from tests.fuzz.options import fuzz_options
 from tests.fuzz.pieces import fuzz_pieces
 from tests.fuzz.structured import fuzz_frames, fuzz_messages
@@ -56,6 +57,7 @@ TARGETS = {
         Target("bodies", fuzz_bodies, 2048),
         Target("messages", fuzz_messages, 512),
         Target("core", fuzz_core, 1024),
+        Target("members", fuzz_members, 512),
         Target("pieces", fuzz_pieces, 512),
         Target("folder", fuzz_folder, 512),
         Target("archive", fuzz_archive, 512),

@@ -18,6 +18,7 @@ from tests.fuzz.values import TITLES, FrameGenerator
 from tests.fuzz.watch import FuzzRunner
 from tests.scale import sized
 from twisted_p2p.core import wire
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.wire import codec
 from twisted_p2p.nodes import messagecodec
 
@@ -78,6 +79,10 @@ class CorpusTests(SynchronousTestCase):
     def test_core(self) -> None:
         """The core survives any peer behaviour, keeps its state bounded, and never busy-loops."""
         self.run_target("core")
+
+    def test_members(self) -> None:
+        """A core adopts only its founder's lists, and admits no expelled peer."""
+        self.run_target("members")
 
     def test_pieces(self) -> None:
         """A piece link matches responses to requests for any input, with linear copying."""
@@ -150,6 +155,11 @@ class TargetSensitivityTests(SynchronousTestCase):
         self.patch(codec, "_check_duplicate_keys", lambda line: None)
         self.patch(wire, "decode", lambda line: wire.Ping(3))
         self.assertRaises(AssertionError, targets.fuzz_decoding, line)
+
+    def test_members_target_detects_a_core_that_admits_every_peer(self) -> None:
+        self.patch(Roster, "admits", lambda self, peer: True)
+        error = self.assertRaises(AssertionError, targets.fuzz_members, bytes(8))
+        self.assertIn("an expelled peer is admitted", str(error))
 
     def test_output_check_detects_each_kind_of_control_character(self) -> None:
         for text in ("\x1b[2J\n", "\x07\n", "\x7f\n", "\u009b\n", "\u202e\n", "\u2066\n", "\u2028\n", "\r\n", "\n\n"):

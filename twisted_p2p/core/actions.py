@@ -458,8 +458,6 @@ class AdmissionRefused:
 class RosterChanged:
     """The pending redemptions have changed, and possibly the member lists. The shell stores them."""
 
-    has_new_lists: bool
-
 
 @attrs.frozen
 class Finished:

@@ -44,19 +44,23 @@ class MemberAdministration:
         roster = self._roster
         entries = roster.entries()
         redeemed = {redemption.invitation for redemption in roster.pending.values()}
-        found = [self._member(peer, entries[each.invitation].name) for peer, each in roster.pending.items()]
+        found = self._describe(_member_names(roster, entries))
         for entry in entries.values():
-            if entry.kind == MEMBER and listing_denial(entry.key, entries.get) is None:
-                found.append(self._member(entry.key, entry.name))
-            elif entry.kind == MULTI_USE or (entry.kind == SINGLE_USE and entry.key not in redeemed):
+            if entry.kind == MULTI_USE or (entry.kind == SINGLE_USE and entry.key not in redeemed):
                 found.append(Member(sanitise_text(entry.name), "", f"{entry.kind}-invitation"))
-        return sorted(found, key=lambda member: (name_key(member.name), member.peer))
+        return _sorted_by_name(found)
 
-    def _member(self, peer: str, name: str) -> Member:
-        directory, is_own = queries.directory_of(self._shell.core), peer == self._shell.peer
-        entry = directory.entries.get(peer)
-        enforces = None if entry is None else enforces_list_of(entry.record.more, self._roster.enforced_founder)
-        return Member(sanitise_text(name), peer, MEMBER, is_own or directory.is_alive(peer), is_own or enforces)
+    def _describe(self, names: Mapping[str, str]) -> list[Member]:
+        """Return the members with these names by peer id, with what the directory knows about them."""
+        directory = queries.directory_of(self._shell.core)
+        own, founder = self._shell.peer, self._roster.enforced_founder
+        found = []
+        for peer, name in names.items():
+            entry = directory.entries.get(peer)
+            is_alive = entry is not None and directory.is_alive(peer)
+            enforces = None if entry is None else enforces_list_of(entry.record.more, founder)
+            found.append(Member(sanitise_text(name), peer, MEMBER, peer == own or is_alive, peer == own or enforces))
+        return found
 
     def invite(self, base: Invitation, name: str, is_multi_use: bool) -> Invitation:
         """Put an invitation on the list, creating the list if necessary, and return `base` with its ticket."""
@@ -112,15 +116,18 @@ class MemberAdministration:
                 "A peer cannot expel itself. Copy founder.key into the data directory of another member, restart that "
                 "peer, and expel this one from there."
             )
-        before = self.members()
+        before, after = _member_names(self._roster, self._roster.entries()), editor.entries
         self._shell.publish_member_list(editor.sign())
-        is_out = [member.peer != "" and not self._roster.admits(member.peer) for member in before]
-        neighbours = queries.neighbour_ids(self._shell.core)
+        keys, known = {entry.key for entry in targets}, queries.directory_of(self._shell.core).entries
+        # Only these members can be affected. Checking all members of a long list would block the reactor.
+        affected = (peer for peer in before if peer in keys or peer not in after or after[peer].via in keys)
+        removed = {peer: before[peer] for peer in affected if not self._roster.admits(peer)}
+        remaining = self._describe({peer: before[peer] for peer in known if peer in before and peer not in removed})
         return Expulsion(
-            peers=tuple(member for member, out in zip(before, is_out, strict=True) if out),
+            peers=tuple(_sorted_by_name(self._describe(removed))),
             invitations=sum(entry.kind != MEMBER for entry in targets),
-            not_enforcing=tuple(m for m, out in zip(before, is_out, strict=True) if m.enforces is False and not out),
-            is_sent=any(map(self._roster.admits, neighbours)),
+            not_enforcing=tuple(_sorted_by_name(member for member in remaining if not member.enforces)),
+            is_sent=any(map(self._roster.admits, queries.neighbour_ids(self._shell.core))),
         )
 
     def _editor(self) -> tuple[ListEditor, ISigner]:
@@ -131,6 +138,17 @@ class MemberAdministration:
         if roster.is_enforcing and not roster.lists:
             raise MembershipError("This peer has not received the member list yet. Try again once it has joined.")
         return ListEditor(roster, key, queries.directory_of(self._shell.core).is_alive), key
+
+
+def _member_names(roster: Roster, entries: Mapping[str, ListEntry]) -> dict[str, str]:
+    """Return the names of the listed and the pending members, by peer id."""
+    listed = (entry for entry in entries.values() if entry.kind == MEMBER)
+    names = {entry.key: entry.name for entry in listed if listing_denial(entry.key, entries.get) is None}
+    return names | {peer: entries[each.invitation].name for peer, each in roster.pending.items()}
+
+
+def _sorted_by_name(members: Iterable[Member]) -> list[Member]:
+    return sorted(members, key=lambda member: (name_key(member.name), member.peer))
 
 
 def _nickname(about: str) -> str:

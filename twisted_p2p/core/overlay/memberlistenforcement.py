@@ -67,7 +67,7 @@ class MemberListEnforcer:
         self.gossip.announce_lists()
         if self.membership.enforce_list_of(self.roster.enforced_founder):
             self.membership.publish_metadata()
-        self.turn.notify(RosterChanged(has_new_lists=True))
+        self.turn.notify(RosterChanged())
         self.start()
 
     def on_redemptions_added(self, redemptions: Sequence[Redemption], source: Link) -> None:
@@ -81,7 +81,7 @@ class MemberListEnforcer:
 
     def _save_redemptions(self) -> None:
         self._saved_at, self._save_timer = self.turn.now, None
-        self.turn.notify(RosterChanged(has_new_lists=False))
+        self.turn.notify(RosterChanged())
 
     # --- the founder's peer
 

@@ -41,6 +41,8 @@ _NEWCOMER_RATE = 500.0
 """Entries per second (0.7 Mbit/s) at which a newcomer's download is not hedged, so that it loads the list only once."""
 _MAX_DOWNLOADS = 4
 _TIMER_SLACK = 0.01
+_REDEMPTION_PAGE_INTERVAL = 1.0
+"""Seconds between two frames of 81 KB when all pending redemptions are sent, so that they do not block a slow link."""
 _FRUITLESS_BURST, _FRUITLESS_INTERVAL = 10, 10.0
 """The rate limit, per neighbour, on transfers that yield no new list. Each can cost a rehash of the whole list."""
 
@@ -68,6 +70,7 @@ class _NeighbourLists:
         asked_at: When we last started a download. Neighbours take turns, so that none can keep us from the others.
         is_awaited: Whether a request has no response yet. We send no other, so a late response is never mistaken.
         reconciled: Our heads at the time when we last sent all pending redemptions.
+        unsent: The redemptions that are still to be sent for `reconciled`.
         serving: The list that the peer is downloading. It is kept, so that new versions cannot starve the download.
     """
 
@@ -77,6 +80,8 @@ class _NeighbourLists:
     asked_at: float = -inf
     is_awaited: bool = False
     reconciled: list[ListHead] = attrs.field(factory=list)
+    unsent: list[Redemption] = attrs.field(factory=list)
+    unsent_timer: Timer | None = None
     serving: MemberList | None = None
     download: _ListDownload | None = None
 
@@ -111,6 +116,8 @@ class MemberListGossip:
     def on_link_lost(self, link: Link) -> None:
         """Forget a link, and continue its download elsewhere."""
         state = self._states.pop(link.id, None)
+        if state is not None and state.unsent_timer is not None:
+            state.unsent_timer.cancel()
         if state is not None and state.download is not None:
             for other in self._states.values():
                 other.tried.discard(state.download.head)
@@ -309,8 +316,15 @@ class MemberListGossip:
         if announced is None or announced.heads != roster.heads or state.reconciled == roster.heads:
             return
         if announced.redemptions != roster.pending_digest and state.link.is_neighbour:
-            state.reconciled = roster.heads
-            self._send_redemptions(state.link, [*roster.pending.values()])
+            state.reconciled, state.unsent = roster.heads, [*roster.pending.values()]
+            if state.unsent_timer is None:
+                self._send_unsent(state)
+
+    def _send_unsent(self, state: _NeighbourLists) -> None:
+        self._send_redemptions(state.link, state.unsent[:LIST_PAGE_MAX])
+        state.unsent, state.unsent_timer = state.unsent[LIST_PAGE_MAX:], None
+        if state.unsent:
+            state.unsent_timer = self.turn.timers.after(_REDEMPTION_PAGE_INTERVAL, lambda: self._send_unsent(state))
 
     def _send_redemptions(self, link: Link, redemptions: Sequence[Redemption]) -> None:
         for start in range(0, len(redemptions), LIST_PAGE_MAX):
