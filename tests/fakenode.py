@@ -59,6 +59,7 @@ class FakeNode:
         self.directs = self.shell = self
         self.log = MemoryLog(LAN)
         self.core, self.clock = self, reactor
+        self.member_enforcer, self.expulsion = self, None
         self.waiters = LogWaiters(self)  # type: ignore[arg-type]  # has all the shell attributes that LogWaiters uses
 
     def messages(self, after: "int | None", own: bool, topic: "str | None" = None) -> MessageReader:

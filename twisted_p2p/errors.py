@@ -66,6 +66,10 @@ class UnknownMember(MembershipError, ValueError):
     __doc__ = "The name matches no member or invitation, or more than one member."
 
 
+class NotAMember(P2PError):
+    __doc__ = "This peer was expelled, so it cannot reach other peers. Ask the founder for a new invitation."
+
+
 class MessageTooBig(P2PError, ValueError):
     __doc__ = "The message is too big to broadcast."
 

@@ -26,7 +26,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has not joined its network"
-          description: "Its disk may be full, or other peers may be refusing it. Run p2p doctor on that machine."
+          description: "Its disk may be full, or it may be refused or expelled. Run p2p doctor on that machine."
 
       - alert: P2PAlone
         # A disconnected peer still counts as ready, so P2PNotReady does not cover it.

@@ -166,10 +166,16 @@ class ExpelTests(MemberCommandCase):
         self.assertEqual(self.out, "Expelled fleet (2 peers). Revoked the invitation fleet.\n")
 
     def test_list_that_reached_no_member_causes_a_warning(self) -> None:
-        self.club.add("eve")
+        self.club.add("bob", "eve")
+        self.club.kill("bob")
+        self.club.run(1)
         self.assertEqual(self.p2p("expel", "eve", "--json"), 0)
         self.assertFalse(json.loads(self.out)["sent"])
         self.assertIn("only this peer has the new list", self.err)
+
+    def test_founder_that_is_the_last_member_is_not_told_to_wait_for_others(self) -> None:
+        self.club.add("eve")
+        self.assertEqual((self.p2p("expel", "eve"), self.err), (0, ""))
 
     def test_follow_shows_the_reason_of_an_expulsion(self) -> None:
         event = {"event": "expelled", "at": 0.0, "peer": "a" * 64, "nick": "ann", "reason": "invitation-revoked"}

@@ -23,7 +23,7 @@ from tests.live.browser import Browser
 from tests.live.natlab import NatLab, available
 from tests.live.processes import HERE, TIMEOUT, Host, Peers, Process, TwistdPeer, free_port, wait_until
 from tests.released import RELEASES, unpack
-from twisted_p2p import AsyncNetwork, Changed, JoinError, Kind, Network, P2PError
+from twisted_p2p import AsyncNetwork, Changed, JoinError, Kind, Network, NotAMember
 from twisted_p2p.core.invitation import Ticket, TicketKind, read_invitation
 
 P2P = (sys.executable, "-m", "twisted_p2p")
@@ -126,7 +126,11 @@ def test_expelled_peer_stays_out_whatever_it_presents_and_after_restarts(named: 
     named["eve"].wait("expelled", reason="expelled")
     for told in (named["eve"], follow):
         told.wait_output("the founder expelled it")
-    assert [each["code"] for each in named.json("eve", "status")[0]["warnings"]] == ["expelled"]
+    status = named.run("eve", "status", "--json")
+    assert (status.popen.returncode, [each["code"] for each in json.loads(status.stdout)["warnings"]]) == (
+        1,
+        ["expelled"],
+    )
     named.assert_shut_out("eve", "bob", "ann")
 
     # Eve returns with her data directory, and as a new peer with each invitation that she can get.
@@ -281,11 +285,10 @@ def test_expulsion_ends_access_to_files_dictionaries_and_the_archive(peers: Peer
             await until(lambda: not eve.connections, "the end of all links")
             await scores.set("after", 2)
             await copy.set("intruder", 3)
-            with pytest.raises(P2PError):
-                await eve.fetch(await ann.share(b"after"), timeout=1)
-            # The reader keeps retrying the archive for half a minute.
-            with pytest.raises((P2PError, asyncio.TimeoutError)):
-                await asyncio.wait_for(first_archived(eve), 2)
+            with pytest.raises(NotAMember, match="the founder expelled it"):
+                await eve.fetch(await ann.share(b"after"))
+            with pytest.raises(NotAMember, match="the founder expelled it"):
+                await first_archived(eve)
             assert ("after" in copy, "intruder" in scores) == (False, False)
 
     founder = AsyncNetwork(data_dir=tmp_path / "ann", genesis=True, about={"nick": "ann"})
@@ -424,4 +427,19 @@ def test_page_shows_the_list_as_text_once_there_is_one(named: NamedPeers, tmp_pa
         page.wait("document.querySelectorAll('#members tbody tr').length === 2")
         assert f"{name}\tsingle-use invitation" in page.text
         assert page.run("document.querySelectorAll('#members img, #members button').length") == 0
+        assert page.logged_errors == []
+
+
+@pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")
+def test_page_of_an_expelled_peer_marks_its_list_as_outdated(peers: Peers, tmp_path: Path) -> None:
+    port = free_port()
+    with Network(genesis=True, data_dir=tmp_path / "ann") as ann, Browser(tmp_path) as browser:
+        eve = peers.process(*P2P, "run", "--join", ann.invite(name="eve"), "--web", str(port))
+        eve.wait_output("Joined the network")
+        page = browser.open(f"http://127.0.0.1:{port}/")
+        page.wait("!document.getElementById('tab-members').hidden")
+        page.run("document.getElementById('tab-members').click()")
+        page.wait("document.querySelector('#members caption').textContent === '2 members and 0 open invitations'")
+        ann.expel("eve")
+        page.wait("document.querySelector('#members caption').textContent.includes('This list is outdated')")
         assert page.logged_errors == []

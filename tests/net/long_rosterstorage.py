@@ -9,6 +9,7 @@ from tests.released import RELEASES
 from tests.released.peers import released
 from twisted_p2p import DataDirError, JoinError, MembershipError
 from twisted_p2p.core.invitation import read_invitation
+from twisted_p2p.networks.joining import JoinTracker
 from twisted_p2p.system import disk
 
 
@@ -91,6 +92,25 @@ class RestartTests(RosterCase):
         self.stop(bob)
         self.assert_refuses_strangers(self.run_peer("bob"))
 
+    def test_second_genesis_cannot_create_a_rival_list(self):
+        tom = self.run_peer("tom", genesis=True)
+        self.assertTrue(self.join(tom, *self.ann.address, seconds=2))
+        self.add("bob")
+        self.assertIn("Only the founder", str(self.assertRaises(MembershipError, tom.invite, name="x")))
+        self.assertTrue(self.join(tom, self.ann.invite(), seconds=2))
+        self.assertEqual([each.enforces for each in tom.members()], [True] * 3)
+
+    def test_restarted_expelled_peer_fails_to_join_instead_of_continuing_alone(self):
+        self.stop(self.ann)
+        self.ann = self.run_peer("ann", genesis=True, port=7000)
+        self.stop(self.add("eve"))
+        self.ann.expel("eve")
+        eve = self.run_peer("eve")
+        joined = JoinTracker(eve, eve.shell.clock).join([], 30.0)
+        self.net.run(5)
+        self.assertIn("the founder expelled it", str(self.failureResultOf(joined, JoinError).value))
+        self.assertEqual([line for line in self.logged if "continues alone" in line], [])
+
     def test_member_refuses_an_invitation_of_another_founder(self):
         other = self.run_peer("other", genesis=True)
         error = self.assertRaises(JoinError, self.add("bob").join_network, other.invite(name="bob"))
@@ -123,6 +143,28 @@ class DamageTests(RosterCase):
         )
         self.run_peer("bob")
         self.net.run(5)
+        self.assertEqual(self.names(self.ann), ["bob"])
+
+    def test_founder_whose_key_was_moved_away_keeps_enforcing_and_can_take_the_key_back(self):
+        self.ann.invite(name="bob")
+        self.stop(self.ann)
+        key = self.folders["ann"] / "founder.key"
+        backup = shutil.move(key, self.folder())
+        self.ann = self.run_peer("ann", genesis=True, port=5050)
+        self.assert_refuses_strangers(self.ann)
+        self.assertIn("founder.key", str(self.assertRaises(MembershipError, self.ann.invite, name="x")))
+        self.assertEqual((self.names(self.ann), key.exists()), (["bob"], False))
+        self.stop(self.ann)
+        shutil.copy(backup, key)
+        self.assertEqual(self.run_peer("ann", genesis=True, port=5050).expel("bob").invitations, 1)
+
+    def test_founder_with_the_key_of_another_network_keeps_enforcing_its_list(self):
+        self.ann.invite(name="bob")
+        self.stop(self.ann)
+        self.run_peer("other", genesis=True).invite()
+        shutil.copy(self.folders["other"] / "founder.key", self.folders["ann"])
+        self.ann = self.run_peer("ann", genesis=True, port=5050)
+        self.assertRaises(MembershipError, self.ann.invite, name="x")
         self.assertEqual(self.names(self.ann), ["bob"])
 
     def test_list_of_a_newer_format_prevents_the_start(self):

@@ -180,6 +180,15 @@ class PeerProcessTests(SynchronousTestCase):
         self.node.joined.callback(None)
         self.assertEqual(self.texts(), ["Joined the network p2p: 2 peers, including this peer."])
 
+    def test_expelled_peer_that_continues_alone_does_not_log_a_join(self) -> None:
+        self.started()
+        del self.log[:]
+        for callback in self.node.change:
+            callback(Changed(Kind.EXPELLED, B, reason="expelled"))
+        self.node.joined.callback(None)
+        [text] = self.texts()
+        self.assertIn("no longer a member", text)
+
     def test_sighup_reloads_in_a_later_turn_and_logs_errors(self) -> None:
         service = self.service("--deny", "x")
         calls: list[Any] = []

@@ -118,6 +118,32 @@ class MonitoringTests(MemberApiCase):
         self.assertRegex(text, "according to (ann|bob): the founder expelled it. To return, ask the founder")
         self.assertFalse(self.checks("eve")["joined"])
 
+    def test_expelled_peer_is_not_ready_and_refuses_messages_until_it_is_readmitted(self) -> None:
+        def state() -> tuple[int, bool, bool]:
+            return (
+                self.send("GET", "/readyz", at="eve").status,
+                self.send("GET", "/api/status", at="eve").json["ready"],
+                b"p2p_ready 1" in self.send("GET", "/metrics", at="eve").body,
+            )
+
+        self.club.add("eve")
+        self.club["eve"].dictionary("d")["key"] = 1
+        self.club.run(1)
+        self.assertEqual(state(), (200, True, True))
+        self.club["ann"].expel("eve")
+        self.club.run(0.1)
+        self.assertEqual([*self.warnings("eve")], ["expelled"])
+        self.assertEqual(state(), (503, False, False))
+        refused = self.send("POST", "/api/messages", {"value": 1}, at="eve")
+        self.assertEqual((refused.status, self.club["eve"].waiting), (409, 0))
+        self.assertIn("the founder expelled it", refused.json["error"])
+        for method, value in (("PUT", 2), ("DELETE", None)):
+            response = self.send(method, "/api/dictionaries/d/key", value, at="eve")
+            self.assertEqual((response.status, self.club["eve"].dictionary("d").get("key")), (409, 1))
+        self.club["eve"].join_network(self.club.invite("eve"))
+        self.club.run()
+        self.assertEqual(state(), (200, True, True))
+
     def test_member_that_does_not_enforce_is_named_but_the_reporter_is_not_blamed(self) -> None:
         self.club.start("tom")
         self.club.run()

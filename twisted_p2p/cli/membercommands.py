@@ -157,7 +157,7 @@ def _warn_of_not_enforcing(screen: Screen, listed: Sequence[ListedMember], intru
 
 def expel(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p expel`. Return 0 if the peer has stored the new list."""
-    _read_status(peer)
+    summary = _read_status(peer)["member_list"]
     answer = peer.request("DELETE", f"/api/members/{quote(options.name, safe='')}", server_timeout=_LIST_TIMEOUT)
     if options.json:
         screen.print_json([answer])
@@ -166,7 +166,8 @@ def expel(peer: ControlClient, screen: Screen, options: Namespace) -> int:
         done += [f"Revoked the invitation {options.name}."] if answer["invitations"] else []
         screen.print([sanitise_text(" ".join(done))])
     _warn_of_not_enforcing(screen, answer["not_enforcing"], "Expelled peers")
-    if not answer["sent"]:
+    is_last_member = summary is not None and summary["members"] - len(answer["expelled"]) == 1
+    if not (answer["sent"] or is_last_member):
         screen.print_error(
             "warning: No other member is connected, so only this peer has the new list. Keep it running until a "
             "member connects; until then, the other members still use the previous list."

@@ -39,10 +39,16 @@ class JoinState:
             core.join_steps.start([*addresses])
         else:
             # A new key has to be proven by a known member, so its address is dialled, too.
-            dials_all = bool(core.screening.unverified_keys)
+            dials_all = bool(core.screening.unverified_keys) or self._is_membership_in_doubt
             core.network_merge.start(
                 [each for each in addresses if dials_all or not core.membership.live_peers.at(*each)]
             )
+
+    @property
+    def _is_membership_in_doubt(self) -> bool:
+        """Whether this peer was expelled, or has an invitation that is newer than its member list."""
+        roster = self._core.roster
+        return self._core.member_enforcer.expulsion is not None or roster.version < roster.enrolment.min_version
 
     def withdraw(self, address: Address) -> None:
         """Stop joining through `address`. A peer that is still joining starts over with a new core."""

@@ -104,6 +104,14 @@ def expulsion_of(core: PeerCore) -> Changed | None:
     return core.member_enforcer.expulsion
 
 
+def is_expelled(core: PeerCore) -> bool:
+    """Return whether this peer must act on such a notice.
+
+    A peer without a list cannot verify the notice, so it also has to have lost all its neighbours.
+    """
+    return core.member_enforcer.expulsion is not None and (bool(core.roster.lists) or not core.has_company)
+
+
 def signer_of(core: PeerCore) -> ISigner:
     """Return the local peer's key."""
     return core.eager_push.signer

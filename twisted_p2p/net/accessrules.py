@@ -281,10 +281,10 @@ class NetworkAdmission:
         """
         pending = self._pending
         keys = self.access.keys if pending is None or pending.was_unused else pending.keys
-        founder, prefixes = self._invited.founder(is_founder), tuple(map(member_prefix, members))
+        roster, prefixes = self.members.roster, tuple(map(member_prefix, members))
+        founder = self._invited.founder(has_begun=is_founder and not roster.is_enforcing)
         if pending is None:
             self.members.set_founder(self.network, self._invited)
-        roster = self.members.roster
         founder, version = roster.enforced_founder or founder, max(roster.version, roster.enrolment.min_version)
         return Invitation(addresses, self.network, next(iter(keys), b""), founder, last_day, prefixes, version)
 

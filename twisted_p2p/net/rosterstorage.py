@@ -36,9 +36,12 @@ class StoredRoster:
     def open(self, folder: Path | None, peer: str, network: str, invited: InvitationStore) -> None:
         """Load the roster of the peer with this id. Raises DataDirError."""
         self.roster.peer = peer
+        self._files = None if folder is None else MemberListFiles(folder)
+        if self._files is not None and invited.invitation is None:
+            # The list names its founder, so the network stays closed if founder.key was moved away or replaced.
+            self.roster.enrol(Enrolment(network, self._files.founder(network)))
         self.set_founder(network, invited)
-        if folder is not None:
-            self._files = MemberListFiles(folder)
+        if self._files is not None:
             self._files.load(self.roster)
 
     def set_founder(self, network: str, invited: InvitationStore) -> None:

@@ -173,8 +173,8 @@ class Network(NetworkBase):
         Raises:
             BadAddress: an address is invalid.
             JoinError: the timeout expired, or the join cannot succeed because the address belongs to another network,
-                to an incompatible protocol version, or to this peer. The peer keeps its previous state, as a member or
-                as a single-peer network that other peers can join.
+                to an incompatible protocol version, or to this peer, or because this peer was expelled. The peer keeps
+                its previous state, as a member or as a single-peer network that other peers can join.
         """
         contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
         outcome(self.__peer.current().join(contacts, timeout_seconds))
@@ -206,6 +206,8 @@ class Network(NetworkBase):
     def members(self) -> list[Member]:
         """Return the members and the open invitations, sorted by name. The list is empty if the network has none.
 
+        An expelled peer receives no further lists. Its result is outdated, and usually still includes the peer itself.
+
         Raises:
             NotRunning
         """
@@ -216,6 +218,9 @@ class Network(NetworkBase):
 
         Each member closes its links to the removed peers as soon as it receives the new list. Check `not_enforcing` in
         the result: removed peers keep their access through those members.
+
+        A removed peer's `on_change` callback receives `Kind.EXPELLED`, and its calls that wait for other peers raise
+        `NotAMember`.
 
         Args:
             name: a name from `members`, a peer id, or at least the first six digits of an id. The name of a multi-use

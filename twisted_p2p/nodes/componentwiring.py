@@ -48,6 +48,7 @@ class NodeComponents:
         readers: wakes the readers of the log.
         inquiries: the pending `who_has` and `ask_all` calls.
         puller: requests data from other peers, for archives, dictionaries and files.
+        expulsion: fails the calls that need other peers, if this peer is expelled.
         dictionaries: None until the first dictionary is opened.
         listening, ready: the calls that wait until the node is listening, or has joined a network.
     """
@@ -68,7 +69,12 @@ class NodeComponents:
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode, self.date, own)
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
-        self.stream_client = StreamClient(self.directs, self.encoder, shell.clock, self.check_running, call_soon)
+        self.inquiries = PendingQueries(shell, call)
+        self.puller = Puller(shell, self.directs, self.inquiries)
+        self.expulsion = self.puller.expulsion
+        self.stream_client = StreamClient(
+            self.directs, self.encoder, shell.clock, self.check_running, call_soon, self.expulsion
+        )
         self.stream_server = StreamServer(
             shell.clock,
             self.directs.call_handler,
@@ -79,8 +85,6 @@ class NodeComponents:
         )
         self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
         self.async_handlers = AsyncHandlers(self.callbacks.call)
-        self.inquiries = PendingQueries(shell, call)
-        self.puller = Puller(shell, self.directs, self.inquiries)
         self.files = FileManager(shell, self.puller, call, self.serving)
         self.folders = FolderManager(self.files, self.date, settings.data_dir)
         self.directs.set_internal_handler(FOLDER_TOPIC, self.folders.answer)
@@ -205,6 +209,8 @@ class NodeComponents:
             self.ready.wake()
         elif changed.kind in (Kind.LEFT, Kind.FAILED):
             self.stream_server.on_departed(changed.peer)
+        elif changed.kind in (Kind.EXPELLED, Kind.LINK_DOWN):
+            self.expulsion.on_change()
         self.callbacks.call(changed)
 
     def _answer(self, direct: Direct) -> Any:

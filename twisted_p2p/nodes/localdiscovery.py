@@ -11,7 +11,7 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.addressparsing import PORT, address_text
 from twisted_p2p.core.directory.peerentry import LEFT, PeerEntry
-from twisted_p2p.core.queries import directory_of, has_links_or_dials, has_member_at, is_unreachable
+from twisted_p2p.core.queries import directory_of, has_links_or_dials, has_member_at, is_expelled, is_unreachable
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.usertext import explain_alone
@@ -271,7 +271,8 @@ class NetworkBootstrap:
         said = explain_alone(core.network, self._shell.address, known)
         if not known and self._reason == Reason.WRONG_NETWORK.value:
             said += f" The peer at {address_text(*DEFAULT_ADDRESS)} belongs to a different network."
-        # Logged as a warning, because by default Python hides a library's lower levels.
-        _log.warn("{said}", said=said, is_news=True)
+        if not is_expelled(core):
+            # Logged as a warning, because by default Python hides a library's lower levels.
+            _log.warn("{said}", said=said, is_news=True)
         self._set_timer(DISCOVERY_INTERVAL, self._discover)
         self._done()

@@ -24,8 +24,12 @@ from twisted_p2p.nodes.usertext import sanitise_text
 
 _MIN_ID_PREFIX, _SHORT_ID = 6, 8
 _NOT_FOUNDER = (
-    "Only the founder of the network can change its member list. Run this on the peer that created the network (with "
-    "--genesis or --begin), or copy that peer's founder.key into this peer's data directory and restart it."
+    "Only the founder of the network can change its member list. Run this on the peer that created the network, or "
+    "copy that peer's founder.key into this peer's data directory and restart it."
+)
+_NO_FOUNDER = (
+    " If no peer has that file, restart the network's first peer with --genesis and without --join (in Python: "
+    "genesis=True), which makes it the founder."
 )
 
 
@@ -93,7 +97,9 @@ class MemberAdministration:
                 "Cannot create the member list: with --max-known, this peer knows only some peers of the network, and "
                 "the list would lock out the rest. Invite by name before the network has that many peers."
             )
-        abouts = {peer: entry.record.more for peer, entry in directory.entries.items()} | {own: directory.about}
+        # A peer whose `join_network` has just returned is a neighbour, but its record may still be in transit.
+        abouts = dict.fromkeys(queries.neighbour_ids(core), "")
+        abouts |= {peer: entry.record.more for peer, entry in directory.entries.items()} | {own: directory.about}
         nicks = {peer: _nickname(about) for peer, about in abouts.items()}
         uses = Counter(map(name_key, [reserved, *nicks.values()]))
         return {
@@ -134,7 +140,7 @@ class MemberAdministration:
         roster = self._roster
         key = roster.founder_key
         if key is None:
-            raise MembershipError(_NOT_FOUNDER)
+            raise MembershipError(_NOT_FOUNDER + ("" if roster.enrolment.founder else _NO_FOUNDER))
         if roster.is_enforcing and not roster.lists:
             raise MembershipError("This peer has not received the member list yet. Try again once it has joined.")
         return ListEditor(roster, key, queries.directory_of(self._shell.core).is_alive), key

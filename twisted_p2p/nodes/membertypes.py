@@ -57,7 +57,11 @@ def read_member_name(name: object) -> str:
         raise TypeError(f"name must be a string, not {type(name).__name__}.")
     text = normalise_name(name.strip().removeprefix("\ufeff"))
     if not (0 < len(text) <= MEMBER_NAME_MAX and text.isprintable()):
-        raise ValueError(f"A name must have 1 to {MEMBER_NAME_MAX} printable characters, on one line.")
+        invisible = next((f"contains U+{ord(each):04X}" for each in text if not each.isprintable()), "")
+        fault = invisible or f"has {len(text)} characters"
+        raise ValueError(
+            f"The name {fault}. A name must have 1 to {MEMBER_NAME_MAX} printable characters, on one line."
+        )
     return text
 
 

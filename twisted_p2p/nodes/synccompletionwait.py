@@ -93,12 +93,13 @@ class Completion:
         return error
 
     def wait(self, timeout: float | None, subject: str) -> Deferred[None]:
-        """Return a Deferred that fires after a successful round, or fails with NotCaughtUp or NotRunning.
+        """Return a Deferred that fires after a successful round, or fails with NotAMember, NotCaughtUp or NotRunning.
 
         Args:
             subject: begins the text of the timeout error.
         """
-        return Deferred.fromCoroutine(self._wait(inf if timeout is None else self._clock.seconds() + timeout, subject))
+        until = inf if timeout is None else self._clock.seconds() + timeout
+        return self._puller.expulsion.run(lambda: Deferred.fromCoroutine(self._wait(until, subject)))
 
     def end(self, error: NotRunning) -> None:
         """Fail all current and later calls."""

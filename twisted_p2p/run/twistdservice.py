@@ -107,6 +107,7 @@ class PeerProcess(Service):
         self.reactor: Any = clock
         self._has_files = any(options[name] is not None for name in ("data-dir", *ACCESS_OPTIONS))
         has_events = options["events"] not in (None, STDOUT)
+        self._was_expelled = False
         self._signals = SignalHandlers(self._reload_soon if self._has_files or has_events else None)
         node.on_change(self._on_change)
         self._nat_status = NatStatusReporter(node, clock, self._log_info, map_port=bool(options["map-port"]))
@@ -191,7 +192,7 @@ class PeerProcess(Service):
         if self._events is not None:
             self._events.ready()
         count = len(self.node.nodes_in_network)
-        if count > 1 and not self._options["genesis"]:
+        if count > 1 and not (self._options["genesis"] or self._was_expelled):
             joined = f"Joined the network {self._options['network']}: {count} peers, including this peer."
             self._log_info(joined)
             notify_supervisor(f"STATUS={joined}")
@@ -202,6 +203,7 @@ class PeerProcess(Service):
             why = explain_join_failure(address, changed.reason, self._options["network"], changed.met)
             notify_supervisor(f"STATUS={why}")
         elif changed.kind is Kind.EXPELLED:
+            self._was_expelled = True
             why = explain_expulsion(changed.reason, _make_name_lookup(self.node)(changed.peer))
             _log.warn("{why} {advice}", why=why, advice=EXPULSION_ADVICE)
             notify_supervisor(f"STATUS={why}")

@@ -14,8 +14,9 @@ import attrs
 import msgspec
 from twisted.logger import Logger
 
+from twisted_p2p.core.invitation import FOUNDER_BYTES
 from twisted_p2p.core.memberlist.roster import Roster
-from twisted_p2p.core.memberlist.signedlist import MemberList, is_signed_by_founder
+from twisted_p2p.core.memberlist.signedlist import MemberList, is_by_founder, is_signed_by_founder
 from twisted_p2p.core.wire import ListEntry, ListHead, Redemption
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import data_dir_errors, write_file
@@ -45,6 +46,23 @@ class MemberListFiles:
     """The files of one data directory. All methods raise DataDirError."""
 
     folder: Path
+
+    def founder(self, network: str) -> bytes:
+        """Return the founder of the stored list; b"" if there is no readable list of this network."""
+        with data_dir_errors(self.folder):
+            try:
+                with (self.folder / _MEMBERS).open("rb") as file:
+                    header = self._read_header(file.readline())
+            except FileNotFoundError:
+                return b""
+        if header is None or not header.heads or header.network != network:
+            return b""
+        try:
+            founder = bytes.fromhex(header.founder)
+        except ValueError:
+            return b""
+        is_intact = len(founder) == FOUNDER_BYTES and is_by_founder(header.heads[0], founder)
+        return founder if is_intact else b""
 
     def load(self, roster: Roster) -> None:
         """Fill a roster that already knows its founder. The files of another network are ignored.

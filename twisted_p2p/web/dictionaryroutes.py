@@ -17,6 +17,7 @@ from twisted_p2p.nodes.dictionary.dictionarycomponents import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.eventjson import escaped
+from twisted_p2p.nodes.expulsionguard import check_not_expelled
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.nodes.synccompletionwait import RETRY_ADVICE
@@ -79,6 +80,7 @@ class _DictionaryHandlers:
         if not key:
             raise BadRequest("The key is missing: PUT /api/dictionaries/NAME/KEY.")
         value = read_body(request, object)
+        check_not_expelled(self._node.shell.core)
         async with self._borrow(name) as opened:
             await self._wait_once(opened)
             return {"id": await NodeDictionary(opened).set(key, value)}
@@ -88,6 +90,7 @@ class _DictionaryHandlers:
         name, key = _parse_name_and_key(request)
         if not key:
             raise BadRequest("The key is missing: DELETE /api/dictionaries/NAME/KEY.")
+        check_not_expelled(self._node.shell.core)
         async with self._borrow(name) as opened:
             dictionary = NodeDictionary(opened)
             if key in dictionary:

@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.errors import AskError, NoAnswer, NotRunning
 from twisted_p2p.nodes.argumentchecks import read_seconds
+from twisted_p2p.nodes.expulsionguard import check_not_expelled
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded
@@ -87,6 +88,7 @@ class PendingBytes:
 async def send_messages(overview: NodeOverview, body: MessagesRequestBody, pending: PendingBytes) -> JsonObject:
     """Send the messages and return the response body. Raises P2PError, ValueError."""
     node = overview.node
+    check_not_expelled(node.shell.core)
     if (body.value is UNSET) is (body.values is UNSET) or body.values == []:
         raise BadRequest("Give either value (one message) or values (a non-empty list of messages).")
     values = [body.value] if isinstance(body.values, UnsetType) else body.values

@@ -14,6 +14,7 @@ from itertools import accumulate
 import attrs
 from twisted.web.server import Request
 
+from twisted_p2p.core.queries import is_expelled
 from twisted_p2p.nodes.packageversion import installed_version
 from twisted_p2p.nodes.pull.jobmonitor import EVENTS
 from twisted_p2p.system import machine
@@ -96,7 +97,8 @@ def _network_metrics(findings: HealthMonitor) -> Iterator[Metric]:
         "Whether the warning with this code is active.",
         by_label("code", {code: code in codes for code in WARNING_DELAYS}),
     )
-    yield gauge("p2p_ready", "Whether the peer has joined its network.", state.is_member)
+    is_ready = state.is_member and not is_expelled(node.shell.core)
+    yield gauge("p2p_ready", "Whether the peer has joined its network, and was not expelled.", is_ready)
     yield gauge("p2p_peers", "Number of peers in the network, including this peer.", len(node.nodes_in_network))
     yield gauge("p2p_neighbours", "Number of neighbours with a link to this peer.", len(state.neighbours))
     yield gauge("p2p_reachable", "Whether other peers can connect to this peer.", not state.is_hidden)

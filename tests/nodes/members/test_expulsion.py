@@ -32,7 +32,9 @@ class ExpulsionTests(ClubCase):
         club["ann"].expel("eve")
         club.run(0.1)
         for caller, target in (("eve", "bob"), ("bob", "eve")):
-            self.assertRaises(P2PError, club.network.result, club[caller].ask(club[target].peer, 1))
+            # `Node.ask` would fail on the expelled peer without even trying.
+            request = club[caller].directs.ask(club[target].peer, 1, "", answer=True, timeout=30)
+            self.assertRaises(P2PError, club.network.result, request)
         self.assertEqual(asked, [])
 
     def test_receipts_and_dictionaries_do_not_wait_for_the_expelled_peer(self) -> None:

@@ -188,6 +188,14 @@ class ListCreationTests(ClubCase):
         self.assert_shut_out(club, "eve")
         self.assertEqual(len(club["tom"].nodes_in_network), 3)
 
+    def test_list_includes_a_neighbour_whose_record_has_not_arrived_yet(self) -> None:
+        club = Club()
+        tom = club.start("tom")
+        self.assertTrue(club.world.run_until(lambda: club.peers["ann"].core.overlay.active, 1))
+        self.assertEqual(len(club["ann"].nodes_in_network), 1)
+        club.invite("bob")
+        self.assertIn(tom.peer, [member.peer for member in club["ann"].members()])
+
     def test_ambiguous_and_invalid_nicknames_are_replaced(self) -> None:
         club = Club()
         for name, nick in {"a": "Ann", "b": "x\nmember", "c": "bob"}.items():
@@ -219,6 +227,7 @@ class ListCreationTests(ClubCase):
             (ValueError, "No member or invitation", lambda: club["ann"].expel("bo")),
             (ValueError, "printable", lambda: club["ann"].invite(name="a\nb")),
             (ValueError, "printable", lambda: club["ann"].invite(name="x" * 65)),
+            (ValueError, "contains U+00A0", lambda: club["ann"].invite(name="a\xa0b")),
             (ValueError, "needs a name", lambda: club["ann"].invite(multi_use=True)),
             (ValueError, "name=NAME", lambda: club["ann"].invite("carl")),
             (TypeError, "string", lambda: club["ann"].expel(None)),

@@ -44,6 +44,8 @@ class MemberListEnforcer:
     links: LinkManager
     gossip: MemberListGossip
     expulsion: Changed | None = None
+    _roster_at_notice: object = None
+    """The lists and the enrolment that we had when `expulsion` arrived."""
     _notices: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(_NOTICE_BURST, _NOTICE_INTERVAL))
     _saved_at: float = -inf
     _save_timer: Timer | None = None
@@ -61,7 +63,8 @@ class MemberListEnforcer:
 
     def on_lists_changed(self) -> None:
         """Apply new lists or a new enrolment."""
-        if self.roster.admits(self.roster.peer) or not self.roster.lists:
+        has_changed = (self.roster.lists, self.roster.enrolment) != self._roster_at_notice
+        if has_changed and (self.roster.admits(self.roster.peer) or not self.roster.lists):
             self.expulsion = None
         self.links.close_links_of_non_members()
         self.gossip.announce_lists()
@@ -113,6 +116,7 @@ class MemberListEnforcer:
                 self._declare_failed(peer)
         elif link.denial in FINAL_DENIALS and self.expulsion is None and self._is_notice_credible(link):
             self.expulsion = Changed(Kind.EXPELLED, peer, reason=Denial(link.denial).value)
+            self._roster_at_notice = self.roster.lists, self.roster.enrolment
             if self._notices.try_take("", self.turn.now):
                 self.turn.notify(self.expulsion)
 

@@ -84,10 +84,12 @@ class ArchiveSelection:
         """Run `work` for the best archives, until one of them delivers."""
         if self._is_closed:
             raise CancelledError()
-        pending = self._pending = self.asker.node.puller.first(
-            self.job, work, lambda: self.candidates(excluded), timeout
+        puller = self.asker.node.puller
+        pending = self._pending = puller.expulsion.run(
+            lambda: puller.first(self.job, work, lambda: self.candidates(excluded), timeout)
         )
-        return await pending
+        outcome: Obtained[T] | Absent | Unknown = await pending
+        return outcome
 
     async def first_or_none(self, work: Callable[[Source], Awaitable[T]], denied: frozenset[str]) -> Obtained[T] | None:
         """Like `first`, for bundles that are known to be missing. None means that they are a gap.

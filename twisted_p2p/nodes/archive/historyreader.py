@@ -159,6 +159,7 @@ class HistoryReader:
             timeout: once the archives have been read, the seconds to wait for an item before returning an empty list.
 
         Raises:
+            NotAMember: this peer was expelled.
             PeerAway: the network has no archive.
             P2PError: no archive responded. The next call retries.
         """
@@ -195,7 +196,7 @@ class HistoryReader:
         """Yield everything that the archives have, and finally the gaps that none of them can fill."""
         clock = self._node.shell.clock
         if self._node.is_joining:
-            await self._node.when_ready()
+            await self._node.puller.expulsion.run(self._node.when_ready)
         while not self._closed:
             async for part in self._read_archives():
                 yield self._take_all(part)

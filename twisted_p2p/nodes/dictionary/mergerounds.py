@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.core.boundeddict import put_bounded
-from twisted_p2p.errors import NotRunning
+from twisted_p2p.errors import NotAMember, NotRunning
 from twisted_p2p.nodes.dictionary.entryexchange import ReplicaExchange, job_for
 from twisted_p2p.nodes.dictionary.lwwmap import LwwMap
 from twisted_p2p.nodes.dictionary.replica import Replica
@@ -91,7 +91,7 @@ class DictionaryRounds:
         return self._completed == self._invalidations
 
     def when_complete(self, timeout: float | None) -> Deferred[None]:
-        """Run a round. The Deferred fails with NotCaughtUp or NotRunning."""
+        """Run a round. The Deferred fails with NotAMember, NotCaughtUp or NotRunning."""
         self._replica.check_open()
         subject = f"The dictionary {self._replica.name!r} is not complete within {timeout or 0:g} s"
         call = self._completion.wait(timeout, subject)
@@ -145,7 +145,7 @@ class DictionaryRounds:
         self._background = self._watchdog = None
         if result is None:
             self.complete_in_background()  # there may have been another gap meanwhile
-        elif not result.check(CancelledError, NotRunning):
+        elif not result.check(CancelledError, NotAMember, NotRunning):
             self._replica.log_failure(result)
 
     def _start_round(self) -> Round:

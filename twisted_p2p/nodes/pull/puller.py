@@ -17,6 +17,7 @@ from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.directmessaging import DirectMessaging
+from twisted_p2p.nodes.expulsionguard import ExpulsionGuard
 from twisted_p2p.nodes.pendingqueries import PendingQueries, PollResult
 from twisted_p2p.nodes.pull.allmemberspull import Round
 from twisted_p2p.nodes.pull.hedgedrequests import SourceRace
@@ -52,6 +53,7 @@ class Puller:
     Attributes:
         sources: the memory of good and bad sources.
         health: counters, and the jobs that are stalled or fail repeatedly.
+        expulsion: wraps the calls on which the application waits. Background jobs outlast an expulsion.
     """
 
     def __init__(self, shell: IPeerShell, directs: DirectMessaging, inquiries: PendingQueries) -> None:
@@ -60,6 +62,7 @@ class Puller:
         self.sources, self.health = SourceTable(shell.clock, rng), JobHealth(shell.clock)
         redial = partial(redial_soon, shell)
         self._context = PullContext(shell.clock, rng, directs, RequestBudget(), self.sources, self.health, redial)
+        self.expulsion = ExpulsionGuard(shell)
         self._is_stopped = False
 
     def members(self) -> list[str]:

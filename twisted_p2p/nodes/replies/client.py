@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.errors import AskError, NoAnswer, NotRunning, P2PError
 from twisted_p2p.nodes.directmessaging import DirectMessaging, EncodedValue
+from twisted_p2p.nodes.expulsionguard import ExpulsionGuard
 from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC, CloseStream, OpenStream, PullStream, ReplyPage
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
@@ -41,6 +42,7 @@ class StreamClient:
     clock: IReactorTime
     check_running: Callable[[], None]
     call_soon: Callable[[Callable[[], object]], object]
+    expulsion: ExpulsionGuard
 
     def open(self, peer: str, value: Any, topic: str, timeout: float | None) -> ReplyStream:
         """Send the request. Raises NotRunning, MessageTooBig, NotJSON, and TypeError or ValueError for `peer`."""
@@ -53,7 +55,8 @@ class StreamClient:
     ) -> defer.Deferred[bytes]:
         """Send one request of the stream protocol. Raises NotRunning."""
         self.check_running()
-        return self.directs.ask_raw(peer, EncodedValue(msgspec.json.encode(request)), STREAM_TOPIC, timeout)
+        encoded = EncodedValue(msgspec.json.encode(request))
+        return self.expulsion.run(lambda: self.directs.ask_raw(peer, encoded, STREAM_TOPIC, timeout))
 
 
 class ReplyStream:

@@ -10,10 +10,10 @@ import attrs
 from twisted_p2p.core import queries
 from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
 from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.nodes.expulsionguard import describe_expulsion
 from twisted_p2p.nodes.memberadministration import MemberAdministration
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import short_name
-from twisted_p2p.nodes.usertext import explain_expulsion
 
 _SCAN_INTERVAL = 5.0
 """Seconds between two scans of the directory for members that do not enforce the list."""
@@ -76,7 +76,4 @@ class MemberListStatus:
 
     def expulsion(self) -> str:
         """Return why this peer is no longer a member, or "" if it has received no such notice."""
-        notice = queries.expulsion_of(self.node.shell.core)
-        if notice is None:
-            return ""
-        return explain_expulsion(notice.reason, short_name(notice.peer, self.node.about(notice.peer).get("nick", "")))
+        return describe_expulsion(self.node.shell.core)

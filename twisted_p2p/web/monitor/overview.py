@@ -13,7 +13,7 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.peerentry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
-from twisted_p2p.core.queries import directory_of, relay_circuit_count
+from twisted_p2p.core.queries import directory_of, is_expelled, relay_circuit_count
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import find_peer
@@ -87,7 +87,7 @@ class NodeOverview:
             "peer": node.peer,
             "nick": self.nick(node.peer),
             "network": state.network,
-            "ready": state.is_member,
+            "ready": self.is_ready,
             "address": address_text(*node.address),
             "reachable": not state.is_hidden,
             "peers": len(node.nodes_in_network),
@@ -108,8 +108,8 @@ class NodeOverview:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the peer has joined a network. A genesis peer's own network counts."""
-        return self.findings.vitals.state.is_member
+        """Whether the peer has joined a network, and was not expelled. A genesis peer's own network counts."""
+        return self.findings.vitals.state.is_member and not is_expelled(self.node.shell.core)
 
     # --- all peers
 

@@ -9,6 +9,7 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.addressparsing import address_text
+from twisted_p2p.core.queries import is_expelled
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
@@ -102,6 +103,8 @@ class HealthMonitor:
             self._refusal = explain_join_failure(address, changed.reason, self.vitals.state.network, changed.met)
         elif changed.kind is Kind.READY:
             self._refusal = ""
+        elif changed.kind is Kind.EXPELLED:
+            self.check()  # the status must not lose its readiness before it shows the reason
 
     def _on_gap(self, gap: Gap) -> None:
         self.gaps += 1
@@ -133,9 +136,9 @@ class HealthMonitor:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the peer has joined, and has caught up at least once since it started."""
+        """Whether the peer has joined, has caught up at least once since it started, and was not expelled."""
         self.check()
-        return self.has_caught_up and self.vitals.state.is_member
+        return self.has_caught_up and self.vitals.state.is_member and not is_expelled(self.vitals.node.shell.core)
 
     # --- checks
 

@@ -149,7 +149,7 @@ async function repeat(task) {
 
 async function pollStatus(signal) {
   status = await get("status", signal);
-  memberPanel.update(status.member_list);
+  memberPanel.update(status.member_list, status.warnings.some(warning => warning.code === "expelled"));
   render();
   return 5;
 }

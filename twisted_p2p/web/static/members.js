@@ -20,6 +20,7 @@ function row(entry) {
 
 export class MemberPanel {
   #summary = null;
+  #isExpelled = false;
   #entries = null;
   #fetchedAt = -Infinity;
 
@@ -38,8 +39,9 @@ export class MemberPanel {
   }
 
   /** Take the `member_list` field of the status. The tab is hidden if the network has no list. */
-  update(summary) {
-    if (summary?.version !== this.#summary?.version) this.#fetchedAt = -Infinity;
+  update(summary, isExpelled) {
+    if (summary?.version !== this.#summary?.version || isExpelled !== this.#isExpelled) this.#fetchedAt = -Infinity;
+    this.#isExpelled = isExpelled;
     this.#summary = summary;
     this.tab.hidden = !summary;
   }
@@ -60,7 +62,8 @@ export class MemberPanel {
     if (!this.#entries) return;
     const members = this.#entries.filter(entry => entry.peer).length;
     const invitations = plural(this.#entries.length - members, "open invitation");
-    this.caption.textContent = `${plural(members, "member")} and ${invitations}`;
+    const outdated = this.#isExpelled ? ". This list is outdated, because this peer is no longer a member." : "";
+    this.caption.textContent = `${plural(members, "member")} and ${invitations}${outdated}`;
     const word = this.search.value.trim().normalize().toLowerCase();
     const found = this.#entries.filter(entry => entry.text.includes(word));
     found.sort((a, b) => (b.enforces === false) - (a.enforces === false)); // these need attention
