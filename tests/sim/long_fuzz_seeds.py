@@ -113,3 +113,7 @@ class SeedTests(SynchronousTestCase):
     def test_scheduled_commit_failure_stops_a_peer_during_the_final_poll(self) -> None:
         """A peer that has crashed need not respond."""
         self.check(36000323)
+
+    def test_roots_differ_for_ever_because_the_only_holder_of_a_stream_has_crashed(self) -> None:
+        """Eager links still resume pushing the other streams to a neighbour that has caught up elsewhere."""
+        self.check(36000497)

@@ -64,6 +64,16 @@ class InitialSyncTests(SynchronousTestCase):
         self.assertEqual(kinds(line, wire.Positions), [wire.Positions([(*CAROL.stream, 3)], [bucket])])
         self.assertFalse(line.is_live)
 
+    def test_neighbour_that_caught_up_elsewhere_gets_new_bundles_although_another_bucket_differs(self) -> None:
+        line = self.new()
+        line.send(digest_of((*CAROL.stream, 3)), wire.Positions([], [bucket_of(OWN)]))
+        other = (*BOB.stream, 1)
+        for position, is_pushed in ((1, False), (3, True)):
+            line.send(digest_of((*CAROL.stream, 3), (*self.own[:2], position), other))
+            line.take_all()
+            self.stage.broadcast("b")
+            self.assertEqual(bool(kinds(line, wire.Broadcast)), is_pushed)
+
     def test_neighbour_that_is_behind_gets_bundles_only_after_its_graft(self) -> None:
         line = self.new()
         line.take_all()

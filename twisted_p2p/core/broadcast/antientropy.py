@@ -146,6 +146,7 @@ class GossipAntiEntropy:
             self._sync_digest(link, theirs)
         elif self.baseline.is_ready:
             buckets = differing(self.positions.digest.hashes(), theirs)
+            self.push.sender.mark_level_outside(link, set(buckets))
             if link.is_neighbour or not self.push.refusals.bans.ends:
                 self._send_positions(link, buckets)
             else:

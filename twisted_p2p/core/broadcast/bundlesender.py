@@ -11,13 +11,14 @@ position. Without a cursor the two ends are *level*, and the next bundle is sent
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 
 import attrs
 
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
+from twisted_p2p.core.directory.hashtree import bucket_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
@@ -210,6 +211,16 @@ class BundleSender:
         flow = self.flows.get(link.id)
         if flow is not None and flow.live:
             flow.mark_all_level()
+
+    def mark_level_outside(self, link: Link, buckets: Container[int]) -> None:
+        """Record that the peer on `link` is level in every stream whose digest bucket is not among `buckets`.
+
+        A single stream can keep the roots different for a long time, for example if its origin is banned.
+        """
+        flow = self.flows.get(link.id)
+        if flow is not None and flow.live:
+            for stream in [stream for stream in flow.cursor if bucket_of(stream[0]) not in buckets]:
+                flow.mark_level(stream)
 
     def on_skipped(self, stream: Stream, position: int) -> None:
         """Handle a skip over a gap: push the next bundle to each neighbour that waits for an earlier one.
