@@ -5,10 +5,10 @@ python -m tests.nodes.members.long_schedules FIRST_SEED [LAST_SEED]
 
 from __future__ import annotations
 
+import contextlib
 import random
 import sys
 from collections import Counter
-from contextlib import suppress
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -102,7 +102,7 @@ class MembershipSchedule:
         if not names:
             return None
         name = self.rng.choice(names)
-        with suppress(ValueError):  # the founder has so far seen only a proof of this member
+        with contextlib.suppress(ValueError):  # the founder has so far seen only a proof of this member
             self.club[by].expel(self.club.peers[name].peer)
             self.expelled_at[name] = max(self.expelled_at[name], self.club.peers[by].roster.version)
             return f"{name} by {by} in version {self.club.peers[by].roster.version}"
