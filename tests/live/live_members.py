@@ -23,7 +23,8 @@ from tests.live.browser import Browser
 from tests.live.natlab import NatLab, available
 from tests.live.processes import HERE, TIMEOUT, Host, Peers, Process, TwistdPeer, free_port, wait_until
 from tests.released import RELEASES, unpack
-from twisted_p2p import AsyncNetwork, Changed, JoinError, Kind, Network, NotAMember
+from twisted_p2p import AsyncNetwork, Changed, JoinError, Kind, Network, NoAnswer, NotAMember, PeerAway
+from twisted_p2p.core import queries
 from twisted_p2p.core.invitation import Ticket, TicketKind, read_invitation
 
 P2P = (sys.executable, "-m", "twisted_p2p")
@@ -127,10 +128,8 @@ def test_expelled_peer_stays_out_whatever_it_presents_and_after_restarts(named: 
     for told in (named["eve"], follow):
         told.wait_output("the founder expelled it")
     status = named.run("eve", "status", "--json")
-    assert (status.popen.returncode, [each["code"] for each in json.loads(status.stdout)["warnings"]]) == (
-        1,
-        ["expelled"],
-    )
+    assert status.popen.returncode == 1
+    assert [each["code"] for each in json.loads(status.stdout)["warnings"]] == ["expelled"]
     named.assert_shut_out("eve", "bob", "ann")
 
     # Eve returns with her data directory, and as a new peer with each invitation that she can get.
@@ -201,7 +200,9 @@ with Network(sys.argv[1], data_dir="bob", config=attrs.evolve(LAN, pieces_rate=3
 CLIENT = """
 import sys, threading, time
 from twisted_p2p import Kind, Network, P2PError
+from twisted_p2p.core import queries
 host, line, server, file = sys.argv[1:]
+queries.is_expelled = lambda core: False
 
 def report(name, call):
     try:
@@ -224,6 +225,7 @@ with Network(host, data_dir="eve") as peer:
     report("second ask", lambda: peer.ask(server, "question", timeout=2))
     threading.Event().wait()
 """
+"""A peer that keeps trying after its expulsion, so that only the members' enforcement can stop it."""
 
 
 def test_expulsion_ends_a_transfer_and_a_request_through_a_relay(named: NamedPeers) -> None:
@@ -258,7 +260,14 @@ def test_expulsion_ends_a_transfer_and_a_request_through_a_relay(named: NamedPee
         assert not (named.peers.folder / "film").exists()
 
 
-def test_expulsion_ends_access_to_files_dictionaries_and_the_archive(peers: Peers, tmp_path: Path) -> None:
+@pytest.mark.parametrize("ignores_notice", [False, True])
+def test_expulsion_ends_access_to_files_dictionaries_and_the_archive(
+    peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, ignores_notice: bool
+) -> None:
+    if ignores_notice:
+        monkeypatch.setattr(queries, "is_expelled", lambda core: False)
+    error, text = ((NoAnswer, PeerAway), None) if ignores_notice else (NotAMember, "the founder expelled it")
+
     async def until(happened: Callable[[], object], what: str) -> None:
         await asyncio.to_thread(wait_until, happened, what)
 
@@ -285,9 +294,9 @@ def test_expulsion_ends_access_to_files_dictionaries_and_the_archive(peers: Peer
             await until(lambda: not eve.connections, "the end of all links")
             await scores.set("after", 2)
             await copy.set("intruder", 3)
-            with pytest.raises(NotAMember, match="the founder expelled it"):
-                await eve.fetch(await ann.share(b"after"))
-            with pytest.raises(NotAMember, match="the founder expelled it"):
+            with pytest.raises(error, match=text):
+                await eve.fetch(await ann.share(b"after"), timeout=3)
+            with pytest.raises(error, match=text):
                 await first_archived(eve)
             assert ("after" in copy, "intruder" in scores) == (False, False)
 
