@@ -12,6 +12,8 @@ HERE = Path(__file__).parent
 RELEASES = sorted(file.parent for file in HERE.glob("*/surface.json"))
 BEFORE_1 = [release for release in RELEASES if release.name < "1"]
 """The releases without dictionaries, and without direct connections between NATed peers."""
+BEFORE_1_2 = [release for release in RELEASES if release.name < "1.2"]
+"""The releases without validators, streamed replies and member lists."""
 
 
 def unpack(archive: Path, folder: Path) -> Path:

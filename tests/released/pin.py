@@ -72,7 +72,7 @@ def record_archive(code: Path, folder: Path) -> None:
             genesis = peers.genesis(host=host)
             words = ["archive", "--data-dir", "data", "--join", genesis.address]
             archive = peers.process("env", f"PYTHONPATH={code}", sys.executable, "-m", "twisted_p2p", *words)
-            archive.wait_output("All messages are archived")
+            archive.wait_output("Archiving all messages")
             genesis.say(*(f"{number} from the genesis" for number in range(3)))
             file = Path(scratch, "data", "archive.sqlite")
             with contextlib.closing(sqlite3.connect(file)) as database:

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import execute
 
 from tests.nodes.archive.stage import ArchiveCase
-from tests.released import RELEASES
+from tests.released import BEFORE_1_2
 from tests.released.peers import released
 from twisted_p2p.nodes.archive.backfill import START_DELAY
 from twisted_p2p.nodes.archive.historypageserver import TOPIC
@@ -24,7 +24,7 @@ class ReleasedArchiveTests(ArchiveCase):
         self.send(COUNT)
 
     def add_released_archive(self) -> None:
-        release = RELEASES[-1]
+        release = BEFORE_1_2[-1]
         database = released(release, "nodes.archive.database").open_sqlite(":memory:", "p2p")
         self.addCleanup(database.close)
         message = released(release, "nodes.messages").Message
