@@ -16,7 +16,7 @@ from typing import Any
 
 import attrs
 
-from tests.released import unpack
+from tests.released import BEFORE_1_2, unpack
 from twisted_p2p.core import actions
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.sim.peer import SimPeer
@@ -75,7 +75,8 @@ def add_released(world: World, release: Path, **options: Any) -> SimPeer:
         def is_outdated(self, now: float) -> Any:
             return self.is_forgotten(now)
 
-    Core = ReleasedCore if hasattr(module.PeerCore, "is_outdated") else FirstCore
+    adapter = ReleasedCore if hasattr(module.PeerCore, "is_outdated") else FirstCore
+    Core = adapter if release in BEFORE_1_2 else module.PeerCore
 
     peer = world.add(**options)
     peer._make_core = lambda: Core(  # type: ignore[method-assign]
