@@ -41,8 +41,6 @@ _MINIMUMS: dict[str, float] = {
     # Without these capacities, a peer cannot join or receive.
     **dict.fromkeys(("active_max", "max_links", "requests_burst", "line_max", "hello_max", "message_max"), 1),
     **dict.fromkeys(("burst", "max_streams", "max_epochs", "max_wants", "max_peers", "page", "control_max"), 1),
-    # A full relay evicts one of its clients, so it must have one.
-    "guests_max": 1,
 }
 """The lowest value of each protocol setting that must not be 0."""
 _COMMAND_LINE_ONLY = ("config", "help", "version", "begin")

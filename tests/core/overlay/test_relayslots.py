@@ -40,6 +40,10 @@ class RelaySlotsCase(SynchronousTestCase):
 class SlotAllocationTests(RelaySlotsCase):
     """Which clients get a slot."""
 
+    def test_peer_without_slots_refuses_even_an_urgent_client(self) -> None:
+        self.begin(0, slots=0)
+        self.assertFalse(self.ask(FIRST, urgent=True))
+
     def test_clients_do_not_use_slots_of_ordinary_neighbours(self) -> None:
         lines = self.begin(3 * LAN.active_max)
         friends = [self.stage.meet(Puppet(0x80 + number), baseline=False) for number in range(1, LAN.active_max + 1)]

@@ -54,7 +54,7 @@ class RelaySlots:
         if spare:
             return self.turn.rng.choice(spare)
         counts = Counter(range_of(link.host) for link in (*clients, newcomer))
-        fullest = max(clients, key=lambda link: counts[range_of(link.host)])
+        fullest = max(clients, key=lambda link: counts[range_of(link.host)], default=newcomer)
         if counts[range_of(fullest.host)] <= counts[range_of(newcomer.host)]:
             return None
         return self.turn.rng.choice([link for link in clients if range_of(link.host) == range_of(fullest.host)])
