@@ -117,3 +117,7 @@ class SeedTests(SynchronousTestCase):
     def test_roots_differ_for_ever_because_the_only_holder_of_a_stream_has_crashed(self) -> None:
         """Eager links still resume pushing the other streams to a neighbour that has caught up elsewhere."""
         self.check(36000497)
+
+    def test_offender_behind_nat_sends_nothing_after_its_ban(self) -> None:
+        """Peers that cannot link to it report the gap when its next message arrives."""
+        self.check(37000647)

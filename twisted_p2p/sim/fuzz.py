@@ -176,7 +176,10 @@ def play(plan: FaultPlan) -> FuzzResult:
     if plan.validation_steps and not found:
         phase = ValidationPhase(playing)
         phase.run()
-        found = [f"with validators: {each}" for each in (*_wait_until_settled(world), *phase.violations())]
+        unsettled = _wait_until_settled(world)
+        if unsettled and phase.resume_unreachable_offenders():
+            unsettled = _wait_until_settled(world)
+        found = [f"with validators: {each}" for each in (*unsettled, *phase.violations())]
     for name, counted in OUTCOMES.items():
         playing.happened[name] += counted(world)
     return FuzzResult(plan, found, playing.happened, world.events)

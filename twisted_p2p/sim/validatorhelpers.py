@@ -85,6 +85,16 @@ class ValidationPhase:
             self._equip(rng, share)
         broadcast_from(world.honest)
 
+    def resume_unreachable_offenders(self) -> bool:
+        """Let the offenders behind NAT broadcast once more, and return whether there are any.
+
+        A gap at the end of a stream needs a link to its origin. Without one, only the next bundle proves the gap.
+        """
+        offenders = [peer for peer in self.play.world.honest if peer.peer in self._offenders]
+        unreachable = [peer for peer in offenders if peer.core.membership.reachability.is_hidden]
+        broadcast_from(unreachable)
+        return bool(unreachable)
+
     def _equip(self, rng: random.Random, share: float) -> None:
         """Shorten the bans of the new peers, and give `share` of them a validator."""
         for peer in self.play.world.peers[self._equipped :]:

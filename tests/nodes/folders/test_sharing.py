@@ -89,15 +89,23 @@ class TransferTests(FolderCase):
     def test_interrupted_fetch_resumes_without_downloading_stored_content_again(self) -> None:
         write_tree(self.source, {"large": LARGE})
         folder, is_failing = self.share(), True
-        requests = intercept(self.ann, lambda request: "!" if is_failing and request.get("part") == 4 else None)
+        served = set[int]()
+
+        def fail_fourth_part(request: dict[str, Any]) -> str | None:
+            """Parts are requested in random order and in parallel, so only a late failure leaves a complete one."""
+            part = request.get("part")
+            if isinstance(part, int) and len(served) < 3 and request["file"] != folder["folder"][7:]:
+                served.add(part)
+            return "!" if is_failing and len(served) == 3 and isinstance(part, int) and part not in served else None
+
+        requests = intercept(self.ann, fail_fourth_part)
         error = self.assertRaises(FolderIncomplete, self.fetch, folder, timeout=5)
         self.assertEqual(error.result.failed, {"large": "No data arrived for 5 s"})
-        had = {each["part"] for each in requests if each["file"] != folder["folder"][7:] and "part" in each}
         is_failing, requests[:] = False, []
         self.assertEqual(self.fetch(folder).written, ["large"])
         self.assert_equal_trees()
         again = {each.get("part") for each in requests if each["file"] != folder["folder"][7:]}
-        self.assertTrue((had - again) & {0, 1, 2, 3}, (had, again))
+        self.assertTrue(served - again, (served, again))
 
     def test_files_changed_after_sharing_are_named_and_prevent_deletion(self) -> None:
         self.fetch(self.share())
