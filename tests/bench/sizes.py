@@ -357,8 +357,11 @@ SLOWER = 5
 """On a slow machine, both limits grow by this multiple of the latency before the reader was suspended."""
 CATCH_UP = 60.0
 """The seconds within which the reader must catch up."""
-EARLIEST, LATEST = LAN.handshake_timeout + LAN.suspicion_timeout, 30.0
-"""The earliest and latest time, in seconds, at which the suspended peer is declared failed."""
+EARLIEST, LATEST = LAN.probe_timeout + LAN.suspicion_timeout, 30.0
+"""The earliest and latest time, in seconds, at which the suspended peer is declared failed.
+
+An overdue probe raises the suspicion before its handshake times out, so the two timeouts overlap.
+"""
 
 
 @attrs.define

@@ -15,7 +15,7 @@ def test_largest_message_arrives_once_and_one_more_byte_is_rejected() -> None:
 
 
 def test_briefly_suspended_reader_catches_up_without_affecting_other_peers() -> None:
-    """The pause is too short for failure detection. Other peers retain nothing for the reader except their logs."""
+    """The pause is usually too short for failure detection. Other peers retain only their logs for the reader."""
     assert main(["stopped-reader", "--seconds", "8", "--rate", "100", "--size", "16384"]) == 0
 
 
