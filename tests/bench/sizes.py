@@ -498,7 +498,9 @@ class StoppedReader:
                 f"  {each.peer.name}, {role}: {first:.1f} MiB when it was stopped, {last:.1f} at the end,"
                 f" {max(each.memory):.1f} at most; {each.over:.1f} above its log"
             )
-            expect(each.over < ALLOWANCE / MIB, f"{each.peer.name} takes more memory than its log explains")
+            # While it catches up, the resumed reader may also fill its buffer of out-of-order bundles.
+            allowance = ALLOWANCE + (LAN.early_bytes if each is self.stopped else 0)
+            expect(each.over < allowance / MIB, f"{each.peer.name} takes more memory than its log explains")
         about = self.stopped.peer.peer
         links = [event for each in self.watched[:-1] for event in each.peer.find("link-down", peer=about)]
         ends = [f"{event['reason']} after {event['at'] - begin:.1f} s" for event in links]

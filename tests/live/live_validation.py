@@ -83,7 +83,10 @@ def test_released_peer_that_forwards_an_invalid_message_stays_a_neighbour(tmp_pa
             assert old.stdout is not None
             old_id = old.stdout.readline().strip()
             sender.ban(strict.peer)  # so that the message can only arrive through the released peer
-            [old_port] = [each["port"] for each in strict.nodes_in_network if each["peer"] == old_id]
+            [old_port] = wait_until(
+                lambda: [each["port"] for each in strict.nodes_in_network if each["peer"] == old_id],
+                "the released peer's record",
+            )
             sender.join_network("127.0.0.1", old_port)
             sender.broadcast(-7)
             wait_until(lambda: seen and strict.bans, "the ban and the released peer's own message")
