@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import attrs
@@ -9,9 +10,12 @@ from twisted.internet.defer import Deferred
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from twisted_p2p import LAN, AskError, NoAnswer
+from twisted_p2p.core.actions import Bundle
 from twisted_p2p.nodes.archive.archiveselection import TIMEOUT
 from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
+from twisted_p2p.nodes.archive.bundleranges import MAX_INVENTORY_BUNDLES, MAX_INVENTORY_RANGES
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
+from twisted_p2p.nodes.archive.historyreader import HistoryReader
 from twisted_p2p.nodes.archive.writer import HEAD_START
 from twisted_p2p.nodes.timedwaits import pause
 
@@ -66,6 +70,38 @@ class ReaderTests(ReaderCase):
         node.puller.sources.penalise("archive", healthy.peer, 5)
         reading = self.read(node)
         self.wait_for(lambda: reading.numbers == ALL, 15)
+
+    def assert_goes_live_beside(self, inventory: Callable[[Any], list[list[Any]]], seconds: float) -> None:
+        """Read beside an archive without bundles that answers each inventory request after five seconds."""
+
+        def endless(request: Any) -> Any:
+            if "behind" not in request:
+                return self.dialect.nothing(request)
+            return pause(self.network.world, 5).addCallback(lambda _: {"held": inventory(request["behind"])})
+
+        faulty, _, node = self.mock(endless), self.mock(), self.network.node()
+        node.puller.sources.penalise("archive", faulty.peer, 5)
+        reading = self.read(node)
+        self.wait_for(lambda: reading.reader.is_live, seconds)
+        self.assertEqual((reading.numbers, [*reading.reader.skipped]), (ALL, [faulty.peer]))
+
+    def test_endless_inventory_of_empty_streams_is_rejected(self) -> None:
+        self.assert_goes_live_beside(
+            lambda behind: [["0" * 64, behind[1] + step, 0, 0] for step in range(1, MAX_INVENTORY_RANGES + 1)], 15
+        )
+
+    def test_endless_inventory_within_a_reported_gap_is_abandoned(self) -> None:
+        """Any member can sign a bundle with a huge seq, which makes all lower seqs count as delivered."""
+        stream, take_all = ("0" * 64, 1), HistoryReader._take_all
+
+        def take_all_after_gap(reader: HistoryReader, bundles: Any) -> Any:
+            reader._take(b"", Bundle(*stream, 2**50, b"[]"))
+            return take_all(reader, bundles)
+
+        self.patch(HistoryReader, "_take_all", take_all_after_gap)
+        self.assert_goes_live_beside(
+            lambda behind: [[*stream, behind[2] + 1, behind[2] + MAX_INVENTORY_BUNDLES]], 3 * TIMEOUT
+        )
 
     def test_unused_numbers_do_not_end_the_history(self) -> None:
         """A small page that covers only unused numbers looks like the last page."""

@@ -127,6 +127,8 @@ def read_inventory(value: Any, behind: BundlePosition) -> list[BundleRange]:
         raise ValueError(f"invalid inventory: {error}") from None
     end = behind
     for each in held:
+        if each.first < 1:
+            raise ValueError("invalid inventory: a range starts before seq 1")
         if not end < each[:3] <= (each.origin, each.epoch, each.last):
             raise ValueError("invalid inventory: its ranges are out of order")
         end = each.origin, each.epoch, each.last

@@ -281,15 +281,18 @@ class HistoryReader:
         bundles, answer = await self._archives.asker.page(source, self._after.get(source.peer, 0))
         if len(self._have) > STREAMS_MAX:
             raise BadReply(f"it has sent more than {STREAMS_MAX:,} streams")
-        # A second archive repeats what the first has delivered, but each bundle only once.
-        repeats_max = self._delivered_count + min(self._gap_bundles, LATE_BUNDLES_MAX)
-        if self._repeated[source.peer] + self._count_repeated(bundles) > repeats_max:
+        if self._repeated[source.peer] + self._count_repeated(bundles) > self._repeats_max:
             # Its database may have been replaced, so a later attempt starts at its first page.
             del self._repeated[source.peer]
             self._after.pop(source.peer, None)
             raise BadReply("its pages repeat the same bundles")
         source.progress(size_of(bundles))
         return bundles, answer
+
+    @property
+    def _repeats_max(self) -> int:
+        """How many bundles a second archive may repeat: those that the reader has passed, but each only once."""
+        return self._delivered_count + min(self._gap_bundles, LATE_BUNDLES_MAX)
 
     def _count_repeated(self, bundles: Sequence[SignedBundle]) -> int:
         return sum(bundle.seq <= self._have.get((bundle.origin, bundle.epoch), 0) for _, bundle in bundles)
@@ -327,7 +330,7 @@ class HistoryReader:
 
     async def _inventory(self, source: Source) -> list[BundleRange] | None:
         """Return the source's undelivered ranges, or None if the source has to be read page by page."""
-        lacking, size = list[BundleRange](), 0
+        lacking, size, listed = list[BundleRange](), 0, 0
         try:
             async for held in self._archives.asker.inventory(source):
                 new = self._undelivered(held)
@@ -337,8 +340,10 @@ class HistoryReader:
                     # The archives read so far have less than half of all messages. Pages deliver the rest in order of
                     # arrival, whereas ranges do not.
                     return None
-                if new != held:
-                    # The inventory advances through delivered bundles, so this kind of progress is finite.
+                listed += sum(each.size for each in held)
+                if new != held and listed - size <= self._repeats_max:
+                    # An inventory cannot be verified, so it counts as progress only as far as delivered bundles
+                    # account for it.
                     source.progress(RANGE_BYTES)
         except UnsupportedRequest:
             return None
