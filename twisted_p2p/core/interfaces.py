@@ -135,6 +135,13 @@ class IMessageLog(Interface):
     def expire(now: float) -> bool:
         """Drop a batch of entries beyond the retention limits, oldest first. Return whether more remain to drop."""
 
+    def require_sync() -> None:
+        """Make this turn's commit wait until it and all earlier commits would survive a power failure.
+
+        This is for state that other peers cannot repair. It blocks the peer for several fsyncs, so remote peers must
+        not be able to cause it at will. A rollback cancels the requirement.
+        """
+
     def commit() -> None:
         """Persist this turn's writes. On failure, roll the turn back and raise LogError."""
 

@@ -91,6 +91,8 @@ class JoinState:
     def on_baseline_adopted(self) -> None:
         """Enter the network, after adopting a neighbour's complete directory and stream positions."""
         core = self._core
+        # No other peer knows these positions. A genesis may be a member already, through another neighbour.
+        core.log.require_sync()
         if core.peer not in core.membership.entries:
             core.reach.renew()
             core.membership.enter()

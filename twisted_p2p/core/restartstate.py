@@ -1,6 +1,10 @@
 """Persists a peer's protocol state in the log, and restores it after a restart.
 
 A *run* lasts from the start of a core until its process exits or the core is replaced.
+
+A power failure takes the log back to an earlier commit. Other peers repair most of that: they send the bundles and the
+directory again. They cannot know where this peer's membership began, or which epochs it has used. Such state is synced
+before the turn's results become visible. It changes a few times per run at most.
 """
 
 from __future__ import annotations
@@ -130,6 +134,8 @@ class RestartState:
             self.spread.resume_replay(saved.values)
             self.membership.enter()
             self.baseline.resume()
+        # The start binds the log to a network, and chooses an epoch and an incarnation that later ones must exceed.
+        self.log.require_sync()
         return was_member
 
     def _idle_streams(self, values: Mapping[str, int]) -> dict[Stream, float]:
@@ -145,6 +151,8 @@ class RestartState:
         """Record that the wall clock is now `ahead` seconds ahead of the shell's monotonic clock."""
         self.downtime.clock_set(ahead)
         if self.downtime.has_started:
+            # Otherwise, the step would count as downtime after a power failure.
+            self.log.require_sync()
             self.downtime.write_heartbeat()
             self.membership.renew()
 
@@ -196,6 +204,8 @@ class RestartState:
     def confirm_clock(self) -> None:
         """Confirm the wall clock and the downtime, because a link opens only between peers with similar clocks."""
         if not self.downtime.has_linked:
+            if not self.downtime.is_confirmed:
+                self.log.require_sync()  # This turn stores our record, which the start has not.
             self.downtime.confirm()
             outdated, self._outdated = self._outdated, {}
             for stream in outdated:
@@ -223,6 +233,7 @@ class RestartState:
         if not self.had_key:
             self.had_key = True
             self.log.keep(_HAD_KEY, 1)
+            self.log.require_sync()
 
     def persist(self) -> None:
         """Write all of this turn's changes to the log."""
@@ -235,6 +246,9 @@ class RestartState:
             is_member = bool(self._persisted[-1])
         values = (self.spread.epoch, self.spread.unproven, int(is_member))
         if values != self._persisted:
+            epoch, _, was_member = self._persisted
+            if (epoch, was_member) != (self.spread.epoch, is_member):
+                self.log.require_sync()
             self._persisted = values
             for name, value in zip(_OWN_STATE_KEYS, values, strict=True):
                 self.log.keep(name, value)

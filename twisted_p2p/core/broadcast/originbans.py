@@ -24,7 +24,7 @@ INVALID_MESSAGE = "invalid-message"
 _PREFIX = "banned "
 """The prefix of the log key that stores the end of a ban, in ms since 1970. The origin follows."""
 _LISTED_BURST, _LISTED_INTERVAL = 100, 1.0
-"""The rate limit on adding offenders to the ban list. Keys are free to create, and each addition rewrites a file."""
+"""The rate limit on adding offenders to the ban list. Keys are free to create, and each addition costs fsyncs."""
 
 
 class _DatedGroup(msgspec.Struct):
@@ -60,6 +60,7 @@ class OriginBans:
     def ban(self, origin: str, reason: str, seconds: float | None = None) -> None:
         """Ban an origin and its links. By default, the duration is that of a ban for protocol violations."""
         self._begin(origin, self.penalties.ban(origin, reason, seconds))
+        self.log.require_sync()
 
     def on_invalid_message(self, origin: str) -> None:
         """Ban an origin that has signed an invalid message."""

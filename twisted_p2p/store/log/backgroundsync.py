@@ -163,11 +163,23 @@ class Checkpointer:
                 disk.sync_folder(self._path.parent)
                 self.first_unsynced = max(found)
 
+    def sync_segments_now(self, segments: SegmentFiles) -> None:
+        """Sync the segments in the calling thread. Raises OSError."""
+        try:
+            segments.sync(self.first_unsynced)
+        except OSError:
+            self._needs_rewrite = True
+            raise
+
+    def sync_index_now(self) -> None:
+        """Sync all committed transactions of the index in the calling thread. Raises OSError."""
+        # The WAL has all that the index file lacks. SQLite holds no locks on it, so closing it here releases none.
+        self._sync_file(self._path.with_name(self._path.name + "-wal"))
+
     def sync_index(self) -> bool:
         """Sync all committed transactions of the index, and return whether that succeeded."""
         try:
-            # The WAL has all that the index file lacks. SQLite holds no locks on it, so closing it here releases none.
-            self._sync_file(self._path.with_name(self._path.name + "-wal"))
+            self.sync_index_now()
         except OSError:
             return False
         return not self._needs_rewrite

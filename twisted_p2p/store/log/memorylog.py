@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -89,6 +90,11 @@ class MemoryLog:
     """The entries of this turn: stream, seq, and whether the entry is a bundle."""
     _before: dict[tuple[str, object], object] = attrs.field(factory=dict)
     """The previous values of what this turn has changed, or None for new values."""
+    syncs: int = attrs.field(default=0, init=False)
+    """The number of commits that required a sync."""
+    _must_sync: bool = False
+    _on_disk: MemoryLog | None = None
+    """What a simulated power failure would leave of this log. None until `write_back` is called."""
 
     def load(self) -> SavedState:
         """Roll back, and return the saved state. The log survives a restart of the core, but not of the process."""
@@ -325,13 +331,22 @@ class MemoryLog:
     @property
     def is_changed(self) -> bool:
         """Whether this turn has changed anything."""
-        return bool(self._new or self._before)
+        return bool(self._new or self._before or self._must_sync)
+
+    def require_sync(self) -> None:
+        """Make this turn's commit survive a simulated power failure."""
+        self._must_sync = True
 
     def commit(self) -> None:
         """Commit the current turn. This cannot fail."""
-        self.saved.is_whole |= self.is_changed
+        self.saved.is_whole |= bool(self._new or self._before)
         self._new.clear()
         self._before.clear()
+        if self._must_sync:
+            self._must_sync = False
+            self.syncs += 1
+            if self._on_disk is not None:
+                self.write_back()
 
     def rollback(self) -> None:
         """Undo the current turn."""
@@ -348,10 +363,31 @@ class MemoryLog:
         table: dict[str, dict[Any, Any]] = {"position": saved.positions, "peer": self._peers, "value": saved.values}
         for (kind, key), value in self._before.items():
             _put(table[kind], key, value)
+        self._must_sync = False
         self.commit()
 
     def close(self) -> None:
         """Do nothing, because there are no files to close."""
+
+    # --- simulated power failures
+
+    def write_back(self) -> None:
+        """Let all commits so far survive a power failure, as the kernel's write-back does.
+
+        This copies the log, and so does each later commit that requires a sync.
+        """
+        self._on_disk = None
+        self._on_disk = copy.deepcopy(self)
+        self._on_disk.rollback()
+
+    def after_power_failure(self) -> MemoryLog:
+        """Return the log as of the last `write_back` or synced commit. Without a `write_back`, it loses nothing."""
+        if self._on_disk is None:
+            self.write_back()
+        survivor, self._on_disk = self._on_disk, None
+        assert survivor is not None
+        survivor.saved.is_whole = False
+        return survivor
 
 
 def _put(table: dict[Any, Any], key: object, value: object) -> None:

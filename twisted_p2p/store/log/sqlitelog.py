@@ -69,7 +69,7 @@ class SqliteLog:
 
     With NORMAL, a commit does not fsync: a power failure may lose the newest turns, and `load` reports that possibility
     until the next commit. With FULL, every commit fsyncs. With OFF, none does, and a power failure may damage the
-    index.
+    index. With every setting, `require_sync` makes one commit fsync.
 
     Args:
         path: The path of the index, which `load` creates. The segments have the same name with a number appended.
@@ -350,6 +350,10 @@ class SqliteLog:
             self._turns.update_index(database, self.config.retention_bytes, self.synchronous)
         self._reserve.grow(self.size)
 
+    def require_sync(self) -> None:
+        """Make this turn's commit fsync itself and all earlier commits."""
+        self._turns.must_sync = self.synchronous != "FULL"
+
     def commit(self) -> None:
         """Commit the current turn."""
         if self._failure is not None:
@@ -364,8 +368,26 @@ class SqliteLog:
             self.rollback()
             with log_errors(self.path):
                 raise error
-        if not self._turns.is_changed:
-            return
+        if self._turns.must_sync:
+            self._commit_synced()
+        elif self._turns.is_changed:
+            self._commit()
+
+    def _commit_synced(self) -> None:
+        """Commit and sync. The segments are synced first, so that a failing disk usually undoes the turn."""
+        try:
+            with self._open():
+                self._checkpoints.sync_segments_now(self._segments)
+        finally:
+            self._failure = None
+        if self._turns.is_changed:
+            self._commit()
+        self._turns.must_sync = False
+        # A turn that has changed older entries counts only if the index has it.
+        with log_errors(self.path):
+            self._checkpoints.sync_index_now()
+
+    def _commit(self) -> None:
         try:
             if self._expiry.is_full(self.config):
                 self.expire(self._now)
@@ -409,6 +431,7 @@ class SqliteLog:
         self._summary.end_turn()
         self._forgotten.has_changed = False
         self._failure = None
+        self._turns.must_sync = False
         self._turns.uncommitted.clear()
 
     # --- bundles

@@ -30,6 +30,7 @@ class TurnWriter:
         unindexed: The committed writes that the index does not have yet.
         last: The number of the last committed turn.
         may_compact: Whether another index update may free more segments.
+        must_sync: Whether the current turn is synced, whatever the log's `synchronous` setting.
     """
 
     _summary: LogSummary
@@ -40,6 +41,7 @@ class TurnWriter:
     unindexed: UnindexedWrites = attrs.field(factory=UnindexedWrites)
     last: int = 0
     may_compact: bool = True
+    must_sync: bool = False
     _turn_start: int | None = None
     """The location at which this turn starts in the segments, if part of it has been written."""
     _obsolete: dict[int, int] = attrs.field(factory=dict)
@@ -103,7 +105,7 @@ class TurnWriter:
         write_state(database, counts, number, self._segments.end, self._checkpoints.first_unsynced, is_whole)
         if self._segments.size >= file_bytes:
             self._mark_turn_start()
-            begin_segment(database, self._segments, number, is_changed, synchronous == "FULL")
+            begin_segment(database, self._segments, number, is_changed, self.must_sync or synchronous == "FULL")
             # If the snapshot alone fills a segment, further updates would start new segments without end.
             may_compact |= self._segments.size < file_bytes
         database.execute("COMMIT")
@@ -143,7 +145,7 @@ class TurnWriter:
         self.uncommitted.clear_entries()
 
     def _append(self, turn: TurnChanges, synchronous: str) -> int:
-        return self._segments.append(turn, self.uncommitted.lines, synchronous == "FULL")
+        return self._segments.append(turn, self.uncommitted.lines, self.must_sync or synchronous == "FULL")
 
     def undo(self, database: sqlite3.Connection) -> None:
         """Roll back what this turn has written to the segments and the index."""
