@@ -186,6 +186,14 @@ class TamperedTests(TLSCase):
                 self.net.run(20)
                 self.assertEqual(self.delivered(), 1, place)
 
+    def test_tls_error_on_an_established_link_is_not_reported_as_no_tls(self) -> None:
+        """That reason would also count towards a ban of the remote peer."""
+        self.tamper(lambda payload: _flipped(payload, -1))
+        self.net.run()
+        for peer in (self.one, self.two):
+            self.assertEqual(peer.core.turn.counts["link_end_no-tls"], 0)
+            self.assertGreater(peer.core.turn.counts["link_end_closed"], 0)
+
     def test_replayed_record_closes_the_connection_and_is_not_delivered_twice(self) -> None:
         made = self.tamper(lambda payload: payload + payload)
         self.net.run()

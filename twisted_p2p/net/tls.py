@@ -168,7 +168,9 @@ class _TLSClientProtocol(_ReadBoundaryMixin, CoalescedWritesMixin, _CycleBreaker
 
     def loss_reason(self) -> Reason:
         """Return the reason for a connection on which TLS has failed."""
-        if self._handshakeDone or self.first_byte == _FRAME_START:
+        if self._handshakeDone:
+            return Reason.CLOSED
+        if self.first_byte == _FRAME_START:
             return Reason.NO_TLS
         return Reason.BAD_FRAME if self.first_byte else Reason.CLOSED
 
@@ -181,6 +183,10 @@ class _TLSServerProtocol(_ReadBoundaryMixin, CoalescedWritesMixin, _CycleBreaker
         if self.first_byte == _FRAME_START:
             self.transport.write(encode(Bye(Reason.NO_TLS.value)) + b"\n")
         return self.first_byte == _CLIENT_HELLO
+
+    def loss_reason(self) -> Reason:
+        """Return the reason for a connection on which TLS has failed."""
+        return Reason.CLOSED if self._handshakeDone else Reason.NO_TLS
 
 
 class TLSFactory(TLSMemoryBIOFactory):
@@ -218,8 +224,9 @@ def loss_reason(transport: Any, failure: Failure) -> Reason:
     """Return the reason for a connection that has closed without a BYE frame.
 
     A server that uses another protocol, or closes without sending anything, may not be a peer at all. NO_TLS is
-    reported for a dial only if the server has responded like a peer.
+    reported for a dial only if the server has responded like a peer. After the handshake, a TLS error means only that
+    the connection was aborted or damaged.
     """
-    if not failure.check(SSL.Error):
-        return Reason.CLOSED
-    return transport.loss_reason() if isinstance(transport, _TLSClientProtocol) else Reason.NO_TLS
+    if failure.check(SSL.Error) and isinstance(transport, _TLSClientProtocol | _TLSServerProtocol):
+        return transport.loss_reason()
+    return Reason.CLOSED
