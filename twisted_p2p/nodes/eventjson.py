@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
+from twisted_p2p.core.wire import compact
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 
@@ -28,7 +29,7 @@ def encode_lines(events: list[dict[str, Any]]) -> bytes:
     Characters that could control a terminal, or that some programs treat as line breaks, are escaped even though JSON
     does not require it.
     """
-    return escaped(_ENCODER.encode_lines(events))
+    return escaped(compact(_ENCODER.encode_lines(events)))
 
 
 def escaped(json: bytes) -> bytes:

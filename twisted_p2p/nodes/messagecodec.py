@@ -12,7 +12,7 @@ import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import CURSOR_BITS, ENTRY_END, Bundle
-from twisted_p2p.core.wire import MESSAGES_MAX, Group
+from twisted_p2p.core.wire import MESSAGES_MAX, Group, compact
 from twisted_p2p.errors import MessageTooBig, NotJSON
 from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.jsonvalues import to_plain_json
@@ -167,7 +167,7 @@ class MessageEncoder:
         size = len(encoded) + len(about) + GROUP_OVERHEAD
         if size > self._limit:
             raise MessageTooBig(size, self._limit)
-        return encoded
+        return compact(encoded)
 
     def groups(self, messages: Iterable[Prepared]) -> list[bytes]:
         """Pack messages into groups, preserving their order. The messages of a group share their time and topic."""

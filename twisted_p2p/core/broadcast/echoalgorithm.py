@@ -152,7 +152,9 @@ class Waves:
         wave = self._waves.get(frame.wave)
         question = None
         if frame.question is not None:
-            question = CarriedRequest(frame.repeats or frame.wave, frame.question, frame.age)
+            # A decoded `Raw` is a view that keeps its whole line in memory.
+            inquiry = msgspec.structs.replace(frame.question, value=frame.question.value.copy())
+            question = CarriedRequest(frame.repeats or frame.wave, inquiry, frame.age)
         if wave is None and self._is_accepted(link, frame, question):
             wave = self._add(frame.wave, frame.has, question, link, frame.wait)
             # `wait` is rounded to 0.01 s. Without a minimum decrease, 0.05 would be passed on as 0.05 for ever.
@@ -239,11 +241,11 @@ class Waves:
             wave.lost += frame.lost
         elif size:
             self.turn.counts["echo_too_long"] += 1
-        for reply in frame.answers if wave.request is not None else ():
-            size = len(reply[1]) + _RESPONSE_OVERHEAD
+        for peer, value, sig in frame.answers if wave.request is not None else ():
+            size = len(value) + _RESPONSE_OVERHEAD
             wave.size += size
-            if len(reply[1]) <= wire.REPLY_MAX and wave.size <= MAX_RESPONSE_BYTES and self._reserve(wave, size):
-                wave.responses.append(reply)
+            if len(value) <= wire.REPLY_MAX and wave.size <= MAX_RESPONSE_BYTES and self._reserve(wave, size):
+                wave.responses.append((peer, value.copy(), sig))
         wave.is_cut |= frame.cut and wave.request is not None
         if not frame.more:
             del wave.awaited[link.id]

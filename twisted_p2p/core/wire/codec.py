@@ -19,6 +19,8 @@ class _TitleOnly(Struct, frozen=True):
 
 DIRECT_PREFIXES = b'{"title":"#ASK",', b'{"title":"#ANSWER",', b'{"title":"#CANCEL",'
 """The prefixes of the direct message frames, as our encoder writes them."""
+_MIN_COMPACTED = 128
+"""The length below which the spare capacity is less than the overhead of the objects that hold a value."""
 _encoder = msgspec.json.Encoder()
 _decoder: msgspec.json.Decoder[Frame] = msgspec.json.Decoder(Frame)
 _titled = msgspec.json.Decoder(_TitleOnly)
@@ -26,9 +28,18 @@ _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 TITLES = frozenset(str(kind.__struct_config__.tag) for kind in Frame.__args__)
 
 
+def compact(encoded: bytes) -> bytes:
+    """Return the output of a msgspec encoder without its spare capacity.
+
+    msgspec returns its whole buffer, which is up to half as large again as `len` and `sys.getsizeof` report. Use this
+    for any output that is retained under a byte limit.
+    """
+    return encoded if len(encoded) < _MIN_COMPACTED else bytes(memoryview(encoded))
+
+
 def encode(frame: Frame) -> bytes:
     """Encode a frame as a line, without the newline."""
-    return _encoder.encode(frame)
+    return compact(_encoder.encode(frame))
 
 
 def decode(line: bytes) -> Frame | None:

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from twisted_p2p.core.wire import compact
 from twisted_p2p.nodes.dictionary.lwwmap import MAX_STAMP, Entry
 
 KEY_MAX, VALUE_MAX = 1_024, 65_536
@@ -43,7 +44,7 @@ _read = msgspec.json.Decoder(_PageBody).decode
 def canonical(value: Any) -> bytes:
     """Encode a value as JSON, with the same bytes at every peer. Raises ValueError if that is impossible."""
     try:
-        return _encode(value)
+        return compact(_encode(value))
     except RecursionError:
         raise ValueError("The value is nested too deeply.") from None
 

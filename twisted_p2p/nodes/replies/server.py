@@ -12,6 +12,7 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
+from twisted_p2p.core.wire import compact
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, EncodedValue
 from twisted_p2p.nodes.replies.buffer import MAX_PAGE_ITEMS, ReplyBuffer
@@ -103,7 +104,7 @@ class _ServedStream:
         else:
             self.close(_UNKNOWN)
         if isinstance(page, ReplyPage):
-            response.callback(EncodedValue(msgspec.json.encode(page)))
+            response.callback(EncodedValue(compact(msgspec.json.encode(page))))
         elif page.check(AskError) and str(page.value) == NO_HANDLER:
             response.errback(AskError(_NO_TOPIC_HANDLER))
         else:

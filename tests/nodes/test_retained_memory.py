@@ -1,0 +1,78 @@
+"""Encoded values that count towards a byte limit occupy about as much memory as their length."""
+
+from __future__ import annotations
+
+import gc
+import tracemalloc
+from collections.abc import Callable
+
+import msgspec
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.broadcast.test_echoalgorithm import NAME
+from tests.core.broadcast.test_scattergather import PollCase, inquiry, reply
+from twisted_p2p.core import wire
+from twisted_p2p.nodes.dictionary.lwwmap import Entry
+from twisted_p2p.nodes.dictionary.pagecodec import PageBuilder, unpack
+from twisted_p2p.nodes.eventjson import encode_lines
+from twisted_p2p.nodes.messagecodec import MessageEncoder
+
+SIZE = 60_000
+TEXT = "x" * SIZE
+JSON = b'"%b"' % TEXT.encode()
+
+
+def retained_by(action: Callable[[], object]) -> int:
+    """Return the bytes that `action` has allocated and not freed, including its result."""
+    tracemalloc.start()
+    try:
+        result = action()
+        gc.collect(0)
+        size = tracemalloc.get_traced_memory()[0]
+        del result
+        return size
+    finally:
+        tracemalloc.stop()
+
+
+class EncodedValueTests(SynchronousTestCase):
+    """The encoder's spare buffer space is not retained."""
+
+    def assert_compact(self, encode: Callable[[], object]) -> None:
+        self.assertApproximates(retained_by(encode), SIZE, SIZE // 10)
+
+    def test_value_of_a_message_request_or_local_dictionary_write(self) -> None:
+        encoder = MessageEncoder(2 * SIZE, SIZE)
+        self.assert_compact(lambda: encoder.encode(TEXT))
+
+    def test_dictionary_value_from_another_peer(self) -> None:
+        page = PageBuilder()
+        page.add("key", Entry(1, "a" * 64, JSON))
+        packed = page.pack()
+        self.assert_compact(lambda: unpack(packed))
+
+    def test_frame_in_a_send_queue(self) -> None:
+        self.assert_compact(lambda: wire.encode(wire.Answer(1, msgspec.Raw(JSON))))
+
+    def test_lines_for_the_events_file(self) -> None:
+        self.assert_compact(lambda: encode_lines([{"message": TEXT}]))
+
+
+class ReceivedValueTests(PollCase):
+    """A short value does not keep alive the long line in which it arrived."""
+
+    def padded(self, frame: wire.Frame) -> bytes:
+        return b'%b,"unknown":%b}' % (wire.encode(frame)[:-1], JSON)
+
+    def test_request_of_a_poll(self) -> None:
+        wave = wire.Wave(NAME, 2.0, question=inquiry(self.asker))
+        self.assertLess(retained_by(lambda: self.up.send_lines(self.padded(wave))), SIZE // 2)
+        self.assertEqual(len(self.take_notifications()), 1)
+
+    def test_buffered_response_to_a_poll(self) -> None:
+        self.up.send(wire.Wave(NAME, 2.0, question=inquiry(self.asker)))
+        echo = wire.Echo(NAME, answers=[reply(self.one)])
+        self.assertLess(retained_by(lambda: self.left.send_lines(self.padded(echo))), SIZE // 2)
+        self.right.send(wire.Echo(NAME))
+        self.answer(error="none")
+        self.assertEqual(self.echoes(self.up), [([(self.one.peer, b"2")], False)])
