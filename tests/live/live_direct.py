@@ -158,3 +158,13 @@ def test_asyncio_supports_concurrent_requests_coroutine_handlers_and_cancellatio
                 await one.ask(other.peer, "no number", "double")
 
     asyncio.run(asyncio.wait_for(main(), 120))
+
+
+def test_confirmed_message_is_already_in_the_events_file_and_on_the_console(peers: Peers, peer: Network) -> None:
+    recipient = peers.genesis(name="recipient")
+    peer.join_network("127.0.0.1", recipient.port)
+    for number in range(20):
+        text = f"message {number}."
+        peer.send(recipient.peer, text)
+        assert recipient.find("direct", message=text)
+        assert text in recipient.stdout

@@ -85,6 +85,22 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
 
 
 @NEEDS_BROWSER
+def test_direct_message_stays_on_the_page_of_a_program_despite_many_broadcasts(tmp_path: Path) -> None:
+    with Network() as program, Network() as sender, Browser(tmp_path) as browser:
+        sender.join_network("127.0.0.1", program.port)
+        page = browser.open(program.open_page())
+        sender.broadcast("first")
+        page.wait("document.getElementById('lines').textContent.includes('first')")
+        sender.send(program.peer, "psst")
+        for value in [*range(400), "last"]:
+            sender.broadcast(value)
+        page.wait("document.getElementById('lines').textContent.includes('last')")
+        lines = page.run("document.getElementById('lines').textContent")
+        assert ("first" in lines, "psst" in lines) == (False, True)
+        assert page.logged_errors == []
+
+
+@NEEDS_BROWSER
 def test_dictionary_tab_updates_live_and_escapes_remote_text(tmp_path: Path) -> None:
     with Network() as peer, Network() as other, Browser(tmp_path) as browser:
         other.join_network("127.0.0.1", peer.port)

@@ -56,7 +56,7 @@ class ThreadCallerTests(SynchronousTestCase):
 
     def ask(self, peer: str, value: Any, topic: str = "") -> Any:
         self.gates[value] = threading.Event()
-        return self.caller.answer(self.callback, Direct(value, peer, topic, 0.0))
+        return self.caller.answer(self.callback, Direct(value, peer, topic, 0.0, True))
 
     def begin(self, count: int) -> set[Any]:
         """Wait until `count` handlers have started, and return their values."""

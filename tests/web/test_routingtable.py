@@ -14,7 +14,6 @@ from tests.web.client import HttpResponse, HttpTestConnection, connect
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import History
-from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web import routingtable
@@ -275,18 +274,6 @@ class EventStreamTests(StreamCase):
 
     def joined(self) -> Any:
         return Changed(Kind.JOINED, self.other.peer, "127.0.0.1", 1)
-
-    def test_direct_message_reaches_an_active_client_or_fails_at_the_sender(self) -> None:
-        self.ann.on_direct(self.overview.inbox)
-        self.assertRaises(AskError, self.network.result, self.bob.send(self.ann.peer, "psst"))
-        connection = self.follow()
-        self.network.result(self.bob.send(self.ann.peer, "psst", "t"))
-        (event,) = self.events(connection)
-        self.assertEqual((event["event"], event["nick"], event["message"]), ("direct", "bob", "psst"))
-        self.assertRaises(AskError, self.network.result, self.bob.ask(self.ann.peer, "what?"))
-        connection.transport.producer.pauseProducing()
-        self.assertRaises(AskError, self.network.result, self.bob.send(self.ann.peer, "psst"))
-        self.assertEqual(self.events(connection), [])
 
     def test_stream_contains_no_terminal_control_characters(self) -> None:
         connection = self.follow()

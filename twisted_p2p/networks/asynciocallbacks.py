@@ -20,7 +20,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.errors import AskError
 from twisted_p2p.networks.streamedreplyrunners import produce_in_loop
 from twisted_p2p.nodes.callbackregistry import Callback
-from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 AT_ONCE = 1_000
@@ -51,7 +51,7 @@ class _LoopRequest:
 
     callback: Callback
     direct: Direct
-    done: Deferred[Any]
+    done: PendingDelivery
     task: asyncio.Task[Any] | None = None
     is_wanted: bool = True
 
@@ -250,7 +250,7 @@ class LoopCaller:
         Raises:
             AskError: the event loop is closed.
         """
-        request = _LoopRequest(callback, direct, Deferred(lambda _: self._withdraw(request)))
+        request = _LoopRequest(callback, direct, PendingDelivery(lambda _: self._withdraw(request)))
         self._requests.append(request)
         if not self._in_loop(self._answer_all):
             with contextlib.suppress(ValueError):  # the program has just taken the request to another loop
@@ -277,6 +277,8 @@ class LoopCaller:
             return None
         if request.callback.is_removed:
             raise AskError(NO_HANDLER)
+        if not request.direct.is_question:
+            self._reactor.callFromThread(request.done.on_started)
         answer = request.callback.function(request.direct)
         return produce_in_loop(await answer if inspect.isawaitable(answer) else answer)
 

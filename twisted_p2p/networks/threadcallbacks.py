@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.networks.streamedreplyrunners import produce_in_thread
 from twisted_p2p.nodes.callbackregistry import Callback
-from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 MAX_HANDLER_THREADS = 64
@@ -34,7 +34,7 @@ class _HandlerJob:
 
     callback: Callback
     direct: Direct
-    done: Deferred[Any]
+    done: PendingDelivery
     is_wanted: bool = True
 
 
@@ -86,7 +86,7 @@ class ThreadCaller:
 
         If the Deferred is cancelled before the handler starts, the handler is not called.
         """
-        job = _HandlerJob(callback, direct, Deferred(lambda _: self._drop(job)))
+        job = _HandlerJob(callback, direct, PendingDelivery(lambda _: self._drop(job)))
         key = direct.origin, direct.topic
         with self._lock:
             if key in self._jobs:
@@ -143,6 +143,8 @@ class ThreadCaller:
         try:
             if job.callback.is_removed:
                 raise AskError(NO_HANDLER)
+            if not job.direct.is_question:
+                self._reactor.callFromThread(job.done.on_started)
             result = produce_in_thread(job.callback.function(job.direct))
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()

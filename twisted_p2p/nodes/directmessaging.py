@@ -71,6 +71,22 @@ class EncodedValue:
     json: bytes
 
 
+class PendingDelivery(Deferred[Any]):
+    """The result of a handler that only queues its work, for example for another thread.
+
+    A direct message is not confirmed while it waits in that queue, where it could still be lost. It is confirmed when
+    `on_started` is called or this Deferred succeeds. An earlier failure is reported to the sender.
+    """
+
+    def __init__(self, canceller: Callable[[Deferred[Any]], None] | None = None) -> None:
+        super().__init__(canceller)
+        self.started: Deferred[None] = Deferred()
+
+    def on_started(self) -> None:
+        """Record that the application has received the message. Call this at most once, in the reactor thread."""
+        self.started.callback(None)
+
+
 DirectHandler = Callable[[Direct], Any]
 """A handler, which returns the response or a Deferred of the response."""
 
@@ -132,6 +148,7 @@ class DirectMessaging:
         own: Mapping[str, DirectHandler] | None = None,
     ) -> None:
         self._answer, self._own = respond, {**(own or {})}
+        self._fallback: DirectHandler | None = None
         self._own_prefixes: dict[str, DirectHandler] = {}
         self._shell, self._clock, self._encode_value, self._date = shell, shell.clock, encode, date
         self._keys = count(1)
@@ -212,6 +229,10 @@ class DirectMessaging:
         """Replace the application's handler."""
         self._answer = respond
 
+    def set_fallback(self, receive: DirectHandler) -> None:
+        """Set the handler of the direct messages for which the application has none."""
+        self._fallback = receive
+
     def call_handler(self, direct: Direct) -> Any:
         """Call the application's current handler, and return its result."""
         return self._answer(direct)
@@ -290,27 +311,49 @@ class DirectMessaging:
             self.log.failure(what, failure)
 
     def _deliver_next(self, peer: str, queue: _SenderQueue) -> None:
-        """Deliver the next queued message to the application. It is acknowledged as soon as the handler starts."""
+        """Deliver the next queued message to the application."""
         while queue.waiting and not queue.is_busy:
             queue.is_busy = True
-            number, direct = queue.waiting.popleft()
-            refused: list[str] = []
-            running = maybeDeferred(self._answer, direct)
-            running.addErrback(self._refuse, refused)
-            # A handler can reject a message only synchronously. After that, the message counts as delivered.
-            self._send_response(peer, number, error="".join(refused))
-            running.addBoth(self._on_delivered, peer, queue)
+            self._deliver(*queue.waiting.popleft()).addBoth(self._on_delivered, peer, queue)
         self._drop_idle(peer, queue)
+
+    def _deliver(self, number: int, direct: Direct) -> Deferred[None]:
+        """Run the handler of a message, and confirm the message as soon as the handler has started."""
+        running = maybeDeferred(self._receive, direct)
+        is_answered = False
+
+        def answer(error: str = "") -> None:
+            nonlocal is_answered
+            if not is_answered and direct.origin in self._queues:  # `end` removes the queues
+                is_answered = True
+                self._send_response(direct.origin, number, error=error)
+
+        def on_failure(failure: Failure) -> None:
+            # A handler can reject a message only synchronously. After that, the message counts as delivered.
+            if failure.check(AskError):
+                answer(str(failure.value))
+            else:
+                self.log_failure("An application callback failed", failure)
+                answer(HANDLER_FAILED if isinstance(running, PendingDelivery) else "")
+
+        if isinstance(running, PendingDelivery):
+            running.started.addCallback(lambda _: answer())
+        handled = running.addCallbacks(lambda _: answer(), on_failure)
+        if not isinstance(running, PendingDelivery):
+            answer()
+        return handled
+
+    def _receive(self, direct: Direct) -> Any:
+        try:
+            return self._answer(direct)
+        except AskError as error:
+            if self._fallback is None or str(error) != NO_HANDLER:
+                raise
+        return self._fallback(direct)
 
     def _drop_idle(self, peer: str, queue: _SenderQueue) -> None:
         if not (queue.waiting or queue.is_busy) and self._queues.get(peer) is queue:
             del self._queues[peer]
-
-    def _refuse(self, failure: Failure, refused: list[str]) -> None:
-        if failure.check(AskError):
-            refused.append(str(failure.value))
-        else:
-            self.log_failure("An application callback failed", failure)
 
     def _on_delivered(self, _: object, peer: str, queue: _SenderQueue) -> None:
         queue.is_busy = False

@@ -5,10 +5,11 @@ from __future__ import annotations
 import collections
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import attrs
 import msgspec
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
@@ -45,6 +46,19 @@ if TYPE_CHECKING:
     TimedItem = tuple[float, Item]
 
 
+class _BacklogEntry(NamedTuple):
+    """A queued item, with its number of messages and their size.
+
+    Attributes:
+        on_consumed: called in the queue's thread, with whether the listener has succeeded.
+    """
+
+    timed: TimedItem
+    messages: int
+    size: int
+    on_consumed: Callable[[bool], object] | None
+
+
 class EventBacklog:
     """Passes a node's events to a listener in another thread.
 
@@ -71,6 +85,7 @@ class EventBacklog:
 
         Args:
             consume: the listener. It is called in the queue's thread with up to `batch` pairs of (enqueue time, item).
+                It may return False to report that it has lost them.
             seconds: returns the Unix time.
             name: the purpose of the thread, for log messages and debuggers.
             limit: the maximum number of queued messages, including those that the listener is processing.
@@ -81,7 +96,7 @@ class EventBacklog:
         self._name = name
         self._batch = batch
         self._limit, self._limit_bytes = limit, limit_bytes
-        self._entries: collections.deque[tuple[TimedItem, int, int]] = collections.deque()
+        self._entries: collections.deque[_BacklogEntry] = collections.deque()
         self._held = self._bytes = self._other_events = 0
         self._lost: dict[tuple[str, int], Gap] = {}
         """The dropped ranges that have not been reported yet, by stream."""
@@ -114,14 +129,17 @@ class EventBacklog:
             else:
                 self._append(messages, len(messages), size)
 
-    def put_direct(self, direct: Direct) -> bool:
-        """Enqueue a direct message. Return False if the queue is full."""
-        size = len(msgspec.json.encode(direct.message))
+    def put_direct(self, direct: Direct, call_from_thread: Callable[..., object]) -> Deferred[bool]:
+        """Enqueue a direct message, even if the queue is full. The caller must limit the number of pending messages.
+
+        Returns:
+            A Deferred of whether the listener has processed the message. It never fires if `close` drops the message.
+        """
+        consumed: Deferred[bool] = Deferred()
         with self._changed:
-            if self._lost or self._is_full():
-                return False
-            self._append(direct, 1, size)
-        return True
+            # It takes no room, so that it cannot cause the loss of a broadcast for which there was room.
+            self._append(direct, 0, 0, lambda is_done: call_from_thread(consumed.callback, is_done))
+        return consumed
 
     @property
     def is_full(self) -> bool:
@@ -170,14 +188,14 @@ class EventBacklog:
             thread.join(timeout)
         with self._changed:
             self.abandoned = thread is not None and thread.is_alive()
-            left = sum(count for _, count, _ in self._entries)
+            left = sum(entry.messages for entry in self._entries)
             self._entries.clear()
             self._lost.clear()
         self.dropped += left
         return left
 
-    def _append(self, item: Item, count: int, size: int) -> None:
-        self._entries.append(((self._seconds(), item), count, size))
+    def _append(self, item: Item, count: int, size: int, on_consumed: Callable[[bool], object] | None = None) -> None:
+        self._entries.append(_BacklogEntry((self._seconds(), item), count, size, on_consumed))
         self._held += count
         self._bytes += size
         self._other_events += not count
@@ -201,16 +219,20 @@ class EventBacklog:
             if not taken:
                 return
             try:
-                self._consume([entry for entry, _, _ in taken])
+                is_done = self._consume([entry.timed for entry in taken]) is not False
             except BaseException:  # noqa: BLE001  # if this thread ended, no event would ever be delivered again
                 self._limited_log.failure("Output to the {name} failed", name=self._name)
+                is_done = False
             with self._changed:
-                for _, count, size in taken:
+                for _, count, size, _ in taken:
                     self._held -= count
                     self._bytes -= size
                     self._other_events -= not count
+            for entry in taken:
+                if entry.on_consumed is not None:
+                    entry.on_consumed(is_done)
 
-    def _take(self) -> list[tuple[TimedItem, int, int]]:
+    def _take(self) -> list[_BacklogEntry]:
         """Block until entries are available, and return a batch. Return [] once the queue is closed and empty."""
         with self._changed:
             while not (self._entries or self._lost or self._closed):

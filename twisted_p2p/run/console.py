@@ -177,9 +177,9 @@ class Console:
                 # With --max-known, the sample of known peers changes constantly, so changes are not shown.
                 node.on_change(self._membership.on_change)
 
-    def direct(self, direct: Direct) -> bool:
-        """Display a direct message. Return False if there is no output or the queue is full."""
-        return self._output is not None and self._backlog.put_direct(direct)
+    def direct(self, direct: Direct, call_from_thread: Callable[..., object]) -> defer.Deferred[bool]:
+        """Display a direct message. The result is False if the output is closed or cannot be written."""
+        return self._backlog.put_direct(direct, call_from_thread)
 
     def start(self) -> None:
         """Start displaying events, and start broadcasting input once the peer has joined."""
@@ -263,6 +263,7 @@ class Console:
         self._membership.flush()
         self._backlog.put_messages(messages)
 
-    def _show(self, entries: list[TimedItem]) -> None:
-        if self._output is not None:
-            self._output.write(b"".join(self._style.render(at, item) for at, item in entries))
+    def _show(self, entries: list[TimedItem]) -> bool:
+        if self._output is None:
+            return False
+        return self._output.write(b"".join(self._style.render(at, item) for at, item in entries))

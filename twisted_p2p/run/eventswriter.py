@@ -260,9 +260,9 @@ class EventsWriter:
         if not failure.check(defer.CancelledError):
             self.log.failure("Messages are no longer written to {path}", failure, path=self._path)
 
-    def direct(self, direct: Direct) -> bool:
-        """Queue a direct message. Return False if the queue is full."""
-        return self._backlog.put_direct(direct)
+    def direct(self, direct: Direct, call_from_thread: Callable[..., object]) -> defer.Deferred[bool]:
+        """Write a direct message. The result is False if the file cannot be written."""
+        return self._backlog.put_direct(direct, call_from_thread)
 
     def ready(self) -> None:
         """Write the `ready` event: the peer has joined its network, or is a genesis peer and is listening."""
@@ -285,15 +285,17 @@ class EventsWriter:
         if changed.kind in OWN_CHANGE_KINDS or (changed.kind in PEER_CHANGE_KINDS and changed.peer != self._node.peer):
             self._backlog.put(changed)
 
-    def _write(self, entries: list[TimedItem]) -> None:
+    def _write(self, entries: list[TimedItem]) -> bool:
         if self._is_moved:
             self._switch(entries[0][0])
         output = self._output
         if output is None:
-            return
+            return False
         lines = [event for at, item in entries for event in events_of(at, item)]
-        if output.write(encode_lines(lines)) and self._is_file:
+        is_written = output.write(encode_lines(lines))
+        if is_written and self._is_file:
             self._save_cursor(lines)
+        return is_written
 
     def _save_cursor(self, lines: list[dict[str, Any]]) -> None:
         """Save the last cursor of the lines that were just written."""

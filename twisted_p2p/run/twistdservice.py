@@ -315,10 +315,11 @@ def makeService(options: Options) -> PeerProcess:
         console = _make_console(node, clock, options.protocol.message_max)
     data_dir = None if options["data-dir"] is None else Path(options["data-dir"])
     overview = NodeOverview(node, wall_clock_of(clock), data_dir)
-    node.on_direct(overview.inbox)
-    for consumer in (console, events):
-        if consumer is not None:
-            overview.inbox.add(consumer.direct)
+    if console is not None:
+        # A peer keeps running after its terminal has closed.
+        overview.inbox.add(lambda direct: console.direct(direct, clock.callFromThread), may_fail=True)
+    if events is not None:
+        overview.inbox.add(lambda direct: events.direct(direct, clock.callFromThread))
     owner = AdminHandlers(overview, lambda: process.reload_files(), clock.stop)
     page = _make_page(overview, clock, options)
     if page is not None:

@@ -20,7 +20,7 @@ from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
-from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
+from twisted_p2p.nodes.topicfilters import TopicFilter
 from twisted_p2p.web.apibase import BadRequest, log_of, query_flag, query_parameter, query_values
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.eventwriter import EventWriter
@@ -82,7 +82,7 @@ def _count_parameter(request: Request, name: str) -> int | None:
 
 
 class EventStream:
-    """Sends events to one client, with backpressure. Messages wait in the log, and changes in a bounded queue."""
+    """Sends events to one client, with backpressure. Broadcasts wait in the log, and other events in queues."""
 
     def __init__(
         self,
@@ -115,6 +115,10 @@ class EventStream:
         """The newest cursor sent to the client."""
         self._changes: deque[Changed | Fork] = deque()
         self._dropped = 0
+        self._directs: deque[tuple[Direct, Deferred[bool]]] = deque()
+        """The direct messages that have not left the transport's buffer yet. The inbox limits their number."""
+        self._is_direct_buffered = False
+        """Whether the first of them has been written to the transport."""
         self._writer = EventWriter(overview.node.shell.clock, request)
         self._writer.on_resumed = self._flush
         self._reading: Deferred[None] | None = None
@@ -158,7 +162,7 @@ class EventStream:
             # Send a comment, so that the client sees at once that it is connected.
             self._writer.send_comment()
         self._node.directory.subscribe(self._on_change)
-        self._inbox.add(self._on_direct)
+        self._inbox.add(self._on_direct, self._topic)
         self._reading = Deferred.fromCoroutine(self._read())
         self._reading.addErrback(self._on_failure)
 
@@ -240,14 +244,24 @@ class EventStream:
             if not self._writer.is_paused:
                 self._flush()
 
-    def _on_direct(self, direct: Direct) -> bool:
-        """Send a direct message and return whether it was sent. A client that reads too slowly misses it."""
-        is_wanted = (self._topic is None or matches_topic(self._topic, direct.topic)) and not self._writer.is_paused
-        if is_wanted:
-            self._write(direct)
-        return is_wanted
+    def _on_direct(self, direct: Direct) -> Deferred[bool]:
+        """Queue a direct message. The result is False if the stream ends before the client has accepted it."""
+        sent: Deferred[bool] = Deferred()
+        self._directs.append((direct, sent))
+        self._flush()
+        return sent
+
+    def _flush_directs(self) -> None:
+        while self._directs and not (self._writer.is_paused or self._writer.is_closed):
+            if self._is_direct_buffered:
+                self._is_direct_buffered = False
+                self._directs.popleft()[1].callback(True)
+            else:
+                self._is_direct_buffered = True
+                self._write(self._directs[0][0])
 
     def _flush(self) -> None:
+        self._flush_directs()
         while self._changes and not self._writer.is_paused:
             self._write(self._changes.popleft())
         if self._dropped and not self._changes:
@@ -280,3 +294,5 @@ class EventStream:
         self._reader.close()
         self._node.directory.unsubscribe(self._on_change)
         self._inbox.remove(self._on_direct)
+        while self._directs:
+            self._directs.popleft()[1].callback(False)

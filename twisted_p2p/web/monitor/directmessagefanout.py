@@ -3,33 +3,118 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import attrs
+import msgspec
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.logger import Logger
 
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.net.logratelimit import RateLimitedLog
+from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
+from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
-DirectConsumer = Callable[[Direct], bool]
-"""A function that receives a direct message and returns whether it accepted the message."""
+WRITE_TIMEOUT = 20.0
+"""Seconds for which a sender waits for the slowest consumer."""
+MAX_PENDING_BYTES = 32 * 1024 * 1024
+"""The size of the messages that may wait for one consumer. Each sender has only one waiting at a time."""
+_MESSAGE_OVERHEAD = 4_096
+"""The bytes that each waiting message counts in addition to its JSON."""
+
+READER_BUSY = "The peer is busy: a reader of its direct messages is too slow. Nothing was delivered. Try again later."
+READER_LATE = f"A reader at the peer did not take the message within {WRITE_TIMEOUT:g} s. It may still be delivered."
+READER_FAILED = "A reader at the peer disconnected or failed. Other readers there may have received the message."
+
+DirectConsumer = Callable[[Direct], Deferred[bool]]
+"""A function that receives a direct message. Its result is whether it has written the message to its output."""
+
+_log = Logger(namespace="p2p")
+
+
+@attrs.define(eq=False, repr=False)
+class _InboxReader:
+    """A consumer, and the messages that it has not written yet.
+
+    Attributes:
+        is_stalled: whether one of these messages has timed out, and the consumer has written none since.
+    """
+
+    consume: DirectConsumer
+    topic: TopicFilter
+    may_fail: bool
+    pending_bytes: int = 0
+    is_stalled: bool = False
+
+    def wants(self, direct: Direct) -> bool:
+        return not direct.is_question and (self.topic is None or matches_topic(self.topic, direct.topic))
+
+    def write(self, direct: Direct, size: int) -> Deferred[bool]:
+        def on_done(is_written: bool) -> bool:
+            self.pending_bytes -= size
+            self.is_stalled = False
+            return is_written
+
+        self.pending_bytes += size
+        return self.consume(direct).addCallback(on_done)
 
 
 @attrs.define(eq=False, repr=False)
 class DirectInbox:
-    """The `on_direct` callback of a peer started from the command line. It does not respond to requests."""
+    """Handles the direct messages for which the application has no handler. It does not respond to requests.
 
-    _consumers: list[DirectConsumer] = attrs.field(factory=list)
+    A message is confirmed only when every consumer that wants it has written it, so a slow consumer slows down the
+    senders.
+    """
 
-    def add(self, consumer: DirectConsumer) -> None:
-        """Register a consumer for all future messages."""
-        self._consumers.append(consumer)
+    _clock: Any
+    _readers: list[_InboxReader] = attrs.field(factory=list, init=False)
+    _warnings: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log), init=False)
+
+    def add(self, consumer: DirectConsumer, topic: TopicFilter = None, may_fail: bool = False) -> None:
+        """Register a consumer for future messages.
+
+        Args:
+            topic: the topics that it wants; None means all.
+            may_fail: if it cannot write a message, it counts as absent instead of causing an error.
+        """
+        self._readers.append(_InboxReader(consumer, topic, may_fail))
 
     def remove(self, consumer: DirectConsumer) -> None:
-        """Unregister a consumer."""
-        self._consumers.remove(consumer)
+        """Unregister a consumer, if it is registered."""
+        self._readers = [each for each in self._readers if each.consume != consumer]
 
-    def __call__(self, direct: Direct) -> None:
-        """Deliver a message to every consumer. If none accepts it, raise AskError, which is reported to the sender."""
-        accepted = [consumer(direct) for consumer in [*self._consumers] if not direct.is_question]
-        if not any(accepted):
+    def __call__(self, direct: Direct) -> PendingDelivery:
+        """Deliver a message to every consumer that wants it. The sender receives any AskError."""
+        wanting = [each for each in self._readers if each.wants(direct)]
+        if not wanting:
             raise AskError(NO_HANDLER)
+        if any(each.is_stalled or each.pending_bytes >= MAX_PENDING_BYTES for each in wanting):
+            self._warnings.warn(
+                "Direct messages are refused, because the console, the events file or a client of /api/events, such as "
+                "p2p follow, does not keep up. Resume or close that reader."
+            )
+            raise AskError(READER_BUSY)
+        size, delivery = len(msgspec.json.encode(direct.message)) + _MESSAGE_OVERHEAD, PendingDelivery()
+        writes = [each.write(direct, size) for each in wanting]
+
+        def on_timeout() -> None:
+            for each, write in zip(wanting, writes, strict=True):
+                each.is_stalled |= not write.called
+            delivery.errback(AskError(READER_LATE))
+
+        def on_done(written: list[bool]) -> None:
+            if not timer.active():
+                return
+            timer.cancel()
+            if not all(is_written or each.may_fail for each, is_written in zip(wanting, written, strict=True)):
+                delivery.errback(AskError(READER_FAILED))
+            elif any(written):
+                delivery.callback(None)
+            else:
+                delivery.errback(AskError(NO_HANDLER))
+
+        timer = self._clock.callLater(WRITE_TIMEOUT, on_timeout)
+        gatherResults(writes).addCallback(on_done)
+        return delivery

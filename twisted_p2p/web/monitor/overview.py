@@ -38,7 +38,7 @@ class NodeOverview:
         date: Returns the Unix time.
         page: Returns the URL of the peer's web page, or "" if it has none.
         data_dir: None if the peer has no data directory.
-        inbox: Receives direct messages, if it is installed as the node's `on_direct` callback.
+        inbox: Receives the direct messages for which the application has no handler.
         map: The network's topology.
         figures: The time series of the last hour.
         findings: The current warnings.
@@ -48,7 +48,7 @@ class NodeOverview:
     date: Callable[[], float]
     data_dir: Path | None = None
     page: Callable[[], str] = str
-    inbox: DirectInbox = attrs.field(factory=DirectInbox)
+    inbox: DirectInbox = attrs.field(init=False)
     map: TopologyMap = attrs.field(init=False)
     figures: ChartSeries = attrs.field(init=False)
     findings: HealthMonitor = attrs.field(init=False)
@@ -58,6 +58,8 @@ class NodeOverview:
 
     def __attrs_post_init__(self) -> None:
         self._since = self.date()
+        self.inbox = DirectInbox(self.node.shell.clock)
+        self.node.directs.set_fallback(self.inbox)
         self.map = TopologyMap(self.node, self.date)
         self.figures = ChartSeries(self.node, self.map)
         self.findings = HealthMonitor(PeerVitals(self.node, self.figures, self.date, self.data_dir))

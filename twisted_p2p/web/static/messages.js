@@ -9,6 +9,12 @@ const MAX_WATCHED = 2; // concurrent receipt streams; a browser opens only six c
 const RENDER_INTERVAL = 250; // minimum ms between renders
 const MAX_ANIMATED_AGE = 10; // s; older messages are not animated
 
+/** Return the items to discard. Direct messages have their own limit, so that broadcasts cannot displace them. */
+function excess(items, isDirect) {
+  const kinds = [items.filter(isDirect), items.filter(item => !isDirect(item))];
+  return new Set(kinds.flatMap(kind => kind.slice(0, -MAX_LINES)));
+}
+
 export class MessagePanel {
   #receipts = new Map(); // by the id of each message sent from this page
   #marks = new Map(); // the elements that show those receipts
@@ -47,7 +53,9 @@ export class MessagePanel {
     if (!messages.length) return;
     const ids = messages.map(({ id }) => id).filter(Boolean); // direct messages have no id, and arrive once
     this.#seen = new Set([...this.#seen, ...ids].slice(-MAX_SEEN));
-    this.#waiting = [...this.#waiting, ...messages].slice(-MAX_LINES);
+    const waiting = [...this.#waiting, ...messages];
+    const skipped = excess(waiting, ({ event }) => event === "direct");
+    this.#waiting = waiting.filter(message => !skipped.has(message));
     const delay = performance.now() - this.#shown < RENDER_INTERVAL ? RENDER_INTERVAL : 0;
     this.#showing ??= setTimeout(() => this.#show(), delay);
     const fresh = messages.filter(({ id, replayed, at, time }) => id && !replayed && at - time < MAX_ANIMATED_AGE);
@@ -58,7 +66,7 @@ export class MessagePanel {
   #show() {
     const lines = this.#waiting.map(message => this.#line(message));
     this.lines.append(...lines);
-    while (this.lines.children.length > MAX_LINES) this.lines.firstChild.remove();
+    for (const row of excess([...this.lines.children], ({ dataset }) => dataset.event === "direct")) row.remove();
     this.#follow();
     [this.#waiting, this.#showing, this.#shown] = [[], undefined, performance.now()];
   }
@@ -75,6 +83,7 @@ export class MessagePanel {
     const isOwn = message.peer === this.network.me.id;
     const name = this.network.peers.get(message.peer)?.name ?? message.peer.slice(0, 8);
     const row = make("p", "", make("time", "", clock(message.time)), make("b", "theirs", isOwn ? "you" : name), " ");
+    row.dataset.event = message.event;
     if (message.event === "direct") row.append(make("span", "topic", "direct to you "));
     if (message.topic) row.append(make("span", "topic theirs", `#${line(message.topic, 64)} `));
     row.append(make("span", "said theirs", formatValue(message.message)));
