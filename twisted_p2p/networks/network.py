@@ -385,7 +385,7 @@ class Network(NetworkBase):
     # --- direct messages and RPC
 
     def send(self, peer: str, value: Any, topic: str = "") -> None:
-        """Send a JSON value to one peer, and wait until it reaches that peer's `on_direct` handler.
+        """Send a JSON value to one peer, and wait until that peer's `on_direct` handler has started with it.
 
         Messages to the same peer arrive in the order of the calls, each after the handler for the previous message has
         returned. They are not stored for an offline peer.
