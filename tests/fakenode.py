@@ -52,6 +52,7 @@ class FakeNode:
         self.joined: Deferred[None] = Deferred()
         self.reasons: list[Reason] = []
         self.accepts = True
+        self.failure: Exception | None = None
         self.stopping: Callable[[], object] = lambda: None
         self.nodes_in_network = [{"ip_addr": "127.0.0.1", "port": self.port, "peer": A}]
         self.connections: list[Any] = []

@@ -139,6 +139,32 @@ class PublishingTests(NetworkCase):
         self.peer.broadcast("again")
         self.assertEqual(self.node.batches.get(timeout=THREAD_TIMEOUT)[0], [b"again"])
 
+    def test_every_broadcast_raises_while_the_log_is_unwritable(self) -> None:
+        self.peer.start()
+        self.node.failure = LogError("The disk is full.")
+        for _ in range(5):
+            self.assertEqual(str(self.assertRaises(LogError, self.peer.broadcast, "a")), "The disk is full.")
+        self.node.failure = None
+        self.peer.broadcast("b")
+        self.assertEqual(self.node.batches.get(timeout=THREAD_TIMEOUT)[0], [b"b"])
+        self.assertEqual([event for event in self.log if event.get("why")], [])
+
+    def test_broadcast_waits_for_its_commit_after_a_failure_and_raises_its_own_error(self) -> None:
+        """The log seems to have recovered, but the disk is still too full for a message."""
+        self.peer.start()
+        self.lose(1)
+        self.assertRaises(LogError, self.peer.broadcast, "next")
+        for _ in range(3):
+            result = self.in_thread(lambda: self.peer.broadcast("again"))
+            _, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT)
+            self.in_reactor(lambda accepted=accepted: accepted.errback(LogError("The disk is full.")))
+            self.assertIsInstance(result.get(timeout=THREAD_TIMEOUT), LogError)
+        self.assertEqual(len([event for event in self.log if event.get("why")]), 1)
+        unanswered = self.in_thread(lambda: self.peer.broadcast("last"))
+        self.node.batches.get(timeout=THREAD_TIMEOUT)
+        self.peer.stop()
+        self.assertIsInstance(unanswered.get(timeout=THREAD_TIMEOUT), NotRunning)
+
     def lose(self, count: int = 3) -> None:
         """Broadcast `count` messages, and have the log reject them all."""
         self.node.accepts = False

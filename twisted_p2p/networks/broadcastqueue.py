@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
@@ -20,11 +21,16 @@ from twisted_p2p.nodes.node import Node
 
 UNACCEPTED_MAX, UNACCEPTED_BYTES = 1_000, 8 * 1024 * 1024
 """The number and total bytes of messages that may await acceptance by the network before further calls block."""
+PROBATION = 120.0
+"""Seconds after a log failure during which each call waits for its commit. This outlasts the log's longest retry delay.
+
+On a full disk, the log recovers whenever its small first commit fits, and fails again at the next message.
+"""
 
 
 @attrs.define(eq=False, repr=False)
 class _BlockedBroadcast:
-    """A broadcast that is waiting for buffer space.
+    """A broadcast that is waiting for buffer space or, after a log failure, for its commit.
 
     Attributes:
         wake: called once the message has been passed on, or has failed.
@@ -58,6 +64,9 @@ class BroadcastQueue:
         """The messages, and their bytes, that were passed to the node but not yet accepted by the network."""
         self._refused, self._refusal_reason = 0, ""
         """How many messages the log has rejected since the last error was raised to a caller, and the cause."""
+        self._probation_end = -math.inf
+        self._committing: dict[_BlockedBroadcast, None] = {}
+        """The calls whose messages were passed to the node, and that wait for the commit."""
         self._is_closed = False
 
     def publish(self, message: Prepared) -> None:
@@ -66,7 +75,7 @@ class BroadcastQueue:
         If a signal handler interrupts the wait with an exception, the message is not sent.
 
         Raises:
-            LogError: the log rejected earlier messages. This message is not sent either.
+            LogError: the log is unwritable, or it rejected earlier messages. This message is not sent.
             NotRunning, SystemExit: the peer was stopped before the message was sent.
         """
         if self._try_enqueue(message):
@@ -106,7 +115,7 @@ class BroadcastQueue:
         return taken, lambda: self._cancel(call)
 
     def _try_enqueue(self, message: Prepared) -> bool:
-        """Queue a message and return True, unless the buffer is full or earlier calls are blocked."""
+        """Queue a message and return True, unless the call has to wait."""
         with self._lock:
             if self._is_closed:
                 raise self._thread.make_stopped_error()
@@ -115,6 +124,8 @@ class BroadcastQueue:
             refusal = self._refusal()
             if refusal is not None:
                 raise refusal
+            if self._is_on_probation:
+                return False
             self._add(message)
         return True
 
@@ -131,10 +142,17 @@ class BroadcastQueue:
         with self._lock:
             self._calls.pop(call, None)
 
-    def end(self) -> None:
-        """Stop accepting messages, and fail the blocked calls."""
+    def end(self, has_stopped: bool = False) -> None:
+        """Stop accepting messages, and fail the blocked calls.
+
+        Args:
+            has_stopped: The node no longer runs, so the calls that wait for a commit fail too.
+        """
         with self._lock:
             self._is_closed = True
+            if has_stopped:
+                self._calls.update(self._committing)
+                self._committing.clear()
             while self._calls:
                 call, _ = self._calls.popitem(last=False)
                 call.error = self._thread.make_stopped_error()
@@ -153,11 +171,26 @@ class BroadcastQueue:
         return LogError(f"{self._refusal_reason} Messages that were not broadcast: {refused}.") if refused else None
 
     def _refusal(self) -> LogError | None:
-        """Return the error for the next caller of `broadcast`, if the log has rejected messages of earlier calls."""
+        """Return the error for the next caller of `broadcast`, if the log is failing or has rejected messages."""
         refused, self._refused = self._refused, 0
-        if not refused:
+        if refused:
+            return LogError(f"{self._refusal_reason} {refused} earlier messages were not broadcast either.")
+        failure = self._log_failure()
+        if failure is None:
             return None
-        return LogError(f"{self._refusal_reason} {refused} earlier messages were not broadcast either.")
+        self._begin_probation()
+        return LogError(str(failure))
+
+    def _log_failure(self) -> LogError | None:
+        # Only a shell with a disk has this attribute.
+        return getattr(self._node.shell, "failure", None)
+
+    def _begin_probation(self) -> None:
+        self._probation_end = self._thread.reactor.seconds() + PROBATION
+
+    @property
+    def _is_on_probation(self) -> bool:
+        return self._probation_end > -math.inf and self._thread.reactor.seconds() < self._probation_end
 
     def _add(self, message: Prepared) -> None:
         size = message.size
@@ -172,10 +205,17 @@ class BroadcastQueue:
 
     def _flush(self) -> None:
         """Pass the outbox to the node, together with the messages of the blocked calls that now fit."""
+        committing = list[_BlockedBroadcast]()
         with self._lock:
             while self._calls and not self._is_full():
                 call, _ = self._calls.popitem(last=False)
                 call.error = self._refusal()
+                if call.error is None and (committing or self._is_on_probation):
+                    committing.append(call)
+                    self._committing[call] = None
+                    self._in_flight += 1
+                    self._in_flight_bytes += call.message.size
+                    continue
                 if call.error is None:
                     self._outbox_bytes += call.message.size
                     self._outbox.append(call.message)
@@ -187,6 +227,24 @@ class BroadcastQueue:
         if messages:
             done = defer.maybeDeferred(self._node.broadcast_prepared, messages)
             done.addBoth(self._on_accepted, len(messages), size)
+        if committing:
+            done = defer.maybeDeferred(self._node.broadcast_prepared, [call.message for call in committing])
+            done.addBoth(self._on_committed, committing)
+
+    def _on_committed(self, result: object, calls: list[_BlockedBroadcast]) -> None:
+        """Pass the outcome of a commit to the calls that wait for it."""
+        with self._lock:
+            self._in_flight -= len(calls)
+            self._in_flight_bytes -= sum(call.message.size for call in calls)
+            if isinstance(result, Failure):
+                self._begin_probation()
+            for call in calls:
+                if call in self._committing:
+                    del self._committing[call]
+                    call.error = result.value if isinstance(result, Failure) else None
+                    call.wake()
+            if self._calls:
+                self._thread.reactor.callFromThread(self._flush)
 
     def _on_accepted(self, result: object, count: int, size: int) -> None:
         """Release the buffer space of messages that the network has accepted, or that the log has rejected."""
@@ -196,6 +254,7 @@ class BroadcastQueue:
             is_refused = isinstance(result, Failure) and result.check(LogError) is not None
             if isinstance(result, Failure) and is_refused:
                 self._refused, self._refusal_reason = self._refused + count, str(result.value)
+                self._begin_probation()
             if self._calls:
                 self._thread.reactor.callFromThread(self._flush)
         if isinstance(result, Failure) and is_refused:
