@@ -126,7 +126,8 @@ class PeerSettings(TypedDict, total=False):
 
     Attributes:
         advertise: The address at which other peers reach this peer, if it differs from the listen address, as in a
-            container that listens on "0.0.0.0". Either (host, port) or HOST[:PORT]; the port may be None.
+            container that listens on "0.0.0.0". Either (host, port) or HOST[:PORT]; the port may be None. With an
+            IPv6 address, "0.0.0.0" and `lan` listen on IPv6 as well as IPv4.
         lan: Make this peer reachable from the local network, by listening on all interfaces instead of loopback. The
             peer advertises the local address of its outgoing connections, and follows changes of that address. The host
             "0.0.0.0" has the same effect.
@@ -278,6 +279,21 @@ class Settings:
     def finds_address(self) -> bool:
         """Whether the peer detects its advertised address automatically."""
         return self.advertise is None and self.interface in ("", ALL_INTERFACES)
+
+    @property
+    def is_dual_stack(self) -> bool:
+        """Whether the peer listens on all IPv4 and all IPv6 addresses.
+
+        "0.0.0.0" includes IPv6 only if the peer advertises an IPv6 address. Otherwise a peer that is meant for a
+        private IPv4 network would be open to the Internet.
+        """
+        advertises_ipv6 = self.advertise is not None and ":" in self.advertise[0]
+        return self.interface == "::" or (self.interface in ("", ALL_INTERFACES) and advertises_ipv6)
+
+    @property
+    def listens_on_ipv6(self) -> bool:
+        """Whether the peer accepts IPv6 connections."""
+        return self.is_dual_stack or ":" in self.interface
 
     @property
     def discovers(self) -> bool:

@@ -143,10 +143,12 @@ class AddressTests(SynchronousTestCase):
             ("host", ("host", None)),
             ("[::1]", ("::1", None)),
             ("[::1]:7", ("::1", 7)),
+            ("2001:DB8::7", ("2001:db8::7", None)),
+            ("::ffff:192.0.2.7", ("192.0.2.7", None)),
             ("host:7", ("host", 7)),
         ):
             self.assertEqual(read_address(text, port_needed=False), address)
-        for text in ("", "::1", "host:", "host:x", "[host]", "a b"):
+        for text in ("", "::1:", "a:b:c", "host:", "host:x", "[host]", "a b"):
             self.assertRaises(BadAddress, read_address, text, port_needed=False)
 
     @settings(deadline=None)

@@ -81,6 +81,15 @@ def test_peers_join_over_ipv6_and_the_banner_brackets_the_address(peers: Peers) 
     genesis.wait_messages("six")
 
 
+def test_wildcard_peer_that_advertises_ipv6_accepts_both_families(peers: Peers) -> None:
+    if not socket.has_ipv6 or not Path("/proc/net/if_inet6").exists():
+        pytest.skip("IPv6 is not available")
+    genesis = peers.genesis("--interface", "0.0.0.0", "--advertise", "::1")
+    for host in ("[::1]", "127.0.0.1"):
+        other = peers.peer("--join", f"{host}:{genesis.port}")
+        genesis.wait("joined", peer=other.peer)
+
+
 def test_peer_runs_under_twist(peers: Peers) -> None:
     genesis = peers.genesis(program=("twist",))
     other = peers.peer(join=genesis, program=("twist",))

@@ -3,13 +3,22 @@
 from __future__ import annotations
 
 import struct
+from types import SimpleNamespace
 from typing import Any
 
+from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import OWN, PUBLIC, ROUTER, Wire, pcp
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.run.natstatus import NatStatusReporter, interface_for_port_mapping
+from twisted_p2p.net.portmap import MAX_RENEWAL_DELAY
+from twisted_p2p.run.natstatus import (
+    CHECK_INTERVAL,
+    ROUTER_LOOKUP_INTERVAL,
+    NatStatusReporter,
+    interface_for_port_mapping,
+)
+from twisted_p2p.settings import Settings
 
 HIDDEN = Changed(Kind.HIDDEN, "a" * 64, PUBLIC, 5050)
 
@@ -20,8 +29,10 @@ class FakeNatNode:
     port = 5050
     connections = ({"peer": "b" * 64},)
 
-    def __init__(self, host: str, port: int = 5050) -> None:
+    def __init__(self, host: str, port: int = 5050, interface: str = "") -> None:
         self.address, self.shell = (host, port), self
+        self.settings = Settings(interface=interface or host)
+        self.core: Any = SimpleNamespace(reach=SimpleNamespace(observed_host=""))
         self.opened: list[Any] = []
         self.mapped = self.opened.append
 
@@ -61,6 +72,17 @@ class NatStatusReporterTests(SynchronousTestCase):
         )
         self.assertIn("start it with --lan", lines[-1])
 
+    def test_peer_that_needs_ipv6_is_advised_to_use_interface_instead_of_lan(self) -> None:
+        for host, observed, advice in (
+            ("127.0.0.1", "", "has no IPv4 address"),
+            ("127.0.0.1", "2001:db8::7", "--interface 2001:db8::7"),
+            (OWN, "2001:db8::7", "--interface 2001:db8::7"),
+        ):
+            lines = list[str]()
+            reporter = NatStatusReporter(FakeNatNode(host, interface="0.0.0.0"), Wire(pcp), lines.append)
+            reporter.on_change(Changed(Kind.HIDDEN, "a" * 64, observed, 5050))
+            self.assertIn(advice, lines[-1])
+
     def test_peer_with_public_address_is_advised_to_open_its_firewall(self) -> None:
         for reporter in ({}, {"map_port": True, "own": PUBLIC}):
             self.begin(PUBLIC, **reporter)
@@ -91,11 +113,11 @@ class NatStatusReporterTests(SynchronousTestCase):
             self.assertEqual(struct.unpack("!HH", self.wire.requests[0][40:44]), (5050, 7070))
             self.assertEqual(self.node.opened, [(expected, 7070)])
 
-    def test_map_port_requests_one_mapping_and_releases_it_on_stop(self) -> None:
+    def test_mapping_is_renewed_when_unreachable_again_and_released_on_stop(self) -> None:
         reporter = self.begin(map_port=True)
         reporter.on_change(HIDDEN)
-        self.wire.pass_time(0.2)
-        self.assertEqual((self.node.opened, len(self.wire.requests)), ([(PUBLIC, 5050)], 1))
+        self.wire.pass_time(MAX_RENEWAL_DELAY)
+        self.assertEqual((self.node.opened, len(self.wire.requests)), ([(PUBLIC, 5050)], 2))
         reporter.on_change(Changed(Kind.REACHABLE, "a" * 64, PUBLIC, 5050))
         self.assertEqual(self.lines[-1], f"Other peers can connect to this peer at {PUBLIC} port 5050.")
         reporter.stop()
@@ -109,3 +131,53 @@ class NatStatusReporterTests(SynchronousTestCase):
         self.assertEqual(interface_for_port_mapping("192.168.7.9", lambda: "127.0.0.1"), "192.168.7.9")
         self.assertEqual(interface_for_port_mapping("127.0.0.1", lambda: None), "127.0.0.1")
         self.assertEqual(interface_for_port_mapping("127.0.0.1", lambda: "127.0.0.2"), "127.0.0.1")
+
+
+class MappingMaintenanceTests(SynchronousTestCase):
+    """With `--map-port`, a peer keeps its mapping current without ever being reported as unreachable."""
+
+    def join(self, interface: str = "0.0.0.0", host: str = OWN, router: str | None = ROUTER[0], own: str = OWN) -> None:
+        """Create a reporter, and tell it that the node has joined."""
+        self.public, self.router, self.own = PUBLIC, router, own
+        self.node, self.wire = FakeNatNode(host, interface=interface), Wire(lambda sent: pcp(sent, host=self.public))
+        self.reporter = NatStatusReporter(
+            self.node, self.wire, self.fail, True, lambda: self.router, lambda _: self.own
+        )
+        self.reporter.on_change(Changed(Kind.READY, "a" * 64))
+        self.wire.pass_time(0.2)
+
+    def test_mapping_is_requested_on_joining_and_nothing_runs_after_stop(self) -> None:
+        """The peer may be reachable only through the mapping of its previous run."""
+        self.join()
+        self.wire.pass_time(2 * ROUTER_LOOKUP_INTERVAL)
+        self.assertEqual((self.node.opened, len(self.wire.requests)), ([(PUBLIC, 5050)], 1))
+        self.reporter.stop()
+        self.reporter.on_change(Changed(Kind.LINK_UP, "b" * 64))
+        self.assertEqual(self.wire.getDelayedCalls(), [])
+
+    def test_no_mapping_is_requested_for_a_public_ipv6_or_other_interface(self) -> None:
+        for situation in ({"own": PUBLIC}, {"interface": "::1"}, {"host": "2001:db8::7"}, {"interface": "10.8.0.2"}):
+            self.join(**situation)
+            self.assertEqual(self.wire.requests, [], situation)
+
+    def test_mapping_is_renewed_when_a_relay_observes_another_address(self) -> None:
+        self.join()
+        self.public = self.node.core.reach.observed_host = "203.0.113.8"
+        self.wire.pass_time(CHECK_INTERVAL + MAX_RENEWAL_DELAY)
+        self.assertEqual(self.node.opened, [(PUBLIC, 5050), ("203.0.113.8", 5050)])
+        self.wire.pass_time(60)
+        self.assertEqual(len(self.wire.requests), 2)
+
+    def test_mapping_is_requested_once_a_router_appears(self) -> None:
+        self.join(router=None)
+        self.router = ROUTER[0]
+        self.wire.pass_time(ROUTER_LOOKUP_INTERVAL + CHECK_INTERVAL)
+        self.assertEqual(self.node.opened, [(PUBLIC, 5050)])
+
+    def test_mapping_follows_a_new_local_address(self) -> None:
+        self.join()
+        self.own = "192.168.7.3"
+        self.wire.joinGroup = lambda group, interface: succeed(None)  # type: ignore[method-assign]  # any interface
+        self.wire.pass_time(CHECK_INTERVAL + 1)
+        self.assertEqual(self.node.opened, [(PUBLIC, 5050), None, (PUBLIC, 5050)])
+        self.assertEqual(self.wire.requests[-1][20:24], bytes([192, 168, 7, 3]))

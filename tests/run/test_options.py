@@ -64,6 +64,10 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual(parsed("-g", "-p", "0", "--join", "h:1")["join"], [("h", 1)])
         self.assertEqual(parsed("-g", "-p", "0")["port"], 0)
 
+    def test_bare_ipv6_address_is_advertised_without_a_warning(self) -> None:
+        options = parsed("--genesis", "--lan", "--advertise=2001:db8::7")
+        self.assertEqual((options["advertise"], options.warnings), (("2001:db8::7", None), []))
+
     def test_options_are_parsed_and_join_accumulates(self) -> None:
         options = parsed(
             *("--join", "[::1]:1", "--join", "name:2", "--port", "7", "--interface", "[::]", "--network", "chat"),
@@ -324,7 +328,8 @@ class AmbiguousOptionsTests(SynchronousTestCase):
         for line, expected in (
             ("--retention 30m", "not as minutes"),
             ("--relay-rate 4Mb/s", "not as bits"),
-            ("--lan --interface 127.0.0.1", "listens on all addresses"),
+            ("--lan --port 5050 --advertise 2001:db8::7:5050", "an IPv6 address without a port"),
+            ("--lan --interface 127.0.0.1", "listens on all interfaces"),
             ("--ephemeral --synchronous full", "has no effect"),
         ):
             self.assertIn(expected, self.warning_of(line))

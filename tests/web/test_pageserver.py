@@ -219,6 +219,13 @@ class WebPageTests(SynchronousTestCase):
         self.assertEqual(len({page.token for page in pages}), 4)
         self.assertTrue(all(len(page.token) >= 32 and page.token_fragment == f"#{page.token}" for page in pages))
 
+    def test_wildcard_interface_includes_ipv6_for_a_dual_stack_peer(self) -> None:
+        """On an IPv6 cluster, the health probes connect to the IPv6 address."""
+        for interface, expected in (("0.0.0.0", ["0.0.0.0", "::"]), ("127.0.0.1", ["127.0.0.1"])):
+            reactor = MemoryReactorClock()
+            WebPage(reactor, Resource(), interface, 8080, dual_stack=True).start()
+            self.assertEqual([host for _, _, _, host in reactor.tcpServers], expected)
+
     def test_url_uses_a_concrete_host_for_a_wildcard_interface(self) -> None:
         page = WebPage(MemoryReactorClock(), Resource(), "0.0.0.0", 8080, find_host=lambda: "192.0.2.7")
         self.assertEqual(page.address, "http://192.0.2.7:8080/")

@@ -9,7 +9,7 @@ import ipaddress
 import re
 from collections.abc import Iterable
 
-from twisted_p2p.core.ipaddressranges import NUMERIC_HOST, is_unusable_address
+from twisted_p2p.core.ipaddressranges import NUMERIC_HOST, is_address, is_unusable_address
 from twisted_p2p.core.redaction import redact
 from twisted_p2p.errors import BadAddress
 
@@ -66,9 +66,13 @@ def read_host(value: object) -> str:
 def read_address(text: str, port_needed: bool = True) -> tuple[str, int | None]:
     """Parse HOST:PORT, with an IPv6 host in brackets. If the port is optional and absent, it is returned as None.
 
+    Where the port is optional, an IPv6 address without brackets is accepted, and is read as a host without a port.
+
     Raises:
         BadAddress: The text is not a valid address.
     """
+    if not port_needed and ":" in text and is_address(text):
+        text = f"[{text}]"
     host, colon, port = text.rpartition(":")
     if not port_needed and (not colon or text.endswith("]")):
         host, port = text, ""

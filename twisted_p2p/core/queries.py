@@ -62,6 +62,11 @@ def has_member_at(core: PeerCore, address: Address) -> bool:
     return bool(core.membership.live_peers.at(*address))
 
 
+def observed_host(core: PeerCore) -> str:
+    """Return the public address at which a dialled peer has last observed this peer, or "" if none has."""
+    return core.reach.observed_host
+
+
 def is_unreachable(core: PeerCore, entry: PeerEntry) -> bool:
     """Return whether a peer has a dialable address, but has failed or did not accept a recent dial."""
     if not core.membership.live_peers.can_dial(entry.record):

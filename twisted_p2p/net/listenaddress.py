@@ -14,7 +14,7 @@ from twisted_p2p.core.ipaddressranges import is_this_machine, parse_ip_address
 from twisted_p2p.errors import CannotListen
 from twisted_p2p.net.discovery import Address, PeerDiscovery
 from twisted_p2p.net.ownaddress import OFFLINE_ADDRESS, AddressMonitor
-from twisted_p2p.net.portbinding import listen
+from twisted_p2p.net.portbinding import DualStackPort, listen
 from twisted_p2p.net.trustedlans import TrustedLans
 from twisted_p2p.settings import ALL_INTERFACES, Settings
 from twisted_p2p.store.networkstatefile import NetworkStateFile
@@ -90,16 +90,30 @@ class ListenAddress:
         elif settings.discovers and not self._lan_hosts():
             self.log.warn("LAN discovery is off: --lan needs an IPv4 --interface, not {host}.", host=settings.interface)
         self.address = (host, advertised or self.port)
+        self._check_family(host)
         if settings.trust_lan:
             self.lans.trust_attached()
+
+    def _check_family(self, host: str) -> None:
+        """Warn about an advertised address of another family than the port. A proxy may translate between the two."""
+        advertised, bound = parse_ip_address(host), parse_ip_address(self._bound_host)
+        if advertised and bound and advertised.version != bound.version and not self._settings.is_dual_stack:
+            self.log.warn(
+                "This peer advertises the IPv{version} address {host}, but listens only on {bound}. "
+                "To listen on both IPv4 and IPv6, use --interface :: (in Python: the host '::').",
+                version=advertised.version,
+                host=host,
+                bound=self._bound_host,
+            )
 
     def _listen(self, factory: Any) -> IListeningPort:
         """For port 0, prefer the port of the previous start, which invitations and other peers still have."""
         port, interface, previous = self._settings.port, self._settings.interface, self._state.state.port
+        dual_stack = self._settings.is_dual_stack
         if previous and not port:
             with contextlib.suppress(CannotListen):
-                return listen(self._clock, previous, interface, factory)
-        return listen(self._clock, port, interface, factory)
+                return listen(self._clock, previous, interface, factory, dual_stack)
+        return listen(self._clock, port, interface, factory, dual_stack)
 
     def _lan_hosts(self) -> list[str]:
         """Return the addresses at which the peer takes part in LAN discovery."""
@@ -184,7 +198,7 @@ class ListenAddress:
 
     def close_after_fork(self) -> None:
         """Close a forked child's copy of the port. The peer continues in the parent process."""
-        port: Any = self._listening
-        if hasattr(port, "socket"):
-            port.socket.close()
+        for port in self._listening.ports if isinstance(self._listening, DualStackPort) else [self._listening]:
+            if (held := getattr(port, "socket", None)) is not None:
+                held.close()
         self._discovery.close_after_fork()

@@ -5,8 +5,12 @@ from __future__ import annotations
 import time
 import unicodedata
 from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
 
 from twisted_p2p.system import machine
+
+if TYPE_CHECKING:
+    from twisted_p2p.settings import Settings
 
 
 def _control_replacements() -> dict[int, str | None]:
@@ -212,6 +216,7 @@ def invitation_notice(addresses: Sequence[str], kind: str = "open") -> str:
     hosts = [address.rpartition(":")[0].strip("[]") for address in addresses if not is_local(address)]
     if not hosts:
         where = " Only programs on this machine can use it; for other machines, start this peer with --lan."
+        where += " Without IPv4, use --interface and an IPv6 address instead."
     elif all(not is_public(host) if is_address(host) else host.endswith(".local") for host in hosts):
         where = " It works only on your local network, because no member is reachable from the Internet."
     return _INVITATION_SCOPES.get(kind, "Keep this invitation secret.") + where
@@ -222,6 +227,26 @@ LOOPBACK_WARNING = (
     "connections. To accept incoming connections, start it with lan=True, or p2p run --lan."
 )
 """The one-time warning for a peer that listens on loopback, but joins a peer on another machine."""
+NO_IPV4_ADVICE = (
+    "This machine has no IPv4 address, and --lan detects only those. On an IPv6-only network, start the peer with "
+    "--interface and the machine's IPv6 address (in Python: Network(ADDRESS))."
+)
+"""The advice for a peer that detects its address, but has found none."""
+
+
+def ipv6_advice(settings: Settings, host: str, observed_host: str) -> str:
+    """Return the advice for a peer that is unreachable because it uses only IPv4, or "" if that is not the cause.
+
+    Args:
+        host: The address that the peer advertises.
+        observed_host: Its public address as other peers observe it; "" if they observe none.
+    """
+    if ":" in observed_host and not settings.listens_on_ipv6:
+        return (
+            f"Other peers see this peer at the IPv6 address {observed_host}, but it listens only on IPv4. "
+            f"Start it with --interface {observed_host}, or with --interface :: and --advertise."
+        )
+    return NO_IPV4_ADVICE if settings.finds_address and host.startswith("127.") else ""
 
 
 def explain_alone(network: str, address: tuple[str, int], known: int) -> str:

@@ -409,12 +409,17 @@ class Options(usage.Options):
         with _as_usage_error("--interface"):
             self["interface"] = read_host(self["interface"])
         with _as_usage_error("--advertise"):
-            if self["advertise"] is not None:
-                self["advertise"] = read_address(self["advertise"], port_needed=False)
+            if (written := self["advertise"]) is not None:
+                self["advertise"] = host, port = read_address(written, port_needed=False)
+                if port is None and written.endswith(f":{self['port']}"):
+                    self.warnings.append(
+                        f"--advertise {written} is read as an IPv6 address without a port. "
+                        "To give a port, write [ADDRESS]:PORT."
+                    )
         if self["lan"] and is_local(self["interface"]):
             if "interface" in self._given:
                 self.warnings.append(
-                    f"--lan overrides --interface {self['interface']}: this peer listens on all addresses. "
+                    f"--lan overrides --interface {self['interface']}: this peer listens on all interfaces. "
                     "Omit --lan to accept only local connections."
                 )
             self["interface"] = ALL_INTERFACES

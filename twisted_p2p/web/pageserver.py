@@ -19,7 +19,8 @@ from twisted.web.server import Request
 
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.errors import AccessError, CannotListen
-from twisted_p2p.net.portbinding import limit_connections
+from twisted_p2p.net.portbinding import limit_connections, listen_dual_stack
+from twisted_p2p.settings import ALL_INTERFACES
 from twisted_p2p.store.keyfilepermissions import permission_advice
 from twisted_p2p.store.textdecoding import numbered_lines
 from twisted_p2p.system import machine
@@ -112,6 +113,7 @@ class WebPage:
         find_host: Returns an address of this machine, for display when listening on all addresses.
         origins: Other origins whose pages may use the API, as returned by `read_origin`.
         folder: An optional folder with the user's own pages.
+        dual_stack: Whether "0.0.0.0" includes all IPv6 addresses, as it does for a peer that advertises one.
     """
 
     reactor: Any
@@ -122,6 +124,7 @@ class WebPage:
     find_host: Callable[[], str] = lambda: HOST
     origins: Collection[str] = ()
     folder: str | None = None
+    dual_stack: bool = False
     _listening: IListeningPort | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -138,10 +141,12 @@ class WebPage:
         if self._listening is not None:
             return
         site = QuietSite(GuardedResource(self.root, HttpGuard(self.token, frozenset(self.origins))), self.reactor)
+        factory = limit_connections(HttpConnectionLimiter(site), self.reactor)
         try:
-            self._listening = self.reactor.listenTCP(
-                self.port, limit_connections(HttpConnectionLimiter(site), self.reactor), interface=self.interface
-            )
+            if self.dual_stack and self.interface == ALL_INTERFACES:
+                self._listening = listen_dual_stack(self.reactor, self.port, factory)
+            else:
+                self._listening = self.reactor.listenTCP(self.port, factory, interface=self.interface)
         except CannotListenError as error:
             why = getattr(error.socketError, "strerror", None) or error.socketError
             listen_address = address_text(self.interface, self.port)

@@ -16,7 +16,7 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.reachabilityformat import REACHABLE, Reachability, behind_nat, parse_reachability
 from twisted_p2p.core.wire import NotReached
 
-ROUTER = "203.0.113.7"
+ROUTER, NEW_ROUTER = "203.0.113.7", "203.0.113.8"
 
 
 def public(number: int) -> Puppet:
@@ -141,6 +141,64 @@ class LocalReachabilityTests(ReachCase):
         self.stage.perform(self.stage.core.mapped(None, self.stage.now))
         own = self.stage.core.membership.own
         self.assertEqual((own.ip_addr, own.port, self.reachability.is_hidden), ("10.0.0.1", 5050, True))
+
+    def map_port(self, address: tuple[str, int] | None) -> tuple[str, int, bool]:
+        """Report a port mapping, and return the published host and port, and whether the peer counts as reachable."""
+        self.stage.perform(self.stage.core.mapped(address, self.stage.now))
+        return self.published()
+
+    def published(self) -> tuple[str, int, bool]:
+        own = self.stage.core.membership.own
+        return own.ip_addr, own.port, not self.reachability.is_hidden
+
+    def accept_from_outside(self, number: int, seen: str) -> None:
+        """Accept a link from a public peer that has dialled the host `seen`."""
+        line = self.stage.connect(Puppet(number), host="30.5.1.1")
+        line.send(msgspec.structs.replace(line.hello(baseline=False), seen=seen))
+        [theirs] = [frame for frame in line.take_all() if isinstance(frame, wire.Hello)]
+        line.send(line.puppet.proof(OWN, theirs.nonce, line.nonce))
+
+    def test_reachable_peer_publishes_and_reports_each_new_host_or_port_of_its_mapping(self) -> None:
+        self.enter(public(0x20), ROUTER)
+        self.map_port((ROUTER, 6060))
+        self.accept_from_outside(0x50, ROUTER)
+        for address in ((NEW_ROUTER, 6060), (NEW_ROUTER, 6061)):
+            self.assertEqual(self.map_port(address), (*address, True))
+        record = self.stage.core.membership.own
+        self.accept_from_outside(0x51, NEW_ROUTER)
+        self.assertEqual(self.stage.core.membership.own, record)
+        self.assertEqual(self.told(), [(Kind.REACHABLE, host) for host in (ROUTER, NEW_ROUTER, NEW_ROUTER)])
+
+    def test_changed_mapping_that_does_not_work_makes_the_peer_unreachable(self) -> None:
+        relay = self.enter(public(0x20), ROUTER)
+        self.accept_from_outside(0x50, ROUTER)
+        self.map_port((ROUTER, 6061))
+        relay.send(NotReached())
+        self.assertEqual(self.published(), (ROUTER, 6061, False))
+
+    def test_peer_on_a_lan_keeps_its_private_address_until_a_public_peer_uses_the_mapping(self) -> None:
+        self.stage.meet(Puppet(0x40), host="10.0.1.64")
+        self.assertEqual(self.map_port((ROUTER, 6060)), ("10.0.0.1", 5050, True))
+        self.accept_from_outside(0x50, ROUTER)
+        self.assertEqual(self.published(), (ROUTER, 6060, True))
+
+    def test_advertised_name_follows_the_mapped_port_and_its_loss(self) -> None:
+        self.stage.perform(self.stage.core.moved(("home.example", 5050), self.stage.now))
+        self.assertEqual(self.map_port(("home.example", 6060)), ("home.example", 6060, True))
+        self.assertEqual(self.map_port(None), ("home.example", 5050, False))
+
+    def test_manually_forwarded_port_is_tested_again_when_the_public_address_changes(self) -> None:
+        self.enter(public(0x20), ROUTER)
+        self.accept_from_outside(0x50, ROUTER)
+        self.enter(public(0x21), NEW_ROUTER)
+        self.assertEqual(self.published(), (ROUTER, 5050, True), "a recent inbound link outweighs one observation")
+        self.stage.pass_time(LAN.outside_keep + 1)
+        self.enter(public(0x22), "2001:db8::7")
+        self.assertEqual(self.published(), (ROUTER, 5050, True), "another address family shows no change")
+        self.enter(public(0x23), NEW_ROUTER)
+        self.assertEqual(self.published(), ("10.0.0.1", 5050, False))
+        self.accept_from_outside(0x51, NEW_ROUTER)
+        self.assertEqual(self.published(), (NEW_ROUTER, 5050, True))
 
     def test_new_local_address_is_published_immediately(self) -> None:
         for is_hidden in (False, True):

@@ -11,11 +11,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.web.client import HttpResponse, connect
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
-from twisted_p2p.core.directory.reachabilityformat import behind_nat
+from twisted_p2p.core.directory.reachabilityformat import REACHABLE, behind_nat
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import LogError
+from twisted_p2p.settings import Settings
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor import warnings
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -192,6 +193,15 @@ class WarningTests(FindingsCase):
         self.network.advance(1.0)
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "reachable"]
         self.assertTrue(check["text"].startswith(f"{self.bob.peer[:8]} and cccccccc cannot connect to "), check)
+
+    def test_peer_with_lan_but_no_ipv4_address_is_not_advised_to_use_lan(self) -> None:
+        self.ann.settings = Settings(lan=True)
+        self.patch(type(self.ann), "address", ("127.0.0.1", 5050))
+        for reachability, field in ((REACHABLE, "text"), (behind_nat(), "do")):
+            self.ann.shell.core.membership.reachability = reachability
+            self.network.advance(12.0)
+            (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "reachable"]
+            self.assertIn("has no IPv4 address", check[field])
 
     def test_doctor_describes_every_passing_check(self) -> None:
         checks = self.get("/api/doctor").json

@@ -15,7 +15,7 @@ from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import MAX_NAMED_RELAYS, REACHABLE, behind_nat, relay_name
 from twisted_p2p.core.directory.sybilresistance import range_of
-from twisted_p2p.core.ipaddressranges import is_address, is_public, is_this_machine
+from twisted_p2p.core.ipaddressranges import is_address, is_public, is_this_machine, parse_ip_address
 from twisted_p2p.core.links.linkmanager import LOCAL_FAILURE_REASONS, LinkManager
 from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.overlay.activeview import Overlay
@@ -61,7 +61,7 @@ class ReachabilityMonitor:
     """The listen address, as configured by the user."""
     _mapped_address: Address | None = None
     """The public address of the port mapping that the router reports."""
-    _observed_host: str = ""
+    observed_host: str = ""
     """Our public address, as observed by the peers that we dialled."""
     _reached_public: bool = False
     _reached_other: bool = False
@@ -76,6 +76,8 @@ class ReachabilityMonitor:
     _renewed: float = -inf
     _is_reported: bool = False
     """Whether the user has been notified that the peer is not publicly reachable."""
+    _reported_address: Address | None = None
+    """The address at which the user was last notified that the peer is reachable."""
 
     def start(self, address: Address) -> None:
         """Start the periodic dial-backs, and report unreachability that is already known."""
@@ -103,34 +105,61 @@ class ReachabilityMonitor:
         reachability.
         """
         if link.purpose is not LinkPurpose.INBOUND:
-            self._observed_host = link.observed_host if is_public(link.observed_host) else self._observed_host
+            self.observed_host = link.observed_host if is_public(link.observed_host) else self.observed_host
+            if self._has_lost_forwarded_address(link.observed_host):
+                self._mark_unreachable()
             if link.purpose is LinkPurpose.BACK:
                 self.links.hang_up(link, Reason.DONE)
         elif self._is_from_outside(link):
             self._last_external_inbound = self.turn.now
             if self.membership.reachability.is_hidden:
                 self._mark_reachable(link)
+            elif self._mapped_address is not None and is_public(link.host):
+                self._publish_reachable(self._mapped_address)
+
+    def _has_lost_forwarded_address(self, observed_host: str) -> bool:
+        """Return whether we advertise the former address of a router that forwards our port without a mapping."""
+        own = self.membership.own.ip_addr
+        is_learned = self._mapped_address is None and own != self._listen_address[0]
+        is_other = is_public(observed_host) and (":" in observed_host) == (":" in own)
+        is_other = is_other and parse_ip_address(observed_host) != parse_ip_address(own)
+        return is_learned and is_other and not self._was_reached_recently()
+
+    def _was_reached_recently(self) -> bool:
+        return self.turn.now - self._last_external_inbound <= self.turn.config.outside_keep
 
     def on_not_reached(self, link: Link, frame: NotReached) -> None:
         """Handle a neighbour's failed dial-back, unless another peer has recently reached us from outside."""
         is_asked = link.is_neighbour and link.purpose is not LinkPurpose.INBOUND
-        if is_asked and self.turn.now - self._last_external_inbound > self.turn.config.outside_keep:
+        if is_asked and not self._was_reached_recently():
             if len(self.failed_diallers) < _MAX_FAILED_DIALLERS:
                 self.failed_diallers[link.peer] = None
             self._mark_unreachable()
 
     def on_port_mapping(self, address: Address | None) -> None:
-        """Handle a new or removed port mapping. Dial-backs will show whether it works."""
+        """Handle a new, changed or removed port mapping. Dial-backs will show whether it works.
+
+        A peer that is reachable at a private address keeps it until a peer connects from the Internet, because most
+        routers do not forward connections from their own LAN.
+        """
         self._mapped_address = address
+        own = self.membership.own
         if self.membership.reachability.is_hidden:
             self._publish_unreachable()
-        elif address is None and self.membership.own.ip_addr != self._listen_address[0]:
-            self._mark_unreachable()
+        elif address is None:
+            if (own.ip_addr, own.port) != self._listen_address:
+                self._mark_unreachable()
+        elif is_public(own.ip_addr) or not is_address(own.ip_addr):
+            if (own.ip_addr, own.port) != address:
+                self._last_external_inbound = -inf  # connections to the old address prove nothing about the new one
+                self._publish_reachable(address)
+            elif self._was_reached_recently():
+                self._publish_reachable(address)
 
     def on_address_changed(self, address: Address) -> None:
         """Handle a new local address. The host has moved to another network, so discard earlier observations."""
         self._listen_address = address
-        self._observed_host, self._reached_public, self._reached_other, self._last_external_inbound = (
+        self.observed_host, self._reached_public, self._reached_other, self._last_external_inbound = (
             "",
             False,
             False,
@@ -168,11 +197,21 @@ class ReachabilityMonitor:
             host = link.observed_host
             if not is_public(host):
                 return
-        self.membership.set_reachability(REACHABLE, (host, port))
+        self._publish_reachable((host, port))
+
+    def _publish_reachable(self, address: Address) -> None:
+        """Publish that we are reachable at `address`.
+
+        The user is notified if this ends reported unreachability, uses a new mapping, or changes a reported address.
+        """
+        own = self.membership.own
+        if self.membership.reachability.is_hidden or (own.ip_addr, own.port) != address:
+            self.membership.set_reachability(REACHABLE, address)
         self.failed_diallers.clear()
-        if self._is_reported:
-            self._is_reported = False
-            self.turn.notify(Changed(Kind.REACHABLE, self.membership.own.peer, host, port))
+        is_new = address != self._reported_address and (self._mapped_address or self._reported_address) is not None
+        if self._is_reported or is_new:
+            self._is_reported, self._reported_address = False, address
+            self.turn.notify(Changed(Kind.REACHABLE, own.peer, *address))
 
     def _report_soon(self) -> None:
         """Notify the user after a delay, once we have a neighbour and are still unreachable."""
@@ -233,12 +272,12 @@ class ReachabilityMonitor:
         named = reachability.relays or ()
         is_gone = any(name not in relays for name in named)
         return bool(relays) and (
-            is_gone or len(named) < min(MAX_NAMED_RELAYS, len(relays)) or reachability.public_ip != self._observed_host
+            is_gone or len(named) < min(MAX_NAMED_RELAYS, len(relays)) or reachability.public_ip != self.observed_host
         )
 
     def _publish_unreachable(self) -> None:
         self.membership.set_reachability(
-            behind_nat(self._relays(), self._observed_host), self._mapped_address or self._listen_address
+            behind_nat(self._relays(), self.observed_host), self._mapped_address or self._listen_address
         )
 
     # --- dialling neighbours back

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.nodes.usertext import count, is_local, size_text
+from twisted_p2p.nodes.usertext import count, ipv6_advice, is_local, size_text
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 
@@ -60,7 +60,9 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         else f"offset from the neighbours' clocks {abs(ahead):.2f} s",
     )
     address = address_text(*node.address)
-    if is_local(address):
+    if advice := ipv6_advice(node.settings, node.address[0], ""):
+        reach = f"only from this machine. {advice}"
+    elif is_local(address):
         reach = "only from this machine (listening on loopback); start the peer with --lan to accept other machines"
     elif any(each.has_dialled for each in state.neighbours.values()):
         reach = f"other peers have connected to {address}"

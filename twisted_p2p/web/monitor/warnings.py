@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.core.queries import is_expelled
+from twisted_p2p.core.queries import is_expelled, observed_host
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
@@ -17,6 +17,7 @@ from twisted_p2p.nodes.usertext import (
     EXPULSION_ADVICE,
     behind_text,
     explain_join_failure,
+    ipv6_advice,
     is_local,
     names_text,
     sanitise_text,
@@ -213,14 +214,15 @@ class HealthMonitor:
                 "(docs/reference/configuration.md).",
             )
         if state.is_hidden:
-            port, address = self.vitals.node.port, address_text(*self.vitals.node.address)
-            nat_advice = f"Forward TCP port {port} to this machine on your router, or start the peer with --map-port."
+            node = self.vitals.node
+            address = address_text(*node.address)
+            advice = f"Forward TCP port {node.port} to this machine on your router, or start the peer with --map-port."
+            if is_local(address):
+                advice = "Start the peer with --lan, or with --map-port to accept peers outside your local network."
             yield (
                 "unreachable",
                 f"{self._describe_failed_diallers(state)} connect to {address}.",
-                "Start the peer with --lan, or with --map-port to accept peers outside your local network."
-                if is_local(address)
-                else nat_advice,
+                ipv6_advice(node.settings, node.address[0], observed_host(node.shell.core)) or advice,
             )
 
     def _check_jobs(self) -> Iterator[Finding]:
