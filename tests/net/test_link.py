@@ -13,6 +13,7 @@ from tests.fuzz.framing import lines_of
 from tests.net.memory import Transport
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import Config
+from twisted_p2p.core.wire import BUNDLE_PREFIX, LONG_LINE_MAX, PROGRESS_BYTES
 from twisted_p2p.net.link import LONG_LINE_BYTES, MAX_DISCARDED_BYTES, LineSplitter, LinkFactory, LinkProtocol
 
 LIMIT = 8
@@ -156,6 +157,9 @@ class Recorder:
         if self.at_lines is not None:
             self.at_lines(link)
 
+    def on_line_progress(self, link: LinkProtocol, size: int) -> None:
+        self.events.append(size)
+
     def on_line_too_long(self, link: LinkProtocol) -> None:
         self.events.append("too long")
         link.hung_up = True
@@ -226,6 +230,15 @@ class LinkProtocolTests(SynchronousTestCase):
         self.assertEqual(self.service.events, ["made"])
         self.link.dataReceived(b"x")
         self.assertEqual(self.service.events, ["made", "too long"])
+
+    def test_line_with_messages_may_exceed_line_max_and_reports_its_progress(self) -> None:
+        self.service.open = True
+        line = BUNDLE_PREFIX.ljust(LONG_LINE_MAX, b"x")
+        for begin in range(0, LONG_LINE_MAX, PROGRESS_BYTES // 2):
+            self.link.dataReceived(line[begin : begin + PROGRESS_BYTES // 2])
+        self.assertEqual(self.service.events[1:], [*range(PROGRESS_BYTES, LONG_LINE_MAX + 1, PROGRESS_BYTES)])
+        self.link.dataReceived(b"\n" + line + b"x")
+        self.assertTrue(self.service.events[-2:] == [[line], "too long"])
 
     def test_full_and_drained_write_buffers_are_reported(self) -> None:
         self.assertIs(self.transport.producer, self.link)

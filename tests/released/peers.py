@@ -55,7 +55,18 @@ def add_released(world: World, release: Path, **options: Any) -> SimPeer:
     """Add a peer with the core of a release. It is idle until `start`. `options` are passed to `World.add`."""
     module = released(release, "core.peer")
 
-    class ReleasedCore(module.PeerCore):  # type: ignore[misc,name-defined]
+    class ShortLineCore(module.PeerCore):  # type: ignore[misc,name-defined]
+        """Adds what the shell of a release without long lines did: it applied `line_max` to every line."""
+
+        def line_limit(self, line: bytes) -> Any:
+            return self.config.line_max
+
+        def line_progress(self, number: int, size: int, now: float) -> Any:
+            return []
+
+    Base: Any = module.PeerCore if hasattr(module.PeerCore, "line_limit") else ShortLineCore
+
+    class ReleasedCore(Base):  # type: ignore[misc]
         """Adapts the core of a release to the signatures that the current shell uses."""
 
         @property
@@ -76,7 +87,7 @@ def add_released(world: World, release: Path, **options: Any) -> SimPeer:
             return self.is_forgotten(now)
 
     adapter = ReleasedCore if hasattr(module.PeerCore, "is_outdated") else FirstCore
-    Core = adapter if release in BEFORE_1_2 else module.PeerCore
+    Core = adapter if release in BEFORE_1_2 else Base
 
     peer = world.add(**options)
     peer._make_core = lambda: Core(  # type: ignore[method-assign]

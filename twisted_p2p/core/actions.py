@@ -454,6 +454,28 @@ class AdmissionRefused:
     why: RefusalReason
 
 
+class SizeProblem(enum.Enum):
+    """How it became apparent that two peers have different limits on the size of a message."""
+
+    ABOVE_OUR_SETTING = enum.auto()  # we accepted a message that we could not have sent
+    NOT_SENT = enum.auto()  # we withheld a bundle that the peer would not accept
+    REFUSED_BY_PEER = enum.auto()  # the peer closed a link with `line-too-long`
+    REFUSED_BY_US = enum.auto()  # we did
+
+
+@attrs.frozen
+class SizeMismatch:
+    """A peer's limit on the size of a message differs from ours. The node logs this, and must expect repeats.
+
+    Attributes:
+        size: The length in bytes of the line concerned; 0 if it is unknown.
+    """
+
+    peer: str
+    problem: SizeProblem
+    size: int = 0
+
+
 @attrs.frozen
 class RosterChanged:
     """The pending redemptions have changed, and possibly the member lists. The shell stores them."""
@@ -480,6 +502,7 @@ Notification = (
     | DirectEvent
     | Banned
     | AdmissionRefused
+    | SizeMismatch
     | RosterChanged
     | Finished
     | ReplaceCore

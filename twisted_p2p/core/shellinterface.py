@@ -20,6 +20,7 @@ from twisted_p2p.core.actions import (
     PollUpdate,
     ReceiptUpdate,
     RefusalReason,
+    SizeMismatch,
 )
 from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.invitation import Invitation
@@ -29,7 +30,7 @@ from twisted_p2p.core.peer import PeerCore
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-ApplicationEvent = Deliver | Gap | Fork | Changed | ReceiptUpdate | PollUpdate | DirectEvent
+ApplicationEvent = Deliver | Gap | Fork | Changed | ReceiptUpdate | PollUpdate | DirectEvent | SizeMismatch
 """The events that a shell passes to the application."""
 
 

@@ -187,6 +187,10 @@ class ConnectionManager:
             self._wrong_protocol_log.record(client.host, client.port, protocol_name, self.clock.seconds())
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.BAD_FRAME, now))
 
+    def on_line_progress(self, link: LinkProtocol, size: int) -> None:
+        """Report that a long line is still arriving."""
+        self._turns.run(lambda core, now: core.line_progress(link.number, size, now))
+
     def on_line_too_long(self, link: LinkProtocol) -> None:
         """Report a line that exceeds the limit as a protocol violation."""
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.LINE_TOO_LONG, now))

@@ -17,6 +17,7 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from twisted_p2p.core.wire import PROGRESS_BYTES, line_limit
 from twisted_p2p.net.adaptivebuffers import AdaptiveBuffer
 from twisted_p2p.net.tls import WholeReadProtocol, authenticated_peer, binding, loss_reason
 from twisted_p2p.net.wrongprotocol import detect_protocol
@@ -60,7 +61,7 @@ class LineSplitter:
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.overflowed = False
-        """Whether a line has exceeded `limit`, excluding its terminator. Nothing is delivered after that."""
+        """Whether a line has exceeded its `line_limit`, excluding its terminator. Nothing is delivered after that."""
         self._tail = bytearray()
 
     @property
@@ -102,7 +103,7 @@ class LineSplitter:
             self._overflow()
 
     def _is_too_long(self, line: bytes | bytearray) -> bool:
-        return len(line) - line.endswith(b"\r") > self.limit
+        return len(line) > self.limit and len(line) - line.endswith(b"\r") > line_limit(line, self.limit)
 
     def _overflow(self) -> None:
         self.overflowed = True
@@ -145,6 +146,9 @@ class LinkObserver(Protocol):
 
     def on_wrong_protocol(self, link: LinkProtocol, protocol_name: str) -> None:
         """Handle a remote end that uses another protocol."""
+
+    def on_line_progress(self, link: LinkProtocol, size: int) -> None:
+        """Handle an incomplete line that has grown to `size` bytes."""
 
     def on_line_too_long(self, link: LinkProtocol) -> None:
         """Handle a line that exceeds the limit."""
@@ -207,6 +211,7 @@ class LinkProtocol(WholeReadProtocol):
         if self.hung_up:
             return
         self.hung_up = True
+        self._splitter.clear()
         if abort:
             self.transport.abortConnection()
             return
@@ -242,6 +247,7 @@ class LinkProtocol(WholeReadProtocol):
             if protocol_name:
                 self.connections.on_wrong_protocol(self, protocol_name)
                 return
+        buffered = self._splitter.buffered
         lines = self._splitter.feed(data)
         if len(data) >= LONG_LINE_BYTES:
             self._buffer.on_read(len(data), len(lines))
@@ -249,6 +255,8 @@ class LinkProtocol(WholeReadProtocol):
             self.connections.on_lines_received(self, lines)
         if self._splitter.overflowed or self._exceeds_handshake_limit():
             self.connections.on_line_too_long(self)
+        elif not lines and self._splitter.buffered // PROGRESS_BYTES > buffered // PROGRESS_BYTES:
+            self.connections.on_line_progress(self, self._splitter.buffered)
 
     def _exceeds_handshake_limit(self) -> bool:
         """Return whether a client that has not yet authenticated is sending a line longer than `hello_max`."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from twisted_p2p.core.actions import Changed, Deliver, DirectEvent, Gap, Kind, PollUpdate, ReceiptUpdate
+from twisted_p2p.core.actions import Changed, Deliver, DirectEvent, Gap, Kind, PollUpdate, ReceiptUpdate, SizeMismatch
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
@@ -32,6 +32,7 @@ from twisted_p2p.nodes.replies.client import StreamClient
 from twisted_p2p.nodes.replies.server import StreamServer
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
 from twisted_p2p.nodes.seedcontacts import Contacts
+from twisted_p2p.nodes.size_warnings import SizeWarnings
 from twisted_p2p.nodes.topologyresponder import MAP_TOPIC, TopologyReporter
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
@@ -61,6 +62,7 @@ class NodeComponents:
         self.callbacks = CallbackRegistry()
         self._listeners = MessageDelivery(shell.peer, self.callbacks)
         self.encoder = MessageEncoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
+        self._size_warnings = SizeWarnings(shell.core.config.message_max)
         self.readers = LogWaiters(shell)
         self.outbox = Outbox(shell, self.encoder, self._wake_readers)
         self.topology = TopologyReporter(shell)
@@ -195,6 +197,8 @@ class NodeComponents:
             self.inquiries.on_receipt(event)
         elif isinstance(event, PollUpdate):
             self.inquiries.on_poll_update(event)
+        elif isinstance(event, SizeMismatch):
+            self._size_warnings.record(event, self.shell.clock.seconds())
         else:
             self._listeners.on_fork(event)
         self._wake_readers()

@@ -12,13 +12,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import blake2b
 from heapq import heappop, heappush
-from itertools import count
+from itertools import count, takewhile
 from typing import Any
 
 from twisted_p2p.core.actions import Dial, OpenTunnel, PauseReading, Reason, WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules
+from twisted_p2p.core.wire import PROGRESS_BYTES
 from twisted_p2p.sim.connection import SimConnection, SimPipe
 from twisted_p2p.sim.fakesignatures import CheapSigner, CheapVerifier
 from twisted_p2p.sim.natrouters import NatRouters
@@ -377,9 +378,9 @@ class World:
 
         arrive = partial(self._arrive, connection, pipe, peer, action.lines, size)
         if self._cuts or self._unplugged:
-            self._send(peer, pipe.reader, lambda: self._carry(pipe, size, arrive))
+            self._send(peer, pipe.reader, lambda: self._carry(pipe, size, action.lines, arrive))
         else:
-            self._carry(pipe, size, arrive)
+            self._carry(pipe, size, action.lines, arrive)
 
     def pause(self, peer: SimPeer, action: PauseReading) -> None:
         """Pause `peer`'s reading from a link."""
@@ -394,10 +395,19 @@ class World:
         for go in held:
             go()
 
-    def _carry(self, pipe: SimPipe[SimPeer], size: int, arrive: Callable[[], None]) -> None:
-        when = self.now + self._delay()
-        pipe.due = max(when, pipe.due) + (size / self.bandwidth if self.bandwidth else 0.0)
+    def _carry(self, pipe: SimPipe[SimPeer], size: int, lines: list[bytes], arrive: Callable[[], None]) -> None:
+        start = max(self.now + self._delay(), pipe.due)
+        pipe.due = start + (size / self.bandwidth if self.bandwidth else 0.0)
         self._due(pipe.due, arrive)
+        if self.bandwidth and size > PROGRESS_BYTES and (longest := max(map(len, lines))) > PROGRESS_BYTES:
+            for arrived in range(PROGRESS_BYTES, size, PROGRESS_BYTES):
+                self._due(start + arrived / self.bandwidth, partial(self._report_progress, pipe, min(arrived, longest)))
+
+    def _report_progress(self, pipe: SimPipe[SimPeer], size: int) -> None:
+        """Notify the reader that part of a long line has arrived."""
+        reader = pipe.reader
+        if not (pipe.closed or reader.frozen) and pipe.number in reader.connections:
+            reader.do(lambda now: reader.core.line_progress(pipe.number, size, now))
 
     def _arrive(
         self, connection: SimConnection[SimPeer], pipe: SimPipe[SimPeer], writer: SimPeer, lines: list[bytes], size: int
@@ -423,11 +433,22 @@ class World:
         pipe.unread -= size
         reader.traffic.lines_in += len(lines)
         reader.traffic.bytes_in += size
-        reader.receive(pipe.number, lines)
+        if size > reader.config.line_max and pipe.number not in reader.circuits:
+            self._receive_within_limit(reader, pipe.number, lines)
+        else:
+            reader.receive(pipe.number, lines)
         if pipe.congested and pipe.unread <= WINDOW // 2:
             pipe.congested = False
             back = connection.out_of(pipe.number).number
             writer.do(lambda now: writer.core.drained(back, now))
+
+    def _receive_within_limit(self, reader: SimPeer, link: int, lines: list[bytes]) -> None:
+        """Pass on the lines up to the first that is too long, which closes the link as it does on a socket."""
+        accepted = [*takewhile(lambda line: len(line) <= reader.core.line_limit(line), lines)]
+        if accepted:
+            reader.receive(link, accepted)
+        if len(accepted) < len(lines):
+            reader.do(lambda now: reader.core.link_fault(link, Reason.LINE_TOO_LONG, now))
 
     def close(self, connection: SimConnection[SimPeer], peer: SimPeer, link: int) -> None:
         """Close a link. The other end receives the earlier writes and then EOF, and its own later writes are lost."""

@@ -12,9 +12,12 @@ position. Without a cursor the two ends are *level*, and the next bundle is sent
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Mapping
+from itertools import takewhile
 
 import attrs
 
+from twisted_p2p.core.actions import SizeProblem
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
@@ -25,6 +28,9 @@ from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Floor
+
+_MAX_SIZES = 1_000
+"""The number of bundle lengths that are cached for each link."""
 
 
 @attrs.define(eq=False)
@@ -116,9 +122,10 @@ class BundleSender:
             del flow.cursor[stream]
             if cursor == seq + 1:
                 return
-        if flow.live and not flow.link.congested and self.turn.payload_budget(flow.link.id) > 0:
-            write(flow.link.id, line)
-            flow.link.timing.payload += len(line)
+        link, size = flow.link, len(line)
+        if flow.live and not link.congested and size <= link.line_limit and self.turn.payload_budget(link.id) > 0:
+            write(link.id, line)
+            link.count_payload(size)
             return
         flow.cursor[stream] = seq
         if flow.live:
@@ -166,9 +173,9 @@ class BundleSender:
             cursor, position = flow.cursor.get(stream), self.positions.of(stream)
             if cursor is None or cursor > position:
                 continue
-            lines = self.log.read(stream, cursor, self.turn.payload_budget(link.id)) if cursor < position else []
+            lines = self._read(flow, stream, cursor) if cursor < position else []
             if cursor < position and not lines:
-                # Retention has since dropped the bundle, so the neighbour must find it elsewhere.
+                # Retention has since dropped the bundle, or it is too long. The neighbour must find it elsewhere.
                 self.send_floor(link, stream, cursor)
                 continue
             for line in lines:
@@ -185,10 +192,30 @@ class BundleSender:
                 if is_requested:
                     flow.requested[stream] = None
 
+    def _read(self, flow: LinkFlow, stream: Stream, seq: int) -> list[bytes]:
+        """Return the bundles from `seq` that fit this turn's budget, up to the first that is too long for the link."""
+        limit = flow.link.line_limit
+        if flow.sizes.get((stream, seq), 0) > limit:
+            return []
+        lines = self.log.read(stream, seq, self.turn.payload_budget(flow.link.id))
+        return [*takewhile(lambda line: len(line) <= limit, lines)]
+
+    def _is_too_long(self, link: Link, stream: Stream, seq: int) -> bool:
+        """Return whether the peer on `link` would refuse a stored bundle. If so, report that."""
+        sizes = self.flows[link.id].sizes
+        if (stream, seq) not in sizes:
+            put_bounded(sizes, (stream, seq), sum(map(len, self.log.read(stream, seq, 1)[:1])), _MAX_SIZES)
+        if sizes[stream, seq] <= link.line_limit:
+            return False
+        self.links.long_lines.report(link, SizeProblem.NOT_SENT, sizes[stream, seq])
+        return True
+
     def send_floor(self, link: Link, stream: Stream, asked: int) -> None:
-        """Send a FLOOR with the next seq that we hold, in place of the requested bundle."""
+        """Send a FLOOR with the next seq that we can supply, in place of the requested bundle."""
         position = self.positions.of(stream)
         first = self.log.floor(stream, asked if asked < position else 1) or position
+        while asked <= first < position and self._is_too_long(link, stream, first):
+            first = self.log.floor(stream, first + 1) or position
         if first <= asked < position:
             first = position
         self.links.send(link, Floor(*stream, asked, first, position))

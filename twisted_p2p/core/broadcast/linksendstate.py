@@ -34,6 +34,8 @@ class LinkFlow:
     """The earliest time for the next announcement."""
     served: dict[Stream, int] = attrs.field(factory=dict)
     """The position up to which each stream was sent from the log."""
+    sizes: dict[tuple[Stream, int], int] = attrs.field(factory=dict)
+    """The lengths of bundles that were looked up for a FLOOR, so that repeated requests do not read them again."""
     grafts_sent: int = 0
     grafts_received: int = 0
 

@@ -21,12 +21,12 @@ from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
 from twisted_p2p.core.direct.requestserver import NOT_ADMITTED_ERROR
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reachability
+from twisted_p2p.core.directory.reachabilityformat import LONG_LINE_LEVEL, level_of, parse_reachability
 from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.turncontext import TurnContext
-from twisted_p2p.core.wire import Answer, Ask, Cancel, Letter, Returned
+from twisted_p2p.core.wire import BOX_MAX, LONG_BOX_MAX, Answer, Ask, Cancel, Letter, Record, Returned
 
 _MAX_ROUTES = 1_000
 """The maximum number of routes. Above it, the oldest route without an open request is dropped; open requests have their
@@ -34,6 +34,13 @@ own limits.
 """
 _MAX_CORRESPONDENTS = 100
 """The number of correspondent links that a relay remembers for each link, in order to notify them when it closes."""
+_SEAL_BYTES = 256
+"""An upper bound for what the inner header and the encryption add to a line."""
+
+
+def _box_limit(record: Record | None) -> int:
+    """Return the length of the longest encrypted message that a peer accepts."""
+    return LONG_BOX_MAX if record is not None and level_of(record.more) >= LONG_LINE_LEVEL else BOX_MAX
 
 
 @attrs.define(eq=False)
@@ -99,10 +106,11 @@ class RelayedMessaging:
     def _get_route(self, peer: str, relay: Link, incarnation: int) -> _RelayRoute:
         known = self._routes.get(self._route_ids.get((peer, relay.id), 0))
         if known is not None:
-            known.incarnation = incarnation
+            known.incarnation, known.link.line_limit = incarnation, self._line_limit(peer, relay)
             return known
         number = -next(self._numbers)
         link = Link(number, DialAttempt(LinkPurpose.INBOUND, ("", 0)), peer=peer, is_open=True)
+        link.line_limit = self._line_limit(peer, relay)
         route = self._routes[number] = _RelayRoute(link, relay, incarnation)
         self._route_ids[peer, relay.id] = number
         if len(self._routes) > _MAX_ROUTES:
@@ -110,6 +118,12 @@ class RelayedMessaging:
             if idle is not route:
                 self._drop(idle)
         return route
+
+    def _line_limit(self, peer: str, relay: Link) -> int:
+        """Return the longest line that both the relay and the peer accept once it is encrypted and in base64."""
+        entry = self.membership.entries.get(peer)
+        box = min(_box_limit(relay.record), _box_limit(None if entry is None else entry.record))
+        return box * 3 // 4 - _SEAL_BYTES
 
     def _drop(self, route: _RelayRoute) -> None:
         del self._routes[route.link.id]
@@ -194,6 +208,7 @@ class RelayedMessaging:
             other is None
             or not may
             or not self._supports_relayed_messages(other)
+            or len(message.box) > _box_limit(other.record)
             or not self.send_queues.has_room(other)
         ):
             self.links.send(link, Returned(message.to))

@@ -13,6 +13,7 @@ from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.core.turncontext import TurnContext
+from twisted_p2p.core.wire import LONG_LETTER_BYTES
 
 SHORT_MESSAGE_BYTES = 4_096
 """The size in bytes up to which a relayed message is neither counted nor delayed by the relay rate."""
@@ -20,6 +21,8 @@ MAX_QUEUED, MAX_QUEUED_BYTES = 250, 4 * 2**20
 """Limits of the queue for one link."""
 HIGH_WATER = MAX_QUEUED_BYTES // 2
 """Queued bytes above which the relay pauses the senders, so that a burst of long messages is not returned."""
+MAX_LONG_LETTER_BYTES = 96 * 2**20
+"""The limit for the long letters in the queues of all links: the open responses of one peer, in base64."""
 _BURST_SECONDS = 0.25
 
 
@@ -37,6 +40,8 @@ class _ThrottledQueue:
     messages: deque[tuple[str, bytes]] = attrs.field(factory=deque)
     senders: Counter[str] = attrs.field(factory=Counter)
     size: int = 0
+    long_size: int = 0
+    """The part of `size` that long letters take."""
     timer: Timer | None = None
 
 
@@ -71,17 +76,24 @@ class RelayedMessageThrottle:
         if len(line) <= SHORT_MESSAGE_BYTES and (queue is None or sender not in queue.senders):
             self.send_queues.forward(link, line)
             return True
+        is_long = len(line) > LONG_LETTER_BYTES
+        if is_long and self._long_letter_bytes() + len(line) > MAX_LONG_LETTER_BYTES:
+            return False
         queue = self._queues.setdefault(link.id, _ThrottledQueue())
-        if len(queue.messages) >= MAX_QUEUED or queue.size >= MAX_QUEUED_BYTES:
+        if len(queue.messages) >= MAX_QUEUED or queue.size - queue.long_size >= MAX_QUEUED_BYTES:
             return False
         queue.messages.append((sender, line))
         queue.senders[sender] += 1
         queue.size += len(line)
+        queue.long_size += len(line) if is_long else 0
         if queue.timer is None:
             self._release(link, queue)
         if queue.size > HIGH_WATER:
             self._pause(source, queue.size - HIGH_WATER)
         return True
+
+    def _long_letter_bytes(self) -> int:
+        return self.send_queues.long_letter_bytes() + sum(queue.long_size for queue in self._queues.values())
 
     def _pause(self, source: Link, excess: int) -> None:
         """Stop reading from a sender until the excess should have gone, but briefly enough for its pings."""
@@ -97,6 +109,7 @@ class RelayedMessageThrottle:
         while queue.messages and link.end is None and (not wait or len(queue.messages[0][1]) <= SHORT_MESSAGE_BYTES):
             sender, line = queue.messages.popleft()
             queue.size -= len(line)
+            queue.long_size -= len(line) if len(line) > LONG_LETTER_BYTES else 0
             queue.senders[sender] -= 1
             if not queue.senders[sender]:
                 del queue.senders[sender]

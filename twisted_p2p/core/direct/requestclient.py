@@ -14,7 +14,7 @@ import msgspec
 from twisted_p2p.core.actions import Reason, RequestFault, RequestOutcome
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
-from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
+from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, TOO_LARGE, SendQueues, fits
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reachability
 from twisted_p2p.core.links.linkmanager import LinkManager
@@ -26,6 +26,8 @@ from twisted_p2p.core.wire import Answer, Ask, Cancel, Record
 
 MAX_IN_FLIGHT = 64
 """The maximum number of requests in flight to one peer. Further requests are queued."""
+MAX_BYTES_IN_FLIGHT = 16 * 2**20
+"""The limit for the total size of those requests. It is a quarter of what a peer holds for all of its callers."""
 _MAX_IDLE_LINKS = 64
 """The maximum number of idle request links that are kept open for reuse."""
 _MAX_TRIES = 3
@@ -38,7 +40,7 @@ _NO_RELAY = "The peer is behind NAT, and none of its relays is reachable."
 _LIVENESS_CHECK_INTERVAL = 5.0
 """The seconds between directory checks that a peer reached through a relay is still alive."""
 _RESEND_DELAY = 10.0
-"""The seconds before a relayed request is first resent."""
+"""The seconds before a relayed request is first resent, and the seconds per MiB if it is larger than that."""
 _EXCLUDED = "The local allow or deny list excludes the peer."
 _DIAL_FAILED_RECENTLY = "A recent attempt to connect to the peer failed."
 _WRONG_PEER = "A different peer responded at the peer's address."
@@ -90,6 +92,14 @@ class RequestChannel:
     """If the peer is not dialable, the relay that we are dialling instead."""
     failed_relays: set[str] = attrs.field(factory=set)
     """The relays through which the peer could not be reached."""
+
+    def has_room_for(self, request: OutgoingRequest) -> bool:
+        """Return whether the limits on requests in flight allow this request to be sent."""
+        if len(self.open) >= MAX_IN_FLIGHT:
+            return False
+        if not self.open or len(request.value) * MAX_IN_FLIGHT <= MAX_BYTES_IN_FLIGHT:
+            return True
+        return len(request.value) + sum(len(each.value) for each in self.open.values()) <= MAX_BYTES_IN_FLIGHT
 
 
 @attrs.define(eq=False)
@@ -160,15 +170,23 @@ class RequestClient:
         if channel.link is None and not self._find_link(channel):
             return
         assert channel.link is not None
-        while channel.waiting and len(channel.open) < MAX_IN_FLIGHT:
+        while channel.waiting and channel.has_room_for(channel.waiting[0]):
             request = channel.waiting.popleft()
             # The first number is random, so that no peer mistakes a request for one from before our restart.
             self._number = self._number + 1 if self._number else 1 + self.turn.rng.getrandbits(51)
             request.number = self._number
             channel.open[request.number] = request
             self._send(channel.link, request)
+        if not channel.open:
+            self._close_channel(channel)
 
     def _send(self, link: Link, request: OutgoingRequest) -> None:
+        if not fits(link, request.value, request.topic):
+            self._close(request)
+            fault = RequestFault.LOST if request.writes > request.returned else RequestFault.REFUSED
+            why = TOO_LARGE.format(what="message", size=len(request.value), receiver="peer")
+            self.turn.notify(RequestOutcome(request.key, fault=fault, why=why))
+            return
         request.tries += 1
         if link.id >= 0:
             entry = self.membership.entries.get(link.peer)
@@ -176,7 +194,8 @@ class RequestClient:
         elif not request.incarnation:
             # Relayed resends keep this incarnation, so that a restarted peer refuses them.
             request.incarnation = self.events.relayed_incarnation(link)
-        request.pause, request.resend_at = _RESEND_DELAY, self.turn.now + _RESEND_DELAY
+        request.pause = _RESEND_DELAY * max(1.0, len(request.value) / 2**20)
+        request.resend_at = self.turn.now + request.pause
         self._write(link, request, again=request.writes > 0)
 
     def _write(self, link: Link, request: OutgoingRequest, again: bool) -> None:

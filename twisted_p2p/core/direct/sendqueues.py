@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 
 import attrs
+from msgspec import Raw
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
@@ -14,7 +15,7 @@ from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
-from twisted_p2p.core.wire import Answer, Ask, Cancel
+from twisted_p2p.core.wire import LONG_LETTER_BYTES, Answer, Ask, Cancel
 
 LINK_LINGER = 30.0
 """The seconds for which both ends keep a link open after its last request."""
@@ -27,6 +28,17 @@ times what two peers need in normal use.
 _MAX_FORWARDED_FRAMES, _MAX_FORWARDED_BYTES = _MAX_REMOTE_FRAMES // 2, 4 * 2**20
 """A relayed message is forwarded only while the link's queue has fewer remotely triggered frames and fewer total bytes.
 """
+_FRAME_BYTES, _ESCAPED_CHARACTER_BYTES = 100, 6
+"""Upper bounds for the length of an ASK or ANSWER without its value and topic, and for one character of a topic."""
+TOO_LARGE = (
+    "The {what} is {size} bytes as JSON, which is too large for the {receiver} or its relay. Lower message_max, or use "
+    "the same version and line_max on all peers."
+)
+
+
+def fits(link: Link, value: bytes | Raw, topic: str = "") -> bool:
+    """Return whether the remote end of a link accepts a request or response with this value."""
+    return len(value) + _FRAME_BYTES + _ESCAPED_CHARACTER_BYTES * len(topic) <= link.line_limit
 
 
 @attrs.define(eq=False, repr=False)
@@ -78,6 +90,8 @@ class SendQueues:
         Args:
             incarnation: On a relayed link, the remote incarnation to address; 0 for the current one.
         """
+        if isinstance(frame, Answer) and not fits(link, frame.value):
+            frame = Answer(frame.n, error=TOO_LARGE.format(what="response", size=len(frame.value), receiver="caller"))
         written = link, wire.encode(frame)
         sealed = written if link.id >= 0 else self.events.seal(*written, incarnation)
         if sealed is not None and sealed[0].end is None:
@@ -97,8 +111,14 @@ class SendQueues:
             return True
         return (
             queue.remote_triggered < _MAX_FORWARDED_FRAMES
-            and sum(len(frame.line) for frame in queue.frames) < _MAX_FORWARDED_BYTES
+            and sum(size for frame in queue.frames if (size := len(frame.line)) <= LONG_LETTER_BYTES)
+            < _MAX_FORWARDED_BYTES
         )
+
+    def long_letter_bytes(self) -> int:
+        """Return the total size of the long relayed messages in all queues."""
+        lines = (frame.line for queue in self._queues.values() for frame in queue.frames)
+        return sum(len(line) for line in lines if len(line) > LONG_LETTER_BYTES and line.startswith(wire.LETTER_PREFIX))
 
     def _write(
         self, link: Link, line: bytes, on_written: Callable[[], object], is_remote_triggered: bool

@@ -27,7 +27,9 @@ _MAX_IP_LENGTH = 39
 """The longest canonical IPv6 address. A longer text would exceed `PROTOCOL_FIELDS_LENGTH`."""
 DIRECT_LEVEL, PUNCH_LEVEL, MEMBER_LIST_LEVEL = 2, 3, 4
 """The levels that introduce the frames for requests, relayed messages, waves and pieces; `#PUNCH`; and member lists."""
-LEVEL = MEMBER_LIST_LEVEL
+LONG_LINE_LEVEL = 5
+"""The level from which a peer accepts messages of up to 8 MiB, whatever its settings."""
+LEVEL = LONG_LINE_LEVEL
 """Our protocol level. An older peer closes a link on which it receives many unknown frames."""
 
 

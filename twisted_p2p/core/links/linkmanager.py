@@ -9,7 +9,16 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import AdmissionRefused, Dial, Hangup, OpenTunnel, PauseReading, Reason, RefusalReason
+from twisted_p2p.core.actions import (
+    AdmissionRefused,
+    Dial,
+    Hangup,
+    OpenTunnel,
+    PauseReading,
+    Reason,
+    RefusalReason,
+    SizeProblem,
+)
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.ipaddressranges import is_this_machine, with_zone, zone_of
@@ -19,6 +28,7 @@ from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.inboundlimits import InboundLimiter
 from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.links.long_lines import LongLines
 from twisted_p2p.core.links.penalties import PenaltyTracker
 from twisted_p2p.core.links.pings import PingMonitor
 from twisted_p2p.core.links.refusalreports import local_refusal, remote_refusal
@@ -59,6 +69,7 @@ class LinkManager:
     seeds: SeedTracker = attrs.field(factory=SeedTracker)
     dials: DialTracker = attrs.field(init=False)
     pings: PingMonitor = attrs.field(init=False)
+    long_lines: LongLines = attrs.field(init=False)
     _backlog_grew: bool = False
     """Whether the backlog for slow readers may have grown since the last check."""
     _stuck: list[Link] = attrs.field(factory=list)
@@ -71,6 +82,7 @@ class LinkManager:
     def __attrs_post_init__(self) -> None:
         self.dials = DialTracker(self.turn, FailedDialLimiter(self.turn, self.membership))
         self.pings = PingMonitor(self.turn, self, self.events)
+        self.long_lines = LongLines(self.turn)
 
     # --- connecting
 
@@ -277,6 +289,8 @@ class LinkManager:
         if link.end is not None or (reason is Reason.DONE and link.pending_requests):
             return
         self.penalties.on_link_closed(link, reason)
+        if reason is Reason.LINE_TOO_LONG and link.is_open:
+            self.long_lines.report(link, SizeProblem.REFUSED_BY_US)
         silent = reason in (Reason.PING_TIMEOUT, Reason.STUCK)
         if not silent:
             self.send(link, Bye(reason.value, link.denial.value if link.denial else None, link.denial_proof))
@@ -290,6 +304,8 @@ class LinkManager:
         if detail is not None and reason is Reason.NOT_ADMITTED:
             link.denial = next((each for each in Denial if each.value == detail), None)
             link.denial_proof = proof
+        if reason is Reason.LINE_TOO_LONG and link.is_open:
+            self.long_lines.on_refused(link)
         why = remote_refusal(reason, link.denial)
         if why is not None:
             self.turn.notify(AdmissionRefused(link.proven or link.peer or link.attempt.peer, link.host, why))
@@ -306,6 +322,7 @@ class LinkManager:
         self.seeds.on_link_closed(link, reason)
         self.turn.counts[f"link_end_{reason.value}"] += 1
         self.pings.forget(link)
+        self.long_lines.forget(link)
         for timer in (link.handshake.deadline, link.linger):
             if timer is not None:
                 timer.cancel()
@@ -505,7 +522,7 @@ class LinkManager:
         if not self._passes_member_list(link, link.peer):
             return
         self._redeem(link)
-        link.is_open = True
+        link.is_open, link.line_limit = True, self.long_lines.limit_for(link)
         self.inbound.on_opened(link)
         self.screening.opened(link)
         if link.attempt.peer:
@@ -536,6 +553,8 @@ class LinkManager:
         size, now, config = sum(map(len, lines)), self.turn.timers.now, self.turn.config
         link.timing.has_received = True
         link.timing.payload += size
+        if size > config.line_max:
+            self.long_lines.on_complete(link, max(map(len, lines)))
         link.uncharged_lines += len(lines)
         link.uncharged_bytes += size
         direct = control = control_size = 0
@@ -545,7 +564,9 @@ class LinkManager:
                     direct += 1
                 else:
                     control += 1
-                    control_size += len(line)
+                    # A single long letter would pause the link for minutes.
+                    is_long_letter = len(line) > wire.LONG_LETTER_BYTES and line.startswith(wire.LETTER_PREFIX)
+                    control_size += 0 if is_long_letter else len(line)
         is_negligible = (
             link.uncharged_lines * _CHARGE_STEPS < config.lines_burst
             and link.uncharged_bytes * _CHARGE_STEPS < config.bytes_burst
@@ -565,6 +586,13 @@ class LinkManager:
             self.turn.counts["pauses"] += 1
             link.paused_until = now + pause
             self.turn.connect(PauseReading(link.id, pause))
+
+    def count_incomplete(self, link: Link, size: int) -> None:
+        """Keep a link open while a long line arrives on it, unless such lines take too much memory."""
+        self.pings.on_incomplete_line(link, size)
+        link.keep_open(max(link.kept_until, self.turn.now + self.turn.config.linger))
+        if (surplus := self.long_lines.on_incomplete(link, size)) is not None:
+            self.hang_up(surplus, Reason.TOO_MANY)
 
     def close_if_flooding(self, link: Link, frame: Frame | None) -> bool:
         """Count a frame against the flood limit. If it exceeds the limit, close the link and return True."""

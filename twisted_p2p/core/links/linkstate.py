@@ -6,11 +6,11 @@ import enum
 
 import attrs
 
-from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.actions import Reason, SizeProblem
 from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.memberlist.admissionrules import Denial
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.wire import Credentials, InclusionProof, Record
+from twisted_p2p.core.wire import LINE_MAX, Credentials, InclusionProof, Record
 
 Address = tuple[str, int]
 
@@ -102,6 +102,7 @@ class LinkTiming:
         payload: Bytes of bundles and messages in both directions since the last PONG.
         unread: Bytes of control frames that the remote end may not have read yet.
         has_received: Whether any data has arrived since the last PING.
+        longest_line: The length of the longest line in either direction. Short lines need not be counted.
     """
 
     answered_at: float = float("-inf")
@@ -110,6 +111,7 @@ class LinkTiming:
     payload: int = 0
     unread: int = 0
     has_received: bool = False
+    longest_line: int = 0
 
     def reset_backlog(self) -> None:
         """Reset the backlog, because the remote end has processed everything written to it."""
@@ -170,10 +172,17 @@ class Link:
     uncharged_bytes: int = 0
     """The received lines and bytes that have not been charged to `throttle` yet."""
     timing: LinkTiming = attrs.field(factory=LinkTiming)
+    line_limit: int = LINE_MAX
+    """The longest line with messages that the remote end is presumed to accept."""
+    size_problems: tuple[SizeProblem, ...] = ()
+    """The problems that have been reported for this link."""
 
     def count_payload(self, size: int) -> None:
-        """Count `size` bytes of payload sent or received on the link."""
-        self.timing.payload += size
+        """Count a line of `size` bytes of payload that was sent on the link."""
+        timing = self.timing
+        timing.payload += size
+        if size > timing.longest_line:
+            timing.longest_line = size
 
     def begin_request(self) -> None:
         """Count a pending request on the link."""

@@ -17,7 +17,7 @@ from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
-from twisted_p2p.core.wire import Frame, Ping, Pong
+from twisted_p2p.core.wire import PROGRESS_BYTES, Frame, Ping, Pong
 
 _IDLE_PING_INTERVALS = 4
 """An idle link is pinged once in this many intervals, which keeps the PING rate low for any number of neighbours.
@@ -35,6 +35,8 @@ _PONGS_PER_TIMESTAMP = 8
 """One in this many PONGs carries the time. Clocks rarely change, and pings are most of an idle link's traffic."""
 _RTT_INCREASE_WEIGHT = 1 / 8
 """The weight of a sample above the current RTT. It is low because the PING may have been queued behind bundles."""
+_SLOWEST_RATE = 8_192
+"""A busy link gets the time to carry its longest line at this many bytes per second, since no PONG can overtake it."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -105,6 +107,15 @@ class PingMonitor:
         if watch is not None:
             watch.was_congested = True
 
+    def on_incomplete_line(self, link: Link, size: int) -> None:
+        """Record that a long line is still arriving, and keep pinging so that its sender also sees progress."""
+        watch, timing = self._watches.get(link.id), link.timing
+        if watch is not None and self.turn.now >= watch.sent_at + self.turn.config.ping_interval:
+            self.ping(link)
+        timing.has_received = True
+        timing.payload += PROGRESS_BYTES
+        timing.longest_line = max(timing.longest_line, size)
+
     # --- sending pings
 
     def _schedule_round(self) -> None:
@@ -162,7 +173,8 @@ class PingMonitor:
                 self._await_pong(link, watch, waited)
                 return
             is_busy = watch.was_congested or link.timing.payload > self.turn.config.burst
-            if is_busy and watch.link.timing.has_received and waited < self.turn.config.paused_timeout:
+            patience = max(self.turn.config.paused_timeout, link.timing.longest_line / _SLOWEST_RATE)
+            if is_busy and watch.link.timing.has_received and waited < patience:
                 watch.link.timing.has_received = False
                 self._send_next(link, watch)
                 self._await_pong(link, watch, waited + self.turn.config.ping_timeout)

@@ -10,6 +10,7 @@ from twisted_p2p.core.wire.bundles import *
 from twisted_p2p.core.wire.codec import *
 from twisted_p2p.core.wire.fields import *
 from twisted_p2p.core.wire.frames import *
+from twisted_p2p.core.wire.line_limits import *
 from twisted_p2p.core.wire.memberlistframes import *
 from twisted_p2p.core.wire.nestingdepth import *
 from twisted_p2p.core.wire.signedpayloads import *

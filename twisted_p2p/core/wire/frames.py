@@ -26,6 +26,7 @@ from twisted_p2p.core.wire.fields import (
     Seq,
     Signature,
 )
+from twisted_p2p.core.wire.line_limits import LONG_LINE_MAX
 from twisted_p2p.core.wire.memberlistframes import (
     Credentials,
     GiveMembers,
@@ -304,7 +305,11 @@ ERROR_MAX = 1_000
 """The maximum length of a response's error text, in characters."""
 _NULL = msgspec.Raw(b"null")
 BOX_MAX = 400_000
-"""The maximum length of an encrypted relayed message: the largest message with its framing, in base64."""
+"""The length of an encrypted relayed message that every peer accepts: 256 KiB with its framing, in base64."""
+LONG_BOX_MAX = LONG_LINE_MAX - 1_024
+"""The maximum length of an encrypted relayed message between peers that accept long lines."""
+LONG_LETTER_BYTES = BOX_MAX + 1_024
+"""A longer LETTER does not count towards the limits in bytes of one link, which it could exceed by itself."""
 
 
 class Ask(Struct, frozen=True, tag_field="title", tag="#ASK"):
@@ -403,7 +408,7 @@ class Letter(Struct, frozen=True, tag_field="title", tag="#LETTER"):
 
     to: PeerId
     origin: PeerId
-    box: Annotated[str, Meta(max_length=BOX_MAX)]
+    box: Annotated[str, Meta(max_length=LONG_BOX_MAX)]
 
 
 class Returned(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#RETURNED"):

@@ -15,6 +15,8 @@ from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD
 from twisted_p2p.nodes.replies.wire import ReplyPage
 
 FIRST_PAGE_ITEMS, MAX_PAGE_ITEMS = 16, 8_192
+PAGE_BYTES = 262_144
+"""The size of a full page, which every caller and relay accepts. A larger item gets a page of its own."""
 
 
 class ReplyBuffer:
@@ -32,7 +34,7 @@ class ReplyBuffer:
 
     def __init__(self, encode: Callable[[Any], bytes], message_max: int, notify: Callable[[], object]) -> None:
         self.max_items = FIRST_PAGE_ITEMS
-        self._encode, self._max_bytes, self._notify = encode, message_max - GROUP_OVERHEAD, notify
+        self._encode, self._max_bytes, self._notify = encode, min(message_max, PAGE_BYTES) - GROUP_OVERHEAD, notify
         self._lock = threading.Lock()
         self._items: deque[bytes] = deque()
         self._bytes = 0

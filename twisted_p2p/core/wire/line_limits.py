@@ -1,0 +1,21 @@
+"""The limits on the length of a line. They are constants of the protocol, so that peers cannot disagree on them."""
+
+from __future__ import annotations
+
+from twisted_p2p.core.wire.bundles import BUNDLE_PREFIX
+
+LINE_MAX = 2**20
+"""The bytes that every peer accepts in a line of any kind."""
+LARGEST_MESSAGE = 8 * 2**20
+"""The highest `message_max` that fits a long line."""
+LONG_LINE_MAX = 11 * 2**20
+"""The bytes that a peer accepts in a line that carries messages. Base64 makes a relayed message a third longer."""
+LETTER_PREFIX = b'{"title":"#LETTER",'
+_LONG_PREFIXES = BUNDLE_PREFIX, b'{"title":"#ASK",', b'{"title":"#ANSWER",', LETTER_PREFIX
+PROGRESS_BYTES = 2**16
+"""A shell notifies the core whenever an incomplete line has grown by this many bytes."""
+
+
+def line_limit(line: bytes | bytearray, line_max: int) -> int:
+    """Return the maximum length of a received line that starts like `line`, given the setting `line_max`."""
+    return max(line_max, LONG_LINE_MAX) if line.startswith(_LONG_PREFIXES) else line_max
