@@ -21,6 +21,8 @@ HOST_PATTERN = r"^[0-9A-Za-z._:%-]{1,253}\Z"
 _PEER = re.compile("[0-9A-Fa-f]{64}")
 _ADDRESS_ADVICE = "Use HOST:PORT, with a port from 1 to 65535, and put IPv6 hosts in brackets: [::1]:5050."
 _PORT = re.compile("[0-9]{1,5}")
+_MAX_IDN_LENGTH = 1_024
+"""The longest name that is encoded. Its accents may be separate characters, so this exceeds the limit of DNS."""
 _LABEL = re.compile("[0-9A-Za-z_][0-9A-Za-z_-]{0,62}")
 """A host name label (RFC 1123, section 2.1). Underscores are allowed too, because container names use them."""
 
@@ -205,6 +207,9 @@ def _encode_idna(name: str) -> str:
     """Encode a name for DNS with IDNA 2008. ASCII labels may contain underscores, which IDNA forbids."""
     import idna  # imported lazily, because it takes a few milliseconds and is rarely needed
 
+    if len(name) > _MAX_IDN_LENGTH:
+        # Some versions of idna normalise before they check the length, which can take quadratic time.
+        raise ValueError("a host must have at most 253 characters")
     labels = re.split("[.。．｡]", name)  # noqa: RUF001  # the label separators of UTS 46
     if "local" in [label.lower() for label in labels if label][-1:]:
         # mDNS queries such names in UTF-8 (RFC 6762, section 16), but hosts on our wire are ASCII.

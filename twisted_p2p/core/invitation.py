@@ -12,13 +12,13 @@ import enum
 import hashlib
 import ipaddress
 import re
-import unicodedata
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, islice
 
 import attrs
 
 from twisted_p2p.core.addressparsing import read_host, read_port
+from twisted_p2p.core.unicodeforms import normalise
 from twisted_p2p.errors import BadAddress
 
 MARK = "p2p:"
@@ -158,7 +158,7 @@ def read_invitation(text: str) -> Invitation:
 
 
 def _normalize(text: str) -> str:
-    return _QUOTED_PRINTABLE.sub("", unicodedata.normalize("NFKC", text[:_MAX_SEARCH_LENGTH]).lower())
+    return _QUOTED_PRINTABLE.sub("", normalise("NFKC", text[:_MAX_SEARCH_LENGTH]).lower())
 
 
 def _decode_verified(text: str) -> bytes | None:

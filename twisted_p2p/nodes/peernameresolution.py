@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 
+from twisted_p2p.core.wire.fields import MORE_MAX
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.usertext import normalise_name, sanitise_text
 
@@ -34,6 +35,8 @@ def find_peer(word: str, peers: Sequence[Mapping[str, str]]) -> str:
     Raises:
         PeerLookupError: `word` matches no peer, or several.
     """
+    if len(word) > MORE_MAX:
+        raise PeerLookupError(f"The name has {len(word):,} characters. No peer's name has more than {MORE_MAX}.")
     word = normalise_name(word)
     wanted = word.lower()
     is_digits = len(wanted) >= _MIN_ID_PREFIX and not wanted.strip("0123456789abcdef")

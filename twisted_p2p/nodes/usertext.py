@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import time
-import unicodedata
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
+from twisted_p2p.core.unicodeforms import normalise
 from twisted_p2p.system import machine
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def normalise_name(text: str) -> str:
 
     macOS writes é as an e and a combining accent, whereas keyboards produce a single character. Both look the same.
     """
-    return text if text.isascii() else unicodedata.normalize("NFC", text)
+    return normalise("NFC", text)
 
 
 def is_same_name(name: str, other: str) -> bool:

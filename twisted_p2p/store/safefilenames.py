@@ -7,9 +7,13 @@ import os
 import re
 import unicodedata
 
+from twisted_p2p.core.unicodeforms import normalise
+
 NAME_MAX = 200
 """Maximum length of a name in UTF-8 bytes. Most file systems allow 255, but a download adds a suffix."""
 _SUFFIX_MAX = 20
+_MAX_EXAMINED = 4_096
+"""Of a longer name, only the start and the extension are examined."""
 _DEVICES = re.compile(r"(con|prn|aux|nul|conin\$|conout\$|(com|lpt)[0-9¹²³])\s*(\..*)?", re.IGNORECASE | re.DOTALL)
 """Reserved device names on Windows, in any folder (Microsoft, "Naming Files, Paths, and Namespaces")."""
 
@@ -24,8 +28,10 @@ def safe_name(name: object, fallback: str) -> str:
     """
     text = name if isinstance(name, str) else ""
     text = re.split(r"[/\\]", text.rstrip("/\\"))[-1]
+    if len(text) > _MAX_EXAMINED:
+        text = text[: _MAX_EXAMINED // 2] + text[-_MAX_EXAMINED // 2 :]
     # Drop Unicode category C: control characters, text direction marks, surrogates and unassigned code points.
-    text = "".join(each for each in unicodedata.normalize("NFC", text) if unicodedata.category(each)[0] != "C")
+    text = "".join(each for each in normalise("NFC", text) if unicodedata.category(each)[0] != "C")
     text = re.sub(r'[<>:"|?*]', "_", " ".join(text.split())).rstrip(". ")
     if text.startswith((".", "-", "~")):
         text = "_" + text[1:]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Iterable
 from ipaddress import ip_address
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 import attrs
 import msgspec
@@ -48,12 +48,22 @@ _PREFLIGHT_HEADERS = {
     "Access-Control-Max-Age": "600",
 }
 """The headers of a CORS preflight response."""
+_MAX_URL_LENGTH = 1_024
+"""The length of the longest non-ASCII host or origin that is parsed."""
+
+
+def _split_url(text: str) -> SplitResult:
+    """Split a URL. Raises ValueError."""
+    # `urlsplit` normalises a non-ASCII host, which can take quadratic time.
+    if len(text) > _MAX_URL_LENGTH and not text.isascii():
+        raise ValueError("the URL is too long")
+    return urlsplit(text)
 
 
 def host_of(authority: str) -> str:
     """Return the host in HOST[:PORT], without IPv6 brackets, or "" if the text is invalid."""
     try:
-        parts = urlsplit(f"//{authority}")
+        parts = _split_url(f"//{authority}")
         return parts.hostname or "" if parts.netloc == authority and not parts.username else ""
     except ValueError:
         return ""
@@ -62,7 +72,7 @@ def host_of(authority: str) -> str:
 def site_of(origin: str) -> str | None:
     """Return the lower-case HOST[:PORT] of an Origin header, or None if it has none, as in the origin "null"."""
     try:
-        return urlsplit(origin).netloc.lower() or None
+        return _split_url(origin).netloc.lower() or None
     except ValueError:
         return None
 
@@ -78,7 +88,7 @@ def read_origin(text: str) -> str:
     if text == "*":
         raise BadAddress("* would let every page that you visit read and send messages. Give a specific origin.")
     try:
-        parts = urlsplit(text)
+        parts = _split_url(text)
         host, port = parts.hostname, parts.port
     except ValueError:
         host, port, parts = None, None, urlsplit("")

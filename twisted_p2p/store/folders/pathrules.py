@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import re
 import sys
-import unicodedata
 
 import attrs
 
+from twisted_p2p.core.unicodeforms import normalise
 from twisted_p2p.store.safefilenames import invalid_windows_component
 from twisted_p2p.system import disk
 
@@ -34,14 +34,14 @@ class PathRules:
         except UnicodeError:
             return cls()
         try:
-            variants = _PROBE.capitalize(), unicodedata.normalize("NFD", _PROBE)
+            variants = _PROBE.capitalize(), normalise("NFD", _PROBE)
             return cls(*(os.path.lexists(os.path.join(directory, name)) for name in variants))
         finally:
             os.unlink(path)
 
     def key(self, path: str) -> str:
         """Return a text that is equal for all paths that name the same file."""
-        path = unicodedata.normalize("NFD", path) if self.ignores_normalisation else path
+        path = normalise("NFD", path) if self.ignores_normalisation else path
         return path.casefold() if self.ignores_case else path
 
     def is_legal(self, path: str) -> bool:
