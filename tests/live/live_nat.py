@@ -259,7 +259,7 @@ def test_peers_behind_one_nat_keep_communicating_while_the_uplink_is_down(
 def test_map_port_opens_renews_and_removes_a_port_mapping(
     internet: Internet, network: LiveNetwork, peers: Peers
 ) -> None:
-    """The peer renews the mapping after the router restarts, and removes it when leaving."""
+    """The peer renews the mapping after the router restarts, publishes a changed one, and removes it when leaving."""
     lab = internet(1, [1, 1])
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
@@ -276,5 +276,9 @@ def test_map_port_opens_renews_and_removes_a_port_mapping(
     opened = router.output.count("opened")
     router.say("announce")
     router.wait_for(lambda: router.output.count("opened") > opened, "another port mapping request")
+    router.say("shift")
+    moved = forwarded_peer.wait("reachable", port=found["port"] + 1, timeout=MINUTE)
+    later = network.start("--join", f"{moved['ip_addr']}:{moved['port']}", host=lab.lans[1][0])
+    assert later.wait("joined", peer=forwarded_peer.peer)["port"] == moved["port"]
     assert forwarded_peer.stop() == -signal.SIGTERM
     router.wait_output("closed")

@@ -2,7 +2,8 @@
 
     python router.py ADDRESS PUBLIC-ADDRESS
 
-For each line on standard input, it announces a restart to the private network.
+For each line on standard input, it announces a restart to the private network. After the line "shift", it maps
+the port above the client's own.
 """
 
 from __future__ import annotations
@@ -14,9 +15,11 @@ import sys
 import threading
 
 
-def announce(listening: socket.socket) -> None:
+def announce(listening: socket.socket, is_shifted: threading.Event) -> None:
     """Multicast an unsolicited ANNOUNCE response for each line on standard input."""
-    for _ in sys.stdin:
+    for line in sys.stdin:
+        if line.strip() == "shift":
+            is_shifted.set()
         listening.sendto(struct.pack("!BBxBII12x", 2, 0x80, 0, 0, 0), ("224.0.0.1", 5350))
 
 
@@ -25,12 +28,14 @@ def main(own: str, public: str) -> None:
     listening = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     listening.bind((own, 5351))
     listening.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(own))
-    threading.Thread(target=announce, args=(listening,), daemon=True).start()
+    is_shifted = threading.Event()
+    threading.Thread(target=announce, args=(listening, is_shifted), daemon=True).start()
     print("ready", flush=True)
     while True:
         request, client = listening.recvfrom(1100)
         lifetime = struct.unpack_from("!I", request, 4)[0]
         inner, outer = struct.unpack_from("!HH", request, 40)
+        outer = inner + 1 if is_shifted.is_set() else outer
         subprocess.run(["nft", "flush", "chain", "ip", "p2p", "coming"], check=True)
         if lifetime:
             rule = f'iifname "eth0" tcp dport {outer} dnat to {client[0]}:{inner}'
