@@ -1,0 +1,269 @@
+"""Checks the histories of a soak test against the delivery guarantees.
+
+A *rollback* is a power failure or a restore: the peer restarts from a state that is older than its history.
+"""
+
+from __future__ import annotations
+
+import bisect
+import json
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import attrs
+
+from tests.soak.history import NEMESIS, Record, RunDirectory, select
+from tests.soak.options import ARCHIVE, FOUNDER, PUBLISHER
+
+Write = tuple[str, int]
+"""A broadcast or a dictionary write: its sender's name, and its number, which increases across all restarts."""
+
+TRANSIENT_KINDS = ("lost", "still writing", "dictionary differs", "dictionary write lost", "folder differs")
+"""The findings that are normal until the network has converged."""
+
+
+@attrs.frozen
+class Finding:
+    """All cases of one kind of violation at one peer."""
+
+    kind: str
+    name: str
+    cases: list[Any]
+
+    def __str__(self) -> str:
+        return f"{self.kind} at {self.name} ({len(self.cases)}): {str(self.cases[:6])[:400]}"
+
+
+@attrs.frozen
+class Snapshot:
+    """The final state that is not in the histories.
+
+    Attributes:
+        archived: The messages in the archive.
+        archive_gaps: The rows of the archive's table of gaps.
+        folder_differences: For each follower, the paths at which its copy differs from the source.
+    """
+
+    archived: Sequence[Sequence[Any]]
+    archive_gaps: Sequence[Any]
+    folder_differences: Mapping[str, Sequence[str]]
+
+
+@attrs.define
+class Report:
+    """The result of a check.
+
+    Attributes:
+        known_faults: Wrong folder contents after a rollback, which do not fail the run.
+        counts: The number of operations of each kind that were checked.
+    """
+
+    violations: list[Finding] = attrs.Factory(list)
+    known_faults: list[Finding] = attrs.Factory(list)
+    counts: Counter[str] = attrs.Factory(Counter)
+
+
+def check_directory(directory: RunDirectory, strict_folders: bool) -> Report:
+    """Check the files of a run."""
+    snapshot = Snapshot(**json.loads(directory.snapshot.read_text()))
+    logs = {path.name: path.read_text(errors="replace") for path in sorted(directory.logs.glob("*.std*"))}
+    return Checker(directory.read_histories(), snapshot, logs, strict_folders).check()
+
+
+class Checker:
+    """Checks one run.
+
+    Args:
+        histories: The records of each peer and of the nemesis, by name.
+        logs: The output of each process, by file name.
+        strict_folders: Whether wrong folder contents are a violation even after a rollback.
+    """
+
+    def __init__(
+        self,
+        histories: Mapping[str, Sequence[Record]],
+        snapshot: Snapshot,
+        logs: Mapping[str, str],
+        strict_folders: bool = False,
+    ) -> None:
+        self._nemesis = histories[NEMESIS]
+        self._histories = {name: records for name, records in histories.items() if name != NEMESIS}
+        self._snapshot, self._logs, self._strict_folders = snapshot, logs, strict_folders
+        self._report = Report()
+        self._replaced = {record["name"] for record in select(self._nemesis, "replaced")}
+        self._rollbacks: dict[str, list[Record]] = defaultdict(list)
+        for record in select(self._nemesis, "rollback"):
+            self._rollbacks[record["name"]].append(record)
+        self._attempts = {(name, record["n"]): record for name, record in self._select_all("try")}
+        self._durable = {
+            (name, record["n"])
+            for name, record in self._select_all("ack")
+            if name not in self._replaced and not self._may_be_unsynced(name, record["t"])
+        }
+        """The acknowledged writes that must survive."""
+        self._read = {(record["sender"], record["n"]) for _, record in self._select_all("read")}
+        broadcasts = {write for write in self._durable if self._attempts[write]["kind"] == "broadcast"}
+        self._due = broadcasts | (self._read & self._attempts.keys())
+        """The messages that every member must deliver, by Validity and by Agreement."""
+
+    def check(self) -> Report:
+        self._check_processes()
+        for name, history in self._histories.items():
+            self._check_integrity(name, history)
+            self._check_order(name, history)
+            self._check_completeness(name, history)
+            self._check_calls(name, history)
+            self._check_folder(name, history)
+        self._check_dictionaries()
+        self._check_archive()
+        for op in ("ack", "read", "ask", "stream", "wait", "folder"):
+            self._report.counts[op] = len(self._select_all(op))
+        return self._report
+
+    def _select_all(self, op: str) -> list[tuple[str, Record]]:
+        return [(name, record) for name, history in self._histories.items() for record in select(history, op)]
+
+    def _add(self, kind: str, name: str, cases: Iterable[Any], is_known: bool = False) -> None:
+        if found := sorted(cases):
+            findings = self._report.known_faults if is_known else self._report.violations
+            findings.append(Finding(kind, name, found))
+
+    def _may_be_unsynced(self, name: str, written: float) -> bool:
+        """Return whether a power failure may have undone a commit of this time."""
+        return any(0 <= record["t"] - written < record.get("unsynced", 0) for record in self._rollbacks[name])
+
+    def _life(self, name: str, when: float) -> int:
+        """Return the number of rollbacks of a peer before a time."""
+        return bisect.bisect_left(self._rollbacks[name], when, key=lambda record: record["t"])
+
+    def _sent_at(self, write: Write) -> float:
+        return float(self._attempts[write]["t"])
+
+    def _check_processes(self) -> None:
+        """Report the exits, hangs and failed recoveries that were recorded during the run, and tracebacks."""
+        recorded = defaultdict(list)
+        for record in select(self._nemesis, "violation"):
+            recorded[record["kind"], record["name"]].append(record["text"])
+        for (kind, name), texts in recorded.items():
+            self._add(kind, name, texts)
+        for file_name, text in self._logs.items():
+            self._add("traceback", file_name, [line for line in text.splitlines() if "Traceback" in line])
+
+    # --- broadcasts
+
+    def _check_integrity(self, name: str, history: Sequence[Record]) -> None:
+        """Each message was sent by a member, and is read again only after a rollback of the reader."""
+        reads = Counter(
+            ((record["sender"], record["n"]), self._life(name, record["t"])) for record in select(history, "read")
+        )
+        messages = {message for message, _ in reads}
+        self._add("duplicate", name, [message for (message, _), count in reads.items() if count > 1])
+        self._add("never sent", name, messages - self._attempts.keys())
+        # The messages of a peer that is admitted again may arrive then, so only the last expulsion is final.
+        expelled = {record["name"]: record["t"] for record in select(self._nemesis, "expelled")}
+        self._add(
+            "sent after expulsion",
+            name,
+            [
+                message
+                for message in messages & self._attempts.keys()
+                if message[0] in self._replaced and self._sent_at(message) > expelled[message[0]]
+            ],
+        )
+        # A peer notices its own rollback as a fork of its own stream.
+        forks = [fork for fork in select(history, "fork") if not (fork["own"] and self._life(name, fork["t"]))]
+        self._add("fork", name, [(fork["origin"], fork["seq"]) for fork in forks])
+
+    def _check_order(self, name: str, history: Sequence[Record]) -> None:
+        """Each sender's messages are read in the order of sending, whichever streams they are in.
+
+        A message may be overtaken only by messages that were sent after a rollback of its sender, and must then be
+        marked as late. After a rollback of its own, the reader starts again from an earlier message.
+        """
+        # For each life of the reader and each sender: the highest number that was read from each life of the sender.
+        highest: dict[tuple[int, str], dict[int, int]] = defaultdict(dict)
+        out_of_order, wrongly_late, seen = [], [], set()
+        for record in select(history, "read"):
+            message = sender, number = record["sender"], record["n"]
+            reader_life = self._life(name, record["t"])
+            if message not in self._attempts or (message, reader_life) in seen:
+                continue  # reported by the integrity check
+            seen.add((message, reader_life))
+            sender_life = self._life(sender, self._sent_at(message))
+            by_life = highest[reader_life, sender]
+            overtaken_by = {life for life, other in by_life.items() if other > number}
+            if sender_life in overtaken_by or (overtaken_by and not record["late"]):
+                out_of_order.append(message)
+            elif record["late"] and sender_life == self._life(sender, record["t"]):
+                wrongly_late.append(message)
+            elif record["late"]:
+                self._report.counts["late"] += 1
+            by_life[sender_life] = max(number, by_life.get(sender_life, 0))
+        self._add("out of order", name, out_of_order)
+        self._add("late without a rollback", name, wrongly_late)
+
+    def _check_completeness(self, name: str, history: Sequence[Record]) -> None:
+        """A member reads each due message since its first join. No peer is away for long enough to have a gap."""
+        gaps = select(history, "gap")
+        self._add("gap", name, [(gap["origin"], gap["epoch"], gap["first"], gap["last"]) for gap in gaps])
+        if name not in self._replaced:
+            joined = min((record["t"] for record in select(history, "joined")), default=-math.inf)
+            unread = self._due - {(record["sender"], record["n"]) for record in select(history, "read")}
+            self._add("lost", name, [lost for lost in unread if lost[0] != name and self._sent_at(lost) > joined])
+
+    def _check_archive(self) -> None:
+        """The archive has each due message since the network was first complete, once."""
+        archived = Counter((sender, number) for sender, number in self._snapshot.archived)
+        ready = select(self._nemesis, "ready")[0]["t"]
+        self._add("lost", ARCHIVE, [lost for lost in self._due - archived.keys() if self._sent_at(lost) > ready])
+        self._add("duplicate", ARCHIVE, [message for message, count in archived.items() if count > 1])
+        self._add("gap", ARCHIVE, self._snapshot.archive_gaps)
+        self._report.counts["archived"] = len(archived)
+
+    # --- the other features
+
+    def _check_calls(self, name: str, history: Sequence[Record]) -> None:
+        self._add("hang", name, [(record["t"], record["what"]) for record in select(history, "hang")])
+        wrong = [record for record in history if record.get("correct") is False]
+        self._add("wrong reply", name, [(record["t"], record["op"]) for record in wrong])
+        served = Counter(record["token"] for record in select(history, "served"))
+        self._add("request handled twice", name, [token for token, count in served.items() if count > 1])
+
+    def _check_folder(self, name: str, history: Sequence[Record]) -> None:
+        """A copy equals the source, and has no conflict copies, because the followers edit nothing."""
+        excuses = [] if self._strict_folders else [*self._rollbacks[name], *self._rollbacks[PUBLISHER]]
+        excused_after = min((record["t"] for record in excuses), default=math.inf)
+        self._add("folder differs", name, self._snapshot.folder_differences.get(name, ()), is_known=bool(excuses))
+        conflicts = [(fetch["t"], path) for fetch in select(history, "folder") for path in fetch["conflicts"]]
+        self._add("conflict copy", name, [path for when, path in conflicts if when <= excused_after])
+        self._add("conflict copy", name, [path for when, path in conflicts if when > excused_after], is_known=True)
+
+    def _check_dictionaries(self) -> None:
+        """All members end with the same dictionary, in which each key has one of its possible values."""
+        tables = {name: record["content"] for name, record in self._select_all("table")}
+        possible = self._possible_values()
+        for name in sorted(self._histories.keys() - self._replaced):
+            if name not in tables:
+                self._add("still writing", name, ["no final dictionary was recorded"])
+                continue
+            table = tables[name]
+            reference = tables.get(FOUNDER, table)
+            keys = table.keys() | reference.keys()
+            self._add("dictionary differs", name, [key for key in keys if table.get(key) != reference.get(key)])
+            self._add("dictionary write lost", name, [key for key in possible if table.get(key) not in possible[key]])
+
+    def _possible_values(self) -> dict[str, list[Any]]:
+        """Return the values that each key may end with; None means that the key is absent.
+
+        For a key with one writer, these are its last durable write and all later attempts. Concurrent writes have no
+        known order, so a shared key may have the value of any attempt.
+        """
+        possible: dict[str, list[Any]] = defaultdict(lambda: [None])
+        for (name, number), attempt in self._attempts.items():
+            if key := attempt.get("key"):
+                if (name, number) in self._durable and key.startswith(f"{name}/"):
+                    possible[key].clear()
+                possible[key].append([name, number] if attempt["kind"] == "set" else None)
+        return possible

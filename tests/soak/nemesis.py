@@ -1,0 +1,185 @@
+"""Injects faults into the cluster, and heals them. "Nemesis" is Jepsen's term for this part of a test."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import random
+import shutil
+import signal
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+
+from tests.soak.cluster import Cluster, Machine
+from tests.soak.disk import run, unsynced_seconds
+from tests.soak.options import HOSTS, RETENTION, Round, choose_round
+from tests.soak.recovery import RecoveryMonitor
+
+Heal = Callable[[], None]
+
+SCRIPTED_PAUSE = 3.0
+"""Seconds between the steps of a scripted round."""
+SPREAD_TIME = 3.0
+"""Seconds in which a broadcast or an expulsion reaches every peer of a healthy network."""
+
+
+class Nemesis:
+    """Each fault is a method that starts it, and returns the function that heals it."""
+
+    def __init__(self, cluster: Cluster, recovery: RecoveryMonitor, seed: int) -> None:
+        self._cluster, self._recovery = cluster, recovery
+        self._rng = random.Random(seed)
+        self._backup_times: dict[str, float] = {}
+        self._spare_addresses = itertools.cycle(range(110, 250))  # above those that the NAT lab assigns
+        self._guests = itertools.count(2)
+        self._faults: dict[str, Callable[[Machine], Heal]] = {
+            "restore": self._restore,
+            "expel": self._expel,
+            "join": partial(self._expel, replace=True),
+            "restart": self._restart,
+            "address": self._change_address,
+            "kill": self._kill,
+            "pause": self._pause,
+            "partition": self._partition,
+            "oneway": partial(self._partition, both_ways=False),
+            "full": self._fill_disk,
+            "power": self._cut_power,
+        }
+
+    def run_random_round(self, kinds: Sequence[str], steady: Sequence[str]) -> None:
+        """Start random faults, heal them in a random order, and wait for the recovery."""
+        faults, heals = choose_round(self._rng, kinds, steady), []
+        for kind, host in faults:
+            heals.append(self._inject(kind, host))
+            time.sleep(self._rng.uniform(0, 3))
+        # A new address needs no healing, so its recovery starts at once.
+        if any(kind != "address" for kind, _ in faults):
+            time.sleep(self._rng.choice([1, 4, 10, 25, 40]))
+        self._rng.shuffle(heals)
+        self._heal(faults, heals, lambda: self._rng.choice([0, 5, 15]))
+
+    def run_scripted_round(self, faults: Round) -> None:
+        """Start the given faults, heal them in reverse order, and wait for the recovery."""
+        heals = []
+        for kind, host in faults:
+            heals.append(self._inject(kind, host))
+            time.sleep(SCRIPTED_PAUSE)
+        self._heal(faults, heals[::-1], lambda: SCRIPTED_PAUSE)
+
+    def _inject(self, kind: str, host: str) -> Heal:
+        self._cluster.record("fault", kind=kind, host=host)
+        return self._faults[kind](self._cluster.machines[host])
+
+    def _heal(self, faults: Round, heals: Sequence[Heal], pause: Callable[[], float]) -> None:
+        for index, heal in enumerate(heals):
+            if index:
+                time.sleep(pause())
+            heal()
+        self._cluster.record("healed")
+        names = [f"{kind}:{host}" for kind, host in faults]
+        self._cluster.record("recovery", faults=names, seconds=self._recovery.wait(), load=round(os.getloadavg()[0], 1))
+
+    # --- processes
+
+    def _kill(self, machine: Machine) -> Heal:
+        self._cluster.stop(machine, signal.SIGKILL)
+        return partial(self._cluster.start, machine)
+
+    def _pause(self, machine: Machine) -> Heal:
+        self._cluster.suspend(machine)
+        return partial(self._cluster.resume, machine)
+
+    def _restart(self, machine: Machine) -> Heal:
+        """Stop the peer cleanly, and back up its data directory for a later restore."""
+        self._cluster.stop(machine)
+        _replace_directory(_backup_of(machine), machine.data)
+        self._backup_times[machine.name] = time.time()
+        return partial(self._cluster.start, machine)
+
+    # --- disks
+
+    def _restore(self, machine: Machine) -> Heal:
+        """Replace the data directory with a backup that is recent enough for the other peers to fill in the rest."""
+        if time.time() - self._backup_times.get(machine.name, 0) > RETENTION / 2:
+            start = self._restart(machine)
+            start()
+            self._recovery.wait()
+        self._cluster.stop(machine)
+        # A first neighbour that lacks the peer's last messages is a documented cause of a fork.
+        time.sleep(SPREAD_TIME)
+        _replace_directory(machine.data, _backup_of(machine))
+        del self._backup_times[machine.name]
+        self._cluster.record("rollback", name=machine.name, cause="restore")
+        return partial(self._cluster.start, machine)
+
+    def _cut_power(self, machine: Machine) -> Heal:
+        # Suspend the peer first: in a real power failure, it would never see the disk's errors.
+        self._cluster.suspend(machine)
+        machine.disk.cut_power()
+        self._cluster.stop(machine, signal.SIGKILL)
+        self._cluster.record("rollback", name=machine.name, cause="power", unsynced=unsynced_seconds())
+        machine.disk.reboot()
+        return partial(self._cluster.start, machine)
+
+    def _fill_disk(self, machine: Machine) -> Heal:
+        machine.disk.fill()
+        return machine.disk.free
+
+    # --- the network
+
+    def _partition(self, machine: Machine, both_ways: bool = True) -> Heal:
+        """Drop the packets that reach this host and up to two more from the rest, and by default the reverse too."""
+        hosts = {machine.host, *self._rng.sample(HOSTS, self._rng.randrange(3))}
+        self._cluster.record("cut", side=sorted(hosts), both_ways=both_ways)
+        side = [other for other in self._cluster.machines.values() if other.host in hosts]
+        rest = [other for other in self._cluster.machines.values() if other.host not in hosts]
+        blocked = [(target, rest) for target in side]
+        if both_ways:
+            blocked += [(target, side) for target in rest]
+        table = f"table ip cut_{machine.host}"
+        for target, sources in blocked:
+            addresses = ", ".join(source.address for source in sources)
+            chain = f"chain cut {{ type filter hook prerouting priority -300; ip saddr {{ {addresses} }} drop; }}"
+            run(*target.edge, "nft", "-f", "-", stdin=f"{table} {{ {chain}; }}\n")
+
+        def heal() -> None:
+            for target, _ in blocked:
+                run(*target.edge, "nft", f"delete {table}")
+
+        return heal
+
+    def _change_address(self, machine: Machine) -> Heal:
+        machine.address = f"{machine.address.rpartition('.')[0]}.{next(self._spare_addresses)}"
+        run(*machine.edge, "ip", "-4", "address", "flush", "dev", "eth0")
+        run(*machine.edge, "ip", "address", "add", f"{machine.address}/24", "dev", "eth0")
+        return lambda: None
+
+    # --- membership
+
+    def _expel(self, machine: Machine, replace: bool = False) -> Heal:
+        """Expel a peer, which keeps running. Healing invites it again, or replaces it with a new peer."""
+        self._cluster.run_at_founder("expel", machine.name)
+        time.sleep(SPREAD_TIME)
+        self._cluster.record("expelled", name=machine.name)
+
+        def heal() -> None:
+            self._cluster.stop(machine)
+            self._cluster.record("replaced" if replace else "readmitted", name=machine.name)
+            if replace:
+                machine.disk.erase()
+                machine.name = f"{machine.host}{next(self._guests)}"
+            self._cluster.start(machine, invite=True)
+
+        return heal
+
+
+def _backup_of(machine: Machine) -> Path:
+    return machine.disk.path.with_suffix(".backup")
+
+
+def _replace_directory(target: Path, source: Path) -> None:
+    if target.exists():
+        shutil.rmtree(target)
+    run("cp", "-a", source, target)
