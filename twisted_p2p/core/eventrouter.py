@@ -11,6 +11,7 @@ from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.componentfactory import CoreComponents
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.directory.events import DirectoryEvents
+from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.joinstate import JoinState
 from twisted_p2p.core.links.events import ConnectionEvents
@@ -37,6 +38,11 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_duplicate_identity(self) -> None:
         self._core.eager_push.on_duplicate_identity()
+
+    def on_record_renewed(self, record: wire.Record, was_alive: bool) -> None:
+        # A peer behind NAT renews its record whenever it changes a relay. Its backoff makes us use those relays.
+        if not (was_alive and parse_reachability(record.more).is_hidden):
+            self._core.links.dials.on_peer_started(record)
 
     def on_diverse(self) -> None:
         self._core.overlay.refill_soon()
@@ -128,7 +134,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         elif attempt.peer:
             core.detection.on_dial_failed(attempt, is_ours=reason in LOCAL_FAILURE_REASONS)
             core.overlay.on_dial_failed(attempt.peer)
-        core.requester.on_dial_failed(attempt.peer, f"The peer could not be reached: {reason.value}.")
+        core.requester.on_dial_failed(attempt, f"The peer could not be reached: {reason.value}.")
         if attempt.purpose in PIECE_PURPOSES:
             core.transfers.on_dial_failed(attempt.peer, attempt.purpose is LinkPurpose.GIVE)
         core.join_steps.on_dial_failed(attempt, reason.value)

@@ -55,6 +55,9 @@ class DirectoryListener:
     def on_duplicate_identity(self) -> None:
         self.duplicates += 1
 
+    def on_record_renewed(self, record: Record, was_alive: bool) -> None:
+        pass
+
     def on_diverse(self) -> None:
         pass
 

@@ -16,9 +16,10 @@ from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, TOO_LARGE, SendQueues, fits
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.peerentry import ALIVE
 from twisted_p2p.core.directory.reachabilityformat import level_of, parse_reachability
 from twisted_p2p.core.links.linkmanager import LinkManager
-from twisted_p2p.core.links.linkstate import DEDICATED_PURPOSES, Link, LinkPurpose
+from twisted_p2p.core.links.linkstate import DEDICATED_PURPOSES, DialAttempt, Link, LinkPurpose
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
@@ -92,6 +93,8 @@ class RequestChannel:
     """If the peer is not dialable, the relay that we are dialling instead."""
     failed_relays: set[str] = attrs.field(factory=set)
     """The relays through which the peer could not be reached."""
+    accepts_old_link: bool = False
+    """Whether to use a link from before the peer's move, because its new address could not be dialled."""
 
     def has_room_for(self, request: OutgoingRequest) -> bool:
         """Return whether the limits on requests in flight allow this request to be sent."""
@@ -205,7 +208,7 @@ class RequestClient:
 
     def _find_link(self, channel: RequestChannel) -> bool:
         """Return whether a link to the peer is available. If not, dial one or fail all its requests."""
-        link = self.link_with(channel.peer)
+        link = self._best_link(channel)
         if link is None and self.links.admits_relayed(channel.peer):
             link = self.events.relayed_link_to(channel.peer, channel.failed_relays)
         if link is None:
@@ -231,6 +234,20 @@ class RequestClient:
         if link.id < 0:
             self.turn.timers.after(_LIVENESS_CHECK_INTERVAL, lambda: self._check_relayed(channel, link))
         return True
+
+    def _best_link(self, channel: RequestChannel) -> Link | None:
+        """Return an open link to the peer, unless the peer has moved since it opened and can be dialled instead.
+
+        Such a link is probably dead, but only a ping timeout would show that.
+        """
+        link, entry = self.link_with(channel.peer), self.membership.entries.get(channel.peer)
+        if link is None or entry is None or entry.status != ALIVE or not _predates_move(link, entry.record):
+            return link
+        for other in reversed(self._open_links.get(channel.peer, {}).values()):
+            if not _predates_move(other, entry.record):
+                return other
+        may_dial = self.links.may_dial(entry.record) or self.links.dials.is_dialling(entry.record)
+        return None if may_dial and not channel.accepts_old_link else link
 
     def _check_relayed(self, channel: RequestChannel, relayed_link: Link) -> None:
         """Check that a peer reached through a relay is alive, because none of our own links closes when it fails.
@@ -338,22 +355,30 @@ class RequestClient:
         if is_of_use:
             self._open_links.setdefault(link.peer, {})[link.id] = link
         if link.attempt.peer != link.peer:
-            self.on_dial_failed(link.attempt.peer, _WRONG_PEER)
+            self.on_dial_failed(link.attempt, _WRONG_PEER)
         for channel in [each for each in self.channels.values() if link.peer in (each.peer, each.relay)]:
             self._send_queued(channel)
         if is_of_use:
             self._keep_idle(link)
 
-    def on_dial_failed(self, peer: str, why: str) -> None:
-        """Handle a failed dial, unless the peer is connected or is being dialled at another address."""
+    def on_dial_failed(self, attempt: DialAttempt, why: str) -> None:
+        """Handle a failed dial, unless the peer is being dialled at another address."""
+        peer = attempt.peer
         entry = self.membership.entries.get(peer)
         is_dialled = entry is not None and self.links.dials.is_dialling(entry.record)
-        if not peer or is_dialled or self.link_with(peer) is not None:
+        if not peer or is_dialled:
+            return
+        if self.link_with(peer) is not None:
+            if peer in self.channels and self.channels[peer].link is None:
+                self.channels[peer].accepts_old_link = not attempt.is_outdated
+                self._send_queued(self.channels[peer])
             return
         for channel in [
             each for each in self.channels.values() if each.link is None and peer in (each.peer, each.relay)
         ]:
-            if channel.peer != peer:
+            if attempt.is_outdated:
+                self._send_queued(channel)
+            elif channel.peer != peer:
                 channel.failed_relays.add(peer)
                 self._send_queued(channel)
             elif entry is not None and self._is_in_other_lan(entry.record):
@@ -377,7 +402,7 @@ class RequestClient:
         """Resend or fail the requests on a closed link. If the peer may have restarted, their delivery is unknown."""
         self._idle.pop(link.id, None)
         if not link.is_open:
-            self.on_dial_failed(link.attempt.peer, f"The peer could not be reached: {reason.value}.")
+            self.on_dial_failed(link.attempt, f"The peer could not be reached: {reason.value}.")
             return
         open_links = self._open_links.get(link.peer, {})
         if open_links.pop(link.id, None) is not None and not open_links:
@@ -405,6 +430,12 @@ class RequestClient:
             is_lost = fault is RequestFault.AWAY and request.writes > request.returned
             self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST if is_lost else fault, why=why))
         self._close_channel(channel)
+
+
+def _predates_move(link: Link, record: Record) -> bool:
+    """Return whether `record` is newer than the link, and names another host."""
+    old = link.record
+    return old is not None and old.incarnation < record.incarnation and record.ip_addr not in (old.ip_addr, link.host)
 
 
 def _incarnation_on(link: Link | None) -> int:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
+from twisted_p2p.core.wire import Record
+
 
 class DirectoryEvents(Protocol):
     """The notifications and queries from the peer directory to the rest of the core. `EventRouter` implements them."""
@@ -13,6 +15,13 @@ class DirectoryEvents(Protocol):
 
     def on_duplicate_identity(self) -> None:
         """Handle a record of ours that we did not create, which means that another process uses our key."""
+
+    def on_record_renewed(self, record: Record, was_alive: bool) -> None:
+        """Handle a new record of another live peer, which may have just started.
+
+        Args:
+            was_alive: Whether the directory already listed the peer as alive.
+        """
 
     def on_diverse(self) -> None:
         """Handle the known peers starting to span more than one address range."""

@@ -417,6 +417,8 @@ class Membership:
         was_diverse = self.live_peers.ranges.is_diverse
         self._store(new)
         self._notify_change(entry, new)
+        if new.status == ALIVE and (entry is None or entry.record is not record):
+            self.events.on_record_renewed(record, was_alive=entry is not None and entry.status == ALIVE)
         if self.live_peers.ranges.is_diverse and not was_diverse:
             self.events.on_diverse()
         return True

@@ -16,6 +16,9 @@ from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Record
 
+BACKOFF_RESET_BURST = 3
+"""How often new records may end the backoff of an address in vain. One more is allowed per `redial_max`."""
+
 
 @attrs.define(eq=False, repr=False)
 class FailedDialLimiter:
@@ -93,9 +96,13 @@ class DialTracker:
 
     turn: TurnContext
     limiter: FailedDialLimiter
-    _in_progress: dict[Address, str] = attrs.field(factory=dict)
-    """The expected peer at each address that is being dialled."""
+    _in_progress: dict[Address, DialAttempt] = attrs.field(factory=dict)
     _backoffs: dict[Address, _DialBackoff] = attrs.field(factory=dict)
+    _resets: TokenBuckets = attrs.field(init=False)
+    """Limits `on_peer_started` for each address, because any peer can sign records with that address."""
+
+    def __attrs_post_init__(self) -> None:
+        self._resets = TokenBuckets(BACKOFF_RESET_BURST, self.turn.config.redial_max)
 
     def allows(self, address: Address) -> bool:
         """Return whether `address` may be dialled: no dial is in progress, and no backoff or rate limit applies.
@@ -117,14 +124,15 @@ class DialTracker:
 
     def is_dialling(self, record: Record) -> bool:
         """Return whether a dial for this peer to its record's address is in progress."""
-        return self._in_progress.get((record.ip_addr, record.port)) == record.peer
+        attempt = self._in_progress.get((record.ip_addr, record.port))
+        return attempt is not None and attempt.peer == record.peer
 
     def is_dialling_any(self) -> bool:
         return bool(self._in_progress)
 
     def begin(self, attempt: DialAttempt) -> bool:
         """Register a dial, and return whether its address is plausible."""
-        self._in_progress[attempt.address] = attempt.peer
+        self._in_progress[attempt.address] = attempt
         self.limiter.charge(attempt.address[0])
         return self.limiter.is_plausible(attempt.address[0])
 
@@ -143,11 +151,30 @@ class DialTracker:
             address: backoff for address, backoff in self._backoffs.items() if now < backoff.until + config.redial_max
         }
         before = kept.pop(attempt.address, None)
-        # A failure that overlaps a local stall is no evidence.
-        if not (found or self.turn.health.has_stalled_since(attempt.started_at)):
+        if found:
+            self._resets.refund(attempt.address)
+        # A failure is no evidence if the dial predates the peer's start, or overlaps a local stall.
+        elif attempt.is_outdated:
+            if before is not None:
+                kept[attempt.address] = before
+        elif not self.turn.health.has_stalled_since(attempt.started_at):
             seconds = min(2 * before.seconds if before else config.redial_first, config.redial_max)
             kept[attempt.address] = _DialBackoff(now + seconds, seconds, has_answered, now)
         self._backoffs = kept
+
+    def on_peer_started(self, record: Record) -> None:
+        """Allow a dial to the address in a new record at once, because earlier failures may predate the peer's start.
+
+        If that dial fails too, the backoff continues to double.
+        """
+        address, now = (record.ip_addr, record.port), self.turn.now
+        backoff = self._backoffs.get(address)
+        running = [each for each in self._in_progress.values() if each.peer == record.peer and not each.is_outdated]
+        if (running or (backoff is not None and backoff.until > now)) and self._resets.try_take(address, now):
+            for attempt in running:
+                attempt.is_outdated = True
+            if backoff is not None:
+                self._backoffs[address] = attrs.evolve(backoff, until=now)
 
     def shorten_backoff(self, record: Record) -> None:
         """Reduce the backoff for an unreachable address to its first step. The next failure continues the doubling."""
@@ -164,3 +191,4 @@ class DialTracker:
     def expire(self) -> None:
         """Drop expired rate limit state."""
         self.limiter.expire()
+        self._resets.expire(self.turn.now)

@@ -47,6 +47,7 @@ class DialAttempt:
         failed_hosts: The addresses that the name resolved to and that failed, each with its reason.
         tries_next_host: Whether to dial the name again, for its next address.
         is_withdrawn: Whether the user has withdrawn the address.
+        is_outdated: Whether the peer has published a new record since the dial started, and may have restarted.
         call: The id by which a relay knows this attempt to reach one of its clients, if the dial is for that.
         source: The local port, which other dials may share. 0 selects any shareable port, and None any port.
         is_arranged: Whether a relay coordinates the connection, so that the peer expects us. A failure then counts
@@ -61,6 +62,7 @@ class DialAttempt:
     failed_hosts: dict[str, Reason] = attrs.field(factory=dict)
     tries_next_host: bool = False
     is_withdrawn: bool = False
+    is_outdated: bool = attrs.field(default=False, init=False)
     call: str = ""
     source: int | None = None
     is_arranged: bool = False
