@@ -7,12 +7,13 @@ import errno
 import os
 import stat
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
 
-from twisted_p2p.system import disk
+from twisted_p2p.store.datadir import write_file
+from twisted_p2p.system import disk, machine
 
 BLOCK_SIZE = 1_048_576
 """The number of bytes per read."""
@@ -66,21 +67,30 @@ class Bookmark:
 
     The bookmark is updated after the lines are written. A kill between the two steps duplicates those lines, but only
     if the events file is also rotated before the restart; otherwise the peer resumes from the file itself.
+
+    After a power failure, the bookmark may be ahead of the lines that have reached the disk. A second file therefore
+    has the cursor of the last sync, and the id of the boot in which it was written. That cursor applies after a reboot.
     """
 
-    def __init__(self, path: Path, events_path: str) -> None:
+    def __init__(self, path: Path, events_path: str, boot_id: Callable[[], str | None] | None = None) -> None:
         """Create a bookmark without opening its file.
 
         Args:
             path: The bookmark file.
             events_path: The events file. A bookmark saved for a different path is ignored.
+            boot_id: Returns an id that changes with each boot of the machine. The default asks the system.
         """
-        self._path = path
+        self._path, self._synced_path = path, path.with_name(f"{path.name}.synced")
+        self._boot_id = boot_id or machine.boot_id
         self._events_path = os.fsencode(events_path)
         self._fd = -1
 
     def read(self) -> int | None:
-        """Return the saved cursor, or None."""
+        """Return the cursor up to which the events are certain to have been written, or None."""
+        with contextlib.suppress(OSError, ValueError):
+            cursor, boot, events_path = self._synced_path.read_bytes().split(b"\n", 2)
+            if events_path == self._events_path and boot.decode() != self._boot_id() and int(cursor) > 0:
+                return int(cursor)
         try:
             cursor, _, events_path = self._path.read_bytes().partition(b" ")
         except OSError:
@@ -104,6 +114,11 @@ class Bookmark:
                 os.ftruncate(self._fd, _CURSOR_WIDTH + 1 + len(self._events_path))
             else:
                 disk.write_at(self._fd, number, 0)
+
+    def save_synced(self, cursor: int) -> None:
+        """Record that the events file is on the disk up to `cursor`. Raises OSError."""
+        boot = (self._boot_id() or "").encode()
+        write_file(self._synced_path, b"%d\n%b\n%b" % (cursor, boot, self._events_path), 0o600)
 
     def close(self) -> None:
         if self._fd >= 0:

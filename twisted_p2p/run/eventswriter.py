@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import stat
 import sys
@@ -25,7 +26,7 @@ from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.eventjson import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint, EventBacklog
 from twisted_p2p.run.eventsfileresume import Bookmark, complete_lines_size, last_cursor, open_to_append
-from twisted_p2p.system import machine
+from twisted_p2p.system import disk, machine
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.listenerqueue import TimedItem
@@ -40,6 +41,8 @@ _QUEUE_POLL_INTERVAL = 0.02
 """Seconds between polls of a full queue."""
 _WRITE_RETRY_DELAY = 0.5
 """Seconds before retrying a failed write, for example on a full disk."""
+_SYNC_INTERVAL = 30.0
+"""The minimum seconds between two syncs of the file. The log repairs a lost end, so they need not be frequent."""
 
 STDOUT = "-"
 """`--events -` writes to standard output."""
@@ -135,6 +138,8 @@ class EventsWriter:
         """Whether `reopen` was called, meaning that the file may have been rotated."""
         self._written = 0
         """The last cursor written to the file."""
+        self._sync_due = -math.inf
+        """When to sync the file next, in monotonic seconds. Without its first cursor, a restart would skip messages."""
         self._following: defer.Deferred[None] | None = None
         self._reader: MessageReader | None = None
         self._queued = 0
@@ -195,6 +200,7 @@ class EventsWriter:
             with contextlib.suppress(FileNotFoundError):
                 if os.path.samestat(os.fstat(old), os.stat(self._path)):
                     return
+            self._sync()  # The new file's first line states that this file is complete.
             self._fd = open_to_append(self._path)
         except OSError as error:
             self.log.error(
@@ -207,6 +213,7 @@ class EventsWriter:
         self._output = output = self._make_output()
         if self._written and self._is_file:
             output.write(encode_lines(events_of(at, CursorCheckpoint(self._written))))
+            self._sync()
         self.log.info("Reopened the events file {path}.", path=self._path)
 
     def _find_end(self) -> int | None:
@@ -276,6 +283,7 @@ class EventsWriter:
         if self._output is not None:
             self._backlog.close(timeout)
             if not self._backlog.abandoned:
+                self._sync()
                 os.close(self._fd)
                 if self._bookmark is not None:
                     self._bookmark.close()
@@ -304,6 +312,21 @@ class EventsWriter:
             self._written = cursor
             if self._bookmark is not None:
                 self._bookmark.save(cursor)
+            if time.monotonic() >= self._sync_due:
+                self._sync()
+
+    def _sync(self) -> None:
+        """Sync the file and its folder, and record that in the bookmark."""
+        if not (self._written and self._is_file):
+            return
+        self._sync_due = time.monotonic() + _SYNC_INTERVAL
+        # After an error, the previous sync remains the last one. A failing disk is reported by the next write.
+        with contextlib.suppress(OSError):
+            disk.sync(self._fd)
+            with contextlib.suppress(PermissionError):  # The folder need not be readable.
+                disk.sync_folder(Path(self._path).resolve().parent)
+            if self._bookmark is not None:
+                self._bookmark.save_synced(self._written)
 
 
 def _group_messages(items: list[Read]) -> Iterator[list[Message] | Gap]:
