@@ -2,9 +2,11 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.nodes.dictionary.cluster import DictionaryCluster
 from twisted_p2p.errors import DataDirError, LogError, NotRunning
 from twisted_p2p.nodes.dictionary import logfollower
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
+from twisted_p2p.nodes.dictionary.replica import REWRITES_MAX
 from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
 
@@ -183,3 +185,45 @@ class ReaderTests(DurabilityCase):
         self.patch(type(log), "entries", lambda *_: reads.append(1) or [])
         self.network.advance(1)
         self.assertEqual(reads, [])
+
+
+class LostWriteTests(SynchronousTestCase):
+    """Peer 1 has a write of peer 0 that peer 0 has lost, and the clock of peer 0 has since gone back by an hour."""
+
+    def setUp(self):
+        self.cluster = cluster = DictionaryCluster(2)
+        self.lost = int(cluster.network.world.seconds() * 1000), cluster.nodes[0].peer, b'"lost"'
+        cluster.forge(1, "key", *self.lost)
+        cluster.skews[0] = -3600.0
+
+    def states(self):
+        self.cluster.network.advance(200)
+        return self.cluster.states()
+
+    def test_lost_write_returns_if_the_key_was_not_written_again(self):
+        self.assertEqual(self.states(), [{"key": "lost"}] * 2)
+
+    def test_newer_write_wins_although_its_timestamp_is_lower(self):
+        self.cluster.write(0, "key", "new")
+        self.assertEqual(self.states(), [{"key": "new"}] * 2)
+
+    def test_newer_deletion_wins(self):
+        self.cluster.write(0, "key", "new")
+        self.cluster.write(0, "key", None)
+        self.assertEqual(self.states(), [{}] * 2)
+
+    def test_write_that_another_peer_has_replaced_is_not_repeated(self):
+        stamp, writer, _ = self.lost
+        self.cluster.write(0, "key", "new")
+        self.cluster.forge(0, "key", stamp - 2, self.cluster.nodes[1].peer, b'"other"')
+        self.cluster.forge(0, "key", stamp - 1, writer, b'"lost earlier"')
+        self.assertEqual(self.states(), [{"key": "lost"}] * 2)
+
+    def test_write_is_repeated_only_a_limited_number_of_times(self):
+        """A second process with the same key would otherwise cause an endless exchange."""
+        stamp, writer, value = self.lost
+        self.cluster.write(0, "key", "new")
+        for number in range(REWRITES_MAX + 1):
+            self.assertEqual(self.cluster[0]["key"], "new")
+            self.cluster.forge(0, "key", stamp + 2 * number, writer, value)
+        self.assertEqual(self.cluster[0]["key"], "lost")

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from twisted.internet.defer import maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -26,6 +28,8 @@ if TYPE_CHECKING:
 
 SENT_MAX = 10_000
 """The number of keys whose latest message id is remembered. Receipts are retained for as many messages."""
+REWRITES_MAX = 20
+"""How often one write is repeated to supersede lost ones. Two processes with the same key would do so without end."""
 STOPPED = "This peer was stopped. Open the dictionary again after restarting the peer."
 CLOSED = "This dictionary was closed. Open it again to use it."
 
@@ -84,6 +88,8 @@ class Replica:
         self._refused: OrderedDict[tuple[str, Entry | None], LocalWrite] = OrderedDict()
         """Refused writes that a later write had already replaced. The later write may also be refused."""
         self._sent: OrderedDict[str, str] = OrderedDict()
+        self._rewrites: dict[str, int] = {}
+        """The keys whose value was written in this run, each with how often that write has been repeated."""
         self._listeners: list[ChangeQueue] = []
         self._listening = threading.Lock()
 
@@ -103,7 +109,6 @@ class Replica:
         """
         if not isinstance(key, str):
             raise TypeError(f"A key must be a string, not {key!r}.")
-        name = canonical(str(key))
         if not 0 < len(key.encode()) <= KEY_MAX:
             raise ValueError(f"A key must have 1 to {KEY_MAX:,} bytes; this key has {len(key.encode()):,}.")
         encoded = b"" if is_deleted else self._encode(value)
@@ -120,17 +125,24 @@ class Replica:
             stamp = max(int(self.date() * 1000), 0 if old is None else old.stamp + 1)
             if stamp > MAX_STAMP:
                 raise KeyLocked()
-            payload = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
-            write = LocalWrite(*self.node.prepare(None, self.topic)._replace(value=payload))
-            write.key, write.entry = str(key), Entry(stamp, self.node.peer, encoded)
-            write.previous, write.previous_id = old, self._sent.get(key)
-            self._persistence.mark(write.key)
-            self.entries.merge(write.key, write.entry, self.memory_limit)
-            self._sent[key] = write.id
-            self._sent.move_to_end(key)
-            if len(self._sent) > SENT_MAX:
-                self._sent.popitem(last=False)
+            write = self._write_entry(str(key), Entry(stamp, self.node.peer, encoded), old)
+            self._rewrites[key] = 0
         return write, before
+
+    def _write_entry(self, key: str, entry: Entry, old: Entry | None) -> LocalWrite:
+        """Apply a local entry, and return its message. The caller holds the lock. Raises DictionaryFull."""
+        name, (stamp, _, encoded) = canonical(key), entry
+        payload = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
+        write = LocalWrite(*self.node.prepare(None, self.topic)._replace(value=payload))
+        write.key, write.entry = key, entry
+        write.previous, write.previous_id = old, self._sent.get(key)
+        self._persistence.mark(key)
+        self.entries.merge(key, entry, self.memory_limit)
+        self._sent[key] = write.id
+        self._sent.move_to_end(key)
+        if len(self._sent) > SENT_MAX:
+            self._rewrites.pop(self._sent.popitem(last=False)[0], None)
+        return write
 
     def roll_back(self, message: Prepared) -> None:
         """Undo a write whose broadcast was refused, unless a newer entry has replaced it."""
@@ -147,6 +159,7 @@ class Replica:
             self._persistence.mark(key)
             self.entries.restore(key, write.previous)
             if write.previous_id is None:
+                self._rewrites.pop(key, None)
                 self._sent.pop(key, None)
             else:
                 self._sent[key] = write.previous_id
@@ -195,6 +208,7 @@ class Replica:
     def merge(self, rows: Rows) -> int:
         """Merge and store the entries that are higher than the local ones. Return their size in bytes."""
         seen, size = [], 0
+        self._supersede_lost_writes(rows)
         for key, entry in rows:
             if exceeds_depth(entry.value, MAX_NESTING_DEPTH):
                 continue  # other peers may be unable to decode a page with this value
@@ -202,6 +216,8 @@ class Replica:
             try:
                 if self.entries.merge(key, entry, 2 * self.memory_limit):
                     self._persistence.mark(key)
+                    if entry.writer != self.node.peer:
+                        self._rewrites.pop(key, None)
                     size += len(key) + len(entry.value) + ROW_BYTES
                     if entry.value or (old is not None and old.value):  # skip tombstones of unknown keys
                         seen.append(key)
@@ -214,6 +230,28 @@ class Replica:
         self.save()
         self._notify(seen)
         return size
+
+    def _supersede_lost_writes(self, rows: Rows) -> None:
+        """Repeat the writes of this run that would otherwise lose against this peer's writes of an earlier run.
+
+        A power failure or a restore makes a peer forget writes that other peers have. If its clock has also gone back,
+        or those writes replaced values from a clock that is ahead, its next writes get lower timestamps.
+        """
+        lost, writes = dict[str, Entry](), list[Prepared]()
+        for key, entry in rows:
+            if entry.writer == self.node.peer and key in self._rewrites:
+                lost[key] = max(entry, lost.get(key, entry))
+        for key, entry in lost.items():
+            with self.entries.lock, contextlib.suppress(DictionaryFull):
+                ours, count = self.entries.get(key), self._rewrites.get(key, REWRITES_MAX)
+                if ours is None or ours.writer != entry.writer or ours >= entry or ours.value == entry.value:
+                    continue
+                if entry.stamp < MAX_STAMP and count < REWRITES_MAX and not self.is_over:
+                    writes.append(self._write_entry(key, ours._replace(stamp=entry.stamp + 1), ours))
+                    self._rewrites[key] = count + 1
+        if writes:
+            # If the broadcast fails, anti-entropy spreads the entries.
+            maybeDeferred(self.node.broadcast_prepared, writes).addErrback(self.log_failure)
 
     def apply(self, messages: Sequence[Message], cursor: int) -> None:
         """Apply writes from the log, including this peer's own. `cursor` is how far the log has now been read."""
