@@ -129,6 +129,34 @@ class RestoredLogTests(SynchronousTestCase):
         [cursor] = self.broadcast("new")
         self.assertGreater((cursor - self.lost) >> CURSOR_BITS, 16_000_000)
 
+    def test_missing_log_is_reported_and_stored_cursors_skip_nothing(self) -> None:
+        self.stop()
+        for file in self.folder.glob("messages.sqlite*"):
+            file.unlink()
+        self.start()
+        self.broadcast(*NEW)
+        self.assertEqual(self.values_after(self.lost), NEW)
+        self.assertEqual(sum("joins as a new member" in text for text in texts(self.events)), 1)
+
+    def test_missing_key_is_reported(self) -> None:
+        self.stop()
+        (self.folder / "key").unlink()
+        self.start()
+        self.assertEqual(sum("new identity" in text for text in texts(self.events)), 1)
+
+    def test_backup_of_an_unused_directory_makes_cursors_jump(self) -> None:
+        self.stop()
+        shutil.rmtree(self.folder)
+        shutil.rmtree(self.backup)
+        self.start()
+        self.stop()
+        shutil.copytree(self.folder, self.backup)
+        self.start()
+        *_, lost = self.broadcast("lost 0", "lost 1")
+        self.restore()
+        self.broadcast(*NEW)
+        self.assertEqual(self.values_after(lost), NEW)
+
     def test_copy_of_an_unused_directory_stays_unused(self) -> None:
         """A prepared directory, as in a container image, can still accept an invitation to any network."""
         self.stop()

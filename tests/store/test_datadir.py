@@ -21,6 +21,7 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import DataDir, default_data_dir
 from twisted_p2p.store.identity import Ed25519Verifier
+from twisted_p2p.system import disk
 
 ROOT = Path(__file__).resolve().parents[2]
 NAMES = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=64)
@@ -336,3 +337,14 @@ class DefaultPathTests(SynchronousTestCase):
         names = [("a", 1), ("A", 1), ("%41", 1), ("a-1", 1), ("a-", 11), ("a-1-1", 1), (".a", 1), ("%2ea", 1)]
         paths = {str(default_data_dir(*peer)).lower() for peer in names}
         self.assertEqual(len(paths), len(names))
+
+
+class SyncTests(DataDirCase):
+    """A new directory survives a power failure, also on file systems that sync each directory separately."""
+
+    def test_entries_of_the_directory_and_its_new_parents_are_synced(self) -> None:
+        root, synced = Path(self.mktemp()).resolve(), list[Path]()
+        root.mkdir()
+        self.patch(disk, "sync_folder", synced.append)
+        DataDir.open(root / "new" / "data").close()
+        self.assertEqual({*synced}, {root, root / "new", root / "new" / "data"})

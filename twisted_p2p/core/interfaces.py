@@ -150,3 +150,8 @@ class IMessageLog(Interface):
 
     def close() -> None:
         """Close the log, discarding uncommitted writes."""
+
+
+def has_had_entries(log: IMessageLog) -> bool:
+    """Return whether an entry was ever written to a log. `last` also grows by jumps, as after a power failure."""
+    return log.last > sum(after - before for before, after in log.jumps)

@@ -19,7 +19,7 @@ from twisted_p2p.core.broadcast.initialstatetransfer import Baseline
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.downtime import DowntimeEstimator
-from twisted_p2p.core.interfaces import IMessageLog, SavedState, Stream
+from twisted_p2p.core.interfaces import IMessageLog, SavedState, Stream, has_had_entries
 from twisted_p2p.core.links.linkstate import Address
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Number, Position
@@ -128,7 +128,7 @@ class RestartState:
         self.spread.resume(saved.values.get("epoch", 0), is_whole, saved.values.get("unproven", 0))
         self.created_at = saved.values.get(_CREATED_KEY, 0)
         if not self.created_at:
-            self.created_at = 1 if self.log.last else int(self.turn.date * 1000)
+            self.created_at = 1 if has_had_entries(self.log) else int(self.turn.date * 1000)
             self.log.keep(_CREATED_KEY, self.created_at)
         if was_member:
             self.spread.resume_replay(saved.values)
@@ -218,7 +218,7 @@ class RestartState:
         """
         name = f"{_NETWORK}{self.network}"
         others = [kept for kept in saved.values if kept.startswith(_NETWORK) and kept != name]
-        if others and (self.log.last or len(saved.peers) > 1 or saved.values.get("member")):
+        if others and (has_had_entries(self.log) or len(saved.peers) > 1 or saved.values.get("member")):
             raise LogError(
                 f"The message log belongs to the network {others[0].removeprefix(_NETWORK)}, not to {self.network}. "
                 "Use that network name, or another data directory."

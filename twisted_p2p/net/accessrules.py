@@ -13,6 +13,7 @@ from pathlib import Path
 import attrs
 from twisted.logger import Logger
 
+from twisted_p2p.core.interfaces import has_had_entries
 from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.links.samenetworkcheck import Screening
@@ -236,7 +237,9 @@ class NetworkAdmission:
         pending = self._pending
         if self.screening.unverified_keys:
             return False
-        if pending is not None and not (has_shared_baseline(core) or (pending.was_unused and core.log.last)):
+        if pending is not None and not (
+            has_shared_baseline(core) or (pending.was_unused and has_had_entries(core.log))
+        ):
             return False
         self._set_pending(None)
         if pending is None:

@@ -40,10 +40,8 @@ def jump_if_copied(database: sqlite3.Connection, marker: Path) -> None:
     """Renew the marker, and jump ahead unless the log is the one that was opened last. Raises OSError."""
     values, last = read_values(database), read_totals(database)[0]
     stored = values.get(_MARKER)
-    # A log of release 1.1.0 has no fingerprint, so it may be a backup.
-    is_copy = bool(last) if stored is None else stored != _fingerprint(marker)
-    # A jump would make an unused log count as used, which binds it to its network name and key.
-    is_copy = is_copy and bool(last or values.get("member"))
+    # A log of release 1.1.0 has no fingerprint, so it may be a backup. A new log next to a marker replaces a lost one.
+    is_copy = bool(last) or marker.exists() if stored is None else stored != _fingerprint(marker)
     marker.unlink(missing_ok=True)
     os.close(disk.open_file(marker, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     fingerprint = _fingerprint(marker)
@@ -53,7 +51,13 @@ def jump_if_copied(database: sqlite3.Connection, marker: Path) -> None:
         jump(database, last + least + fingerprint % least)
     write_values(database, {_MARKER: fingerprint})
     database.execute("COMMIT")
-    if is_copy and stored is not None:
+    if is_copy and not (last or values):
+        _log.warn(
+            "The message log in {path} is missing, so this peer joins as a new member. It receives the messages that "
+            "were sent before then only with --history (in Python: history).",
+            path=str(marker.parent),
+        )
+    elif is_copy and stored is not None:
         _log.info(
             "The data directory {path} was restored, copied or changed since the last start. New cursors jump ahead, "
             "so that stored ones skip no message.",
