@@ -15,6 +15,7 @@ from twisted.logger import Logger
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.dbsalvage import DamagedDatabase, is_damaged, keep_damaged, move_database, open_damaged
 from twisted_p2p.store.log.indexdatabase import set_synchronous
+from twisted_p2p.system import disk
 
 T = TypeVar("T")
 
@@ -165,6 +166,22 @@ class SideDatabase:
             path=path,
             kept=keep_damaged(self._salvaging, path).name,
         )
+
+    def sync(self) -> None:
+        """Make all commits so far survive a power failure. May be called in any thread. Raises DataDirError."""
+        if self.path is None:
+            return
+        try:
+            # The WAL has all that the file lacks. SQLite holds no locks on it, so closing it here releases none.
+            with contextlib.suppress(FileNotFoundError):
+                journal = disk.open_file(f"{self.path}-wal", os.O_RDWR)
+                try:
+                    disk.sync(journal)
+                finally:
+                    os.close(journal)
+                disk.sync_folder(self.path.parent)
+        except OSError as error:
+            raise DataDirError(f"Cannot sync {self.path} ({error}).") from error
 
     def close(self) -> None:
         """Close the database. The next use opens it again."""

@@ -13,6 +13,7 @@ import re
 import shutil
 import stat
 from collections.abc import Generator
+from pathlib import Path
 
 import attrs
 
@@ -46,6 +47,7 @@ class PartFile:
         may_replace: Whether an existing file at `path` may be overwritten.
         part: The path of the `.part` file, once it is open.
         held: A bitmap of the pieces that are present and verified.
+        is_durable: Whether `finish` syncs the file, so that a power failure cannot leave it incomplete under its name.
     """
 
     path: str
@@ -54,6 +56,7 @@ class PartFile:
     part: str = ""
     held: int = 0
     _file: int = -1
+    is_durable: bool = attrs.field(default=False, kw_only=True)
 
     @property
     def place(self) -> str:
@@ -155,10 +158,15 @@ class PartFile:
             os.ftruncate(self._file, self.manifest.size)
             # Network file systems may report errors, such as a full disk, only when a descriptor is closed.
             os.close(os.dup(self._file))
+            if self.is_durable:
+                disk.sync(self._file)
             if self.may_replace:
                 self._replace()
             else:
                 _rename(self.part, self.path)
+            if self.is_durable:
+                with contextlib.suppress(PermissionError):  # The folder need not be readable.
+                    disk.sync_folder(Path(self.path).parent)
         self.close()
         return FileOnDisk.fetched(self.path, self.manifest)
 
@@ -173,6 +181,8 @@ class PartFile:
                 for begin in range(0, self.manifest.size, _COPY_CHUNK_BYTES):
                     old.write(disk.read_at(self._file, min(_COPY_CHUNK_BYTES, self.manifest.size - begin), begin))
                 old.truncate()
+                if self.is_durable:
+                    disk.sync(old.fileno())
             os.unlink(self.part)
 
     def close(self) -> None:

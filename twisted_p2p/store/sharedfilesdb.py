@@ -110,5 +110,9 @@ class SharedFilesDatabase:
         if self._lists.pop(file, None) is not None:
             self._database.run(lambda database: database.execute("DELETE FROM files WHERE file = ?", (file,)))
 
+    def sync(self) -> None:
+        """Make all changes so far survive a power failure. May be called in any thread. Raises DataDirError."""
+        self._database.sync()
+
     def close(self) -> None:
         self._database.close()

@@ -137,6 +137,9 @@ class FileManager:
             offer = attrs.evolve(offer, name=name.encode(errors="replace").decode())
         if self.serving.offers.get(offer.manifest.id) != offer:
             self.serving.offer(offer)
+        if isinstance(offer, FileOnDisk):
+            # The application may now announce the file, and no other peer has it yet.
+            await self.serving.sync_in_thread()
         return descriptor_of(offer)
 
     async def _hash(self, file: AnyPath) -> FileOnDisk:
@@ -168,7 +171,10 @@ class FileManager:
 
     def unshare(self, file: Any) -> bool:
         """Stop offering a file, and return whether it was offered."""
-        return self.serving.withdraw(parse_file_descriptor(file).file)
+        was_offered = self.serving.withdraw(parse_file_descriptor(file).file)
+        if was_offered:
+            self.serving.sync()
+        return was_offered
 
     def fetch(
         self,
@@ -200,7 +206,7 @@ class FileManager:
                     raise FileError("Cannot fetch a file larger than 64 MiB into memory. Specify a destination path.")
                 target = MemoryTarget(manifest)
             else:
-                target = part = PartFile(place, manifest, overwrite)
+                target = part = PartFile(place, manifest, overwrite, is_durable=True)
                 parts.append(part)
                 await self._disks.submit_steps(part.place, open_part_file(part))
             self._active_targets.setdefault(manifest.id, []).append(target)

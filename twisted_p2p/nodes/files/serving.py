@@ -41,6 +41,8 @@ _SCAN_QUEUE = "\0"
 """The `DiskThreadPool` queue for tasks that check many files. No path starts with this character, so these tasks and
 those that read or write one file do not wait for each other.
 """
+_SYNC_QUEUE = "\0sync"
+"""The `DiskThreadPool` queue for syncs of the database."""
 _MAX_COPIES = 8
 """The maximum number of paths with identical contents that are remembered for one file."""
 _ABSENT_MAX = 100_000
@@ -180,6 +182,15 @@ class FileServer:
         if isinstance(offer, FileOnDisk):
             self._persist(lambda database: database.remove(file))
         return offer is not None
+
+    def sync(self) -> None:
+        """Make the persisted offers survive a power failure. Blocks on the disk."""
+        self._persist(SharedFilesDatabase.sync)
+
+    async def sync_in_thread(self) -> None:
+        """Like `sync`, but without blocking the reactor."""
+        if self._database is not None:
+            await self.disks.submit(_SYNC_QUEUE, self.sync)
 
     def _persist(self, change: Callable[[SharedFilesDatabase], None]) -> None:
         if self._database is None:

@@ -15,6 +15,7 @@ from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.folders.manifest import FolderManifest
 from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.errors import FileError
+from twisted_p2p.store.datadir import make_durable_folder
 from twisted_p2p.store.folders.filehashing import HashedFile, LargeFolderFile, join, replace_file
 from twisted_p2p.store.sharedfiles import BytesInMemory
 from twisted_p2p.system import disk
@@ -88,13 +89,17 @@ class HeldFolderStore:
 
     def save(self, held: HeldFolder) -> None:
         """Save a folder. Only a source is fsynced, because the next fetch recreates a target's file."""
-        disk.make_folder(self.directory)
+        make_durable_folder(self.directory)
         head = msgspec.json.encode(_SavedFolder(os.fsencode(held.root), held.files, held.version, held.source))
         replace_file(str(self._path(held)), b"\n".join([head, held.manifest.data]), held.source is not None)
+        if held.source is not None:
+            disk.sync_folder(self.directory)
 
     def remove(self, held: HeldFolder) -> None:
         """Forget a folder."""
-        self._path(held).unlink(missing_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            self._path(held).unlink()
+            disk.sync_folder(self.directory)
 
     def load(self) -> Iterator[HeldFolder | Path]:
         """Yield each saved folder, or the path of its file if that is unreadable or damaged."""
