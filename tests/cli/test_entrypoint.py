@@ -45,7 +45,7 @@ from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.routingtable import make_root
-from twisted_p2p.web.runningpeers import BODY_MAX
+from twisted_p2p.web.runningpeers import LARGEST_BODY
 
 
 class MemoryControlClient:
@@ -398,14 +398,14 @@ class SendAndAskTests(CommandCase):
 
     def test_oversized_stdin_is_rejected_and_surrounding_lines_are_sent(self) -> None:
         """The input is not read in full before it is rejected."""
-        much = b"x" * (2 * BODY_MAX)
+        much = b"x" * (LARGEST_BODY + 1)
         for words in (["send"], ["send", "--value", "-"], ["ask", "--value", "-"]):
             self.assertRaisesRegex(
                 RequestRejected, "too large for one message.* p2p share FILE", self.run_p2p, *words, typed=much
             )
         self.assertEqual(self.run_p2p("send", "--lines", typed=b"a\n" + much + b"\nb\n"), EXIT_FAILURE)
         self.assertEqual(self.received, ["a", "b"])
-        self.assertIn(f"Not sent: line 2 is longer than {BODY_MAX} bytes.", self.err.getvalue())
+        self.assertIn(f"Not sent: line 2 is longer than {LARGEST_BODY} bytes.", self.err.getvalue())
 
     def test_undecodable_line_is_reported_and_the_other_lines_are_sent(self) -> None:
         """The exit code is 1."""

@@ -50,6 +50,13 @@ class ConnectionLimitTests(ApiCase):
         self.clock.advance(CLOSE_TIMEOUT)
         self.assertTrue(connection.transport.disconnecting)
 
+    def test_site_applies_its_own_body_limit(self) -> None:
+        self.factory = HttpConnectionLimiter(QuietSite(make_root(self.overview), self.clock, 2 * BODY_MAX))
+        for size, status in ((2 * BODY_MAX, 200), (2 * BODY_MAX + 1, 413)):
+            connection = self.connect()
+            connection.send("GET", "/healthz", b" " * size)
+            self.assertEqual(connection.answer.status, status)
+
     def test_content_length_of_thousands_of_digits_gets_413(self) -> None:
         """It raises no exception, which the reactor would log for each such client."""
         connection = self.connect()

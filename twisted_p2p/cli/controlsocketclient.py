@@ -20,8 +20,8 @@ from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.pathvalidation import BadPath, find_data_dir
 from twisted_p2p.system import machine
 from twisted_p2p.web.runningpeers import (
-    BODY_MAX,
     HOST,
+    LARGEST_BODY,
     entry_created_at,
     folder_of,
     is_peer_running,
@@ -147,7 +147,7 @@ class ControlClient:
     ) -> http.client.HTTPResponse:
         body = None if value is None and method != "PUT" else json.dumps(value)
         headers = {} if body is None else {"Content-Type": "application/json"}
-        if body is not None and len(body) > BODY_MAX:
+        if body is not None and len(body) > LARGEST_BODY:
             raise RequestTooLarge(
                 f"The message is too large ({len(body):,} bytes). Send it in smaller parts, or share it as a file: "
                 "p2p share FILE"

@@ -14,7 +14,7 @@ from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes import usertext
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.store.textdecoding import InputLine, InputLineDecoder, decode_text, describe_faults
-from twisted_p2p.web.runningpeers import BODY_MAX
+from twisted_p2p.web.runningpeers import LARGEST_BODY
 
 _MAX_BATCH_LINES = 500
 """The maximum number of lines in one request to the peer."""
@@ -193,7 +193,7 @@ def _refuse_constant(name: str) -> NoReturn:
 
 def _read_batches(options: Namespace, screen: Screen) -> Iterator[Batch]:
     """Yield the lines of standard input as they arrive, batching lines that arrive together."""
-    source, splitter, is_end = screen.source, InputLineDecoder(BODY_MAX, screen.encoding), False
+    source, splitter, is_end = screen.source, InputLineDecoder(LARGEST_BODY, screen.encoding), False
     is_json, is_first = options.value == _STDIN_ARGUMENT, True
     while not is_end:
         # Unlike `read`, `read1` returns the available data immediately, so a line never waits for the next line.

@@ -14,7 +14,7 @@ from twisted_p2p.nodes.eventtext import TerminalColours
 from twisted_p2p.nodes.usertext import MAX_SHOWN_CHARACTERS, sanitise_text
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
-from twisted_p2p.web.runningpeers import BODY_MAX
+from twisted_p2p.web.runningpeers import LARGEST_BODY
 
 
 class CommandLineError(Exception):
@@ -55,11 +55,11 @@ class Screen:
 
     def read(self) -> bytes:
         """Read all of standard input. Raises CommandLineError, or RequestRejected if it is too large for a message."""
-        data = self.source.read(BODY_MAX + 1)
-        if len(data) > BODY_MAX:
+        data = self.source.read(LARGEST_BODY + 1)
+        if len(data) > LARGEST_BODY:
             raise RequestRejected(
-                f"Standard input is too large for one message (over {BODY_MAX:,} bytes). Send it in smaller parts, or "
-                "share it as a file: p2p share FILE"
+                f"Standard input is too large for one message (over {LARGEST_BODY:,} bytes). Send it in smaller "
+                "parts, or share it as a file: p2p share FILE"
             )
         return data
 

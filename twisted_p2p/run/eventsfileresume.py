@@ -12,12 +12,13 @@ from pathlib import Path
 
 import msgspec
 
+from twisted_p2p.core.wire import LARGEST_MESSAGE
 from twisted_p2p.store.datadir import write_file
 from twisted_p2p.system import disk, machine
 
 BLOCK_SIZE = 1_048_576
 """The number of bytes per read."""
-LINE_MAX = 16 * BLOCK_SIZE
+LINE_MAX = 8 * LARGEST_MESSAGE
 """An upper bound on line length, even for a maximum-size message with every character escaped."""
 
 BOOKMARK_FILE = "events"

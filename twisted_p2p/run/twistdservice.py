@@ -376,7 +376,9 @@ def _make_page(overview: NodeOverview, clock: Any, options: Options) -> WebPage 
         sys.exit(f"p2p: --web-folder: {error}")
     root, find_host = make_root(overview), lambda: overview.node.address[0]
     dual_stack = overview.node.settings.is_dual_stack
-    return WebPage(clock, root, interface, port, token, find_host, options["web-origin"], folder, dual_stack)
+    return WebPage(
+        clock, root, interface, port, token, find_host, options["web-origin"], folder, dual_stack, overview.body_max
+    )
 
 
 def _make_name_lookup(node: Node) -> Callable[[str], str]:

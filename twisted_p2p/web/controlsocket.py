@@ -79,10 +79,11 @@ class ControlSocket:
             )
 
     def _listen(self, folder: Path) -> Any:
+        body_max = self._owner.overview.body_max
         if supports_socket(folder):
             address = self._open.enter_context(socket_address(folder))
             try:
-                return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor), mode=0o600)
+                return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor, body_max), mode=0o600)
             except CannotListenError:
                 # The file system does not support sockets. FUSE exFAT leaves a regular file behind.
                 (folder / SOCKET).unlink(missing_ok=True)
@@ -93,7 +94,7 @@ class ControlSocket:
             self._open.callback(remove_entry, folder)
         # Any local user can connect to a TCP port, so require a token, which is stored in the port file.
         token = secrets.token_urlsafe(24)
-        site = QuietSite(GuardedResource(self._root, HttpGuard(token)), self._reactor)
+        site = QuietSite(GuardedResource(self._root, HttpGuard(token)), self._reactor, body_max)
         port = self._reactor.listenTCP(0, limit_connections(site, self._reactor), interface=HOST)
         try:
             self._open.enter_context(publish_port_file(folder, port.getHost().port, token))

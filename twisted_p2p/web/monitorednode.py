@@ -71,6 +71,7 @@ class MonitoredNode(Service):
                 lambda: node.address[0],
                 read_origins(web_origins),
                 None if web_folder is None else read_folder(web_folder),
+                body_max=overview.body_max,
             )
             overview.set_page_url(lambda: page.address + page.token_fragment)
         elif web_token_file is not None or web_folder is not None or web_origins or web_host != HOST:

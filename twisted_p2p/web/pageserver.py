@@ -28,6 +28,7 @@ from twisted_p2p.web.accesscontrol import GuardedResource, HttpGuard, is_loopbac
 from twisted_p2p.web.connectionlimit import HttpConnectionLimiter
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.routingtable import make_root
+from twisted_p2p.web.runningpeers import BODY_MAX
 from twisted_p2p.web.server import QuietSite
 from twisted_p2p.web.userpages import USER_PAGES_PATH, UserPagesFolder
 
@@ -114,6 +115,7 @@ class WebPage:
         origins: Other origins whose pages may use the API, as returned by `read_origin`.
         folder: An optional folder with the user's own pages.
         dual_stack: Whether "0.0.0.0" includes all IPv6 addresses, as it does for a peer that advertises one.
+        body_max: The maximum size of a request body, in bytes.
     """
 
     reactor: Any
@@ -125,6 +127,7 @@ class WebPage:
     origins: Collection[str] = ()
     folder: str | None = None
     dual_stack: bool = False
+    body_max: int = BODY_MAX
     _listening: IListeningPort | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -140,7 +143,8 @@ class WebPage:
         """Start listening. Raises CannotListen."""
         if self._listening is not None:
             return
-        site = QuietSite(GuardedResource(self.root, HttpGuard(self.token, frozenset(self.origins))), self.reactor)
+        guarded = GuardedResource(self.root, HttpGuard(self.token, frozenset(self.origins)))
+        site = QuietSite(guarded, self.reactor, self.body_max)
         factory = limit_connections(HttpConnectionLimiter(site), self.reactor)
         try:
             if self.dual_stack and self.interface == ALL_INTERFACES:
@@ -187,7 +191,7 @@ def serve_page(
     def host() -> str:
         return overview.node.address[0]
 
-    page = WebPage(reactor, make_root(overview), interface, port, "", host, origins, folder)
+    page = WebPage(reactor, make_root(overview), interface, port, "", host, origins, folder, body_max=overview.body_max)
     page.start()
     overview.start()
     overview.set_page_url(lambda: page.address + page.token_fragment)

@@ -14,13 +14,19 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.wire import LARGEST_MESSAGE
 from twisted_p2p.system import disk
 
 SOCKET = "control"
 """The file name of the control socket. Without Unix sockets, it is a port file that holds a TCP port and a token."""
 HOST = "127.0.0.1"
-BODY_MAX = 2 * 1024 * 1024
-"""The maximum size of a request body in bytes: a maximum-size message with every character escaped."""
+BODY_FACTOR = 8
+"""A request body may be this many times `message_max`, which allows for every character to be escaped."""
+BODY_MAX = BODY_FACTOR * LAN.message_max
+"""The maximum size of a request body in bytes, unless `message_max` is raised."""
+LARGEST_BODY = BODY_FACTOR * LARGEST_MESSAGE
+"""The limit in bytes that a client applies, because it does not know the peer's `message_max`."""
 _STARTUP_GRACE = 5.0
 """Seconds that a peer may take to start listening after it creates its registry entry."""
 _PATH_MAX = 100

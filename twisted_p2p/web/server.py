@@ -32,10 +32,11 @@ def _refusal(status: str, text: str, *, later: bool = False) -> bytes:
     return "\r\n".join([*head, *(["Retry-After: 1"] if later else []), "", ""]).encode() + body
 
 
-_TOO_LARGE = _refusal(
-    "413 Content Too Large",
-    f"The request body exceeds {BODY_MAX} bytes. Send it in smaller parts, or share it as a file.",
-)
+def _too_large(body_max: int) -> bytes:
+    text = f"The request body exceeds {body_max} bytes. Send it in smaller parts, or share it as a file."
+    return _refusal("413 Content Too Large", text)
+
+
 _HEAD_TOO_LARGE = _refusal(
     "431 Request Header Fields Too Large", f"The URL and the headers exceed {HEAD_MAX} bytes. Shorten them."
 )
@@ -72,20 +73,20 @@ class _HeadAdapter:
 
 
 class BoundedRequest(Request):
-    """A request whose body is limited to `BODY_MAX` bytes. A larger request gets status 413."""
+    """A request whose body is limited to the site's `body_max` bytes. A larger request gets status 413."""
 
     _size = 0
 
     def gotLength(self, length: int | None) -> None:
         """Refuse the request if its Content-Length, which may be None, exceeds the limit."""
-        super().gotLength(min(length or 0, BODY_MAX))
-        if length is not None and length > BODY_MAX:
+        super().gotLength(min(length or 0, self._body_max))
+        if length is not None and length > self._body_max:
             self._refuse()
 
     def handleContentChunk(self, data: bytes) -> None:
         """Accept a chunk of the body, or refuse the request once the body exceeds the limit."""
         self._size += len(data)
-        if self._size > BODY_MAX:
+        if self._size > self._body_max:
             self._refuse()
         elif not self._is_refused:
             super().handleContentChunk(data)
@@ -115,7 +116,12 @@ class BoundedRequest(Request):
         channel: Any = self.channel
         # Twisted would otherwise send "100 Continue" after the refusal.
         self.requestHeaders.removeHeader(b"Expect")
-        channel.refuse(_TOO_LARGE)
+        channel.refuse(_too_large(self._body_max))
+
+    @property
+    def _body_max(self) -> int:
+        channel: Any = self.channel
+        return int(channel.site.body_max)
 
     @property
     def _is_refused(self) -> bool:
@@ -134,6 +140,7 @@ class QuietChannel(HTTPChannel):
     """
 
     MAX_LENGTH = totalHeadersSize = HEAD_MAX
+    site: QuietSite
     is_excess = is_refused = False
     _has_begun = False
     _head_size = 0
@@ -186,7 +193,7 @@ class QuietChannel(HTTPChannel):
         name, _, value = line.partition(b":")
         if name.lower() == b"content-length" and len(value.strip()) > _LENGTH_DIGITS:
             # Python refuses to convert thousands of digits, and Twisted would log a traceback for that.
-            self.refuse(_TOO_LARGE)
+            self.refuse(_too_large(self.site.body_max))
             return False
         return bool(super().headerReceived(line))
 
@@ -214,13 +221,15 @@ class QuietSite(Site):
 
     Attributes:
         limited_log: The rate-limited log for lines that requests cause.
+        body_max: The maximum size of a request body, in bytes.
     """
 
     noisy = False
     protocol = QuietChannel  # type: ignore[assignment]  # Twisted's default also negotiates HTTP/2
 
-    def __init__(self, root: IResource, reactor: Any) -> None:
+    def __init__(self, root: IResource, reactor: Any, body_max: int = BODY_MAX) -> None:
         super().__init__(root, BoundedRequest, reactor=reactor)
+        self.body_max = body_max
         self.limited_log = RateLimitedLog(Logger(), reactor.seconds)
 
     def startFactory(self) -> None:

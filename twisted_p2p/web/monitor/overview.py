@@ -22,6 +22,7 @@ from twisted_p2p.web.monitor.timeseries import ChartSeries
 from twisted_p2p.web.monitor.topologymap import TopologyMap
 from twisted_p2p.web.monitor.vitals import PeerVitals
 from twisted_p2p.web.monitor.warnings import HealthMonitor
+from twisted_p2p.web.runningpeers import BODY_FACTOR, BODY_MAX
 
 DEPARTED_RETENTION = 3_600.0
 """Seconds for which a peer that has left or failed is still listed."""
@@ -74,6 +75,11 @@ class NodeOverview:
     def set_page_url(self, address: Callable[[], str]) -> None:
         """Register `address`, a function that returns the URL of the peer's web page."""
         self.page = address
+
+    @property
+    def body_max(self) -> int:
+        """The maximum size of an HTTP request body, in bytes."""
+        return max(BODY_MAX, BODY_FACTOR * self.node.shell.core.config.message_max)
 
     def start(self) -> None:
         """Start measuring. The node must be running."""
