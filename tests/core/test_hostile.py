@@ -557,7 +557,7 @@ class StreamLimitTests(StageCase):
         line = self.hostile(max_streams=100)
         for n in range(5):
             line.send_lines(*(line.puppet.bundle(2, epoch=EPOCH + 100 * n + k) for k in range(100)))
-            self.stage.pass_time(10)
+            self.stage.pass_time(2)
         self.assertLessEqual(len(self.stage.core.eager_push.flows[line.number].cursor), 100)
 
     def test_floor_at_the_maximum_position_is_valid_but_higher_positions_are_not(self) -> None:

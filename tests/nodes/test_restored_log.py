@@ -92,6 +92,13 @@ class RestoredLogTests(SynchronousTestCase):
     def warnings(self) -> int:
         return sum(text.startswith("The cursor") for text in texts(self.events))
 
+    def test_restored_peer_broadcasts_in_a_new_stream(self) -> None:
+        """Its old stream has gone on since the backup, so continuing it would reuse sequence numbers."""
+        self.restore()
+        self.broadcast("new")
+        old, new = self.read(self.node.messages(after=0, own=True))
+        self.assertEqual((new.epoch > old.epoch, new.seq), (True, 1))
+
     def test_ordinary_restart_does_not_jump(self) -> None:
         """Entry numbers are limited, so only a copy uses them up."""
         self.assertEqual(self.lost >> CURSOR_BITS, (self.old >> CURSOR_BITS) + 3)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import shutil
 import sqlite3
 from pathlib import Path
 from typing import Any
@@ -16,12 +18,17 @@ from twisted_p2p.core.actions import Gap
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.run.eventsfileresume import last_cursor
+from twisted_p2p.store.log import entrynumberreuseguard
+from twisted_p2p.store.log.metadatatables import read_values
 
 Item = Message | Gap
 
 
 class ReleasedDataDirTests(SynchronousTestCase):
     """The clock is set to the time of the kill, because the messages would otherwise have expired."""
+
+    is_in_place = False
+    """Whether the unpacked directory passes for the original, as in an upgrade, and not for a restored copy."""
 
     def open(self, release: Path) -> None:
         """Unpack a copy of the data directory, and load the events that the peer had reported."""
@@ -35,12 +42,21 @@ class ReleasedDataDirTests(SynchronousTestCase):
         # Open the file as immutable, because a normal connection would checkpoint it.
         database = sqlite3.connect(f"file:{self.folder}/data/messages.sqlite?immutable=1", uri=True)
         [boot] = database.execute("SELECT boot FROM state").fetchone()
+        marker = self.is_in_place and self.stored_marker()
         database.close()
+        if marker:
+            self.patch(entrynumberreuseguard, "_fingerprint", lambda _: marker)
         node = Node(self.net.reactor, genesis=True, plaintext=True, data_dir=self.folder / "data")
         node.shell.message_log.boot_id = lambda: boot if is_same_boot else "another"
         node.startService()
         self.net.run(1)
         return node
+
+    def stored_marker(self) -> int | None:
+        """Return the fingerprint of the marker that the log expects. A copy is read, to leave the WAL as it is."""
+        copy = shutil.copytree(self.folder / "data", Path(self.mktemp()))
+        with contextlib.closing(sqlite3.connect(copy / "messages.sqlite")) as database:
+            return read_values(database).get("marker")
 
     def stop(self, node: Node) -> None:
         """Stop the node, and wait until it has left."""
@@ -71,6 +87,7 @@ class ReleasedDataDirTests(SynchronousTestCase):
             self.stop(node)
 
     def test_next_broadcast_continues_stream_and_events_file_cursor(self) -> None:
+        self.is_in_place = True
         for release in RELEASES:
             self.open(release)
             node = self.start(is_same_boot=True)

@@ -13,9 +13,11 @@ from twisted_p2p.sim import fuzz
 class SeedTests(SynchronousTestCase):
     """The checks find no violation in the plans of these seeds."""
 
-    def check(self, seed: int) -> None:
+    def check(self, seed: int, with_recovery: bool = False) -> None:
         """Run the plan of a seed, and assert that it has no violations."""
-        self.assertEqual(list(fuzz.play(fuzz.generate_plan(seed)).violations), [], f"seed {seed}")
+        self.assertEqual(
+            list(fuzz.play(fuzz.generate_plan(seed, with_recovery=with_recovery)).violations), [], f"seed {seed}"
+        )
 
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""

@@ -200,6 +200,7 @@ class Bundle:
         messages: A JSON array, which is decoded only if there is a subscriber.
         number: The number of the bundle's entry in the local log.
         replayed: Whether the bundle was broadcast before this peer joined.
+        late: Whether a bundle of a later stream of its origin was delivered before it.
     """
 
     origin: str
@@ -208,6 +209,7 @@ class Bundle:
     messages: msgspec.Raw
     number: int = 0
     replayed: bool = False
+    late: bool = False
 
 
 @attrs.frozen
@@ -249,7 +251,8 @@ class Fork:
         kept, other: The two signed lines, which prove the fork. `kept` is b"" if `other` belongs to this peer's own
             stream and is newer than its log: either the log is an old copy, or another process uses the same key. Both
             are b"" if this peer has only seen a record with its own signature that it did not create; `seq` is then its
-            next sequence number.
+            next sequence number. If `origin` is another peer, `kept` is b"" if that peer reports in `other` that it has
+            broadcast from an old copy of its log, so that its earlier messages may have been out of order.
     """
 
     origin: str

@@ -19,6 +19,7 @@ from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.graftserver import GraftServer
 from twisted_p2p.core.broadcast.initialstatetransfer import Baseline
 from twisted_p2p.core.broadcast.newstreamlimits import NewStreamLimit
+from twisted_p2p.core.broadcast.order import SenderOrder
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.broadcast.receipts import Receipts
 from twisted_p2p.core.broadcast.refusedbundles import RefusedBundles
@@ -137,6 +138,7 @@ class CoreComponents:
             events=events,
             bundle_filter=self.bundle_filter,
             refusals=RefusedBundles(config.max_wants, self.origin_bans),
+            order=SenderOrder(turn, log, positions),
         )
         self.promises = Promises(turn, links)
         self.catchup = CatchUp(turn, membership, links, positions, push, self.promises, events)

@@ -214,6 +214,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         core = self._core
         core.tree.on_accepted(link, stream, seq)
         if core.catchup.wants or core.promises.expected:
+            core.eager_push.order.on_progress(stream[0])
             core.catchup.on_progress(link, stream, seq + 1)
         elif link is not None:
             if core.catchup.sources.last_link.get(stream) != link.id:
@@ -225,6 +226,9 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
         self._core.catchup.on_out_of_order(link, stream, seq)
+
+    def must_wait(self, link: Link, frame: wire.Broadcast) -> bool:
+        return self._core.catchup.must_wait(link, frame)
 
     def ends_gap(self, stream: Stream, seq: int) -> bool:
         return self._core.catchup.ends_gap(stream, seq)

@@ -9,6 +9,8 @@ from zope.interface import Attribute, Interface
 
 Stream = tuple[str, int]
 """(origin, epoch): identifies all bundles that one peer broadcasts during the lifetime of its log."""
+COPIED_KEY = "copied"
+"""The log value that a log sets when it finds that it is a copy, such as a restored backup. The core deletes it."""
 
 
 class ISigner(Interface):

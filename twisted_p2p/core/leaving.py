@@ -62,7 +62,7 @@ class GracefulLeave:
             self._finish()
             return
         for flow in self.spread.flows.values():
-            if flow.live and flow.eager and self.spread.own not in flow.cursor and flow.link not in self._pinged:
+            if flow.live and flow.eager and self.spread.has_sent_all(flow) and flow.link not in self._pinged:
                 self._pinged[flow.link] = None
                 self.links.pings.ping(flow.link, self._on_acknowledged)
         self.turn.timers.after(_POLL_INTERVAL, self._request_acknowledgement)

@@ -214,6 +214,16 @@ def is_stream_blocked(core: PeerCore, stream: Stream) -> bool:
     return core.eager_push.refusals.blocks(stream, positions.of(stream)) or stream in positions.tombstones.positions
 
 
+def earlier_positions(core: PeerCore, stream: Stream) -> dict[int, int]:
+    """Return this peer's position in the origin's most recent streams before `stream`, by epoch."""
+    return core.eager_push.order.predecessors(stream)
+
+
+def is_late(core: PeerCore, stream: Stream, seq: int) -> bool:
+    """Return whether a logged bundle was delivered after a bundle of a later stream of its origin."""
+    return core.eager_push.order.is_late(stream, seq)
+
+
 def is_comparing_positions(core: PeerCore) -> bool:
     """Return whether an anti-entropy exchange is in progress."""
     return core.antientropy.is_comparing

@@ -19,7 +19,7 @@ from twisted_p2p.core.broadcast.initialstatetransfer import Baseline
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.downtime import DowntimeEstimator
-from twisted_p2p.core.interfaces import IMessageLog, SavedState, Stream, has_had_entries
+from twisted_p2p.core.interfaces import COPIED_KEY, IMessageLog, SavedState, Stream, has_had_entries
 from twisted_p2p.core.links.linkstate import Address
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Number, Position
@@ -106,6 +106,7 @@ class RestartState:
             name.removeprefix(_ANCHOR_PREFIX) for name in sorted(places, key=places.__getitem__)
         )
         is_forgotten = self._is_too_long(self.downtime.start(saved.values, boot))
+        self.spread.order.load(saved.values)
         had_company = bool(saved.values.get("member"))
         was_member = had_company and not is_forgotten
         if not was_member:
@@ -124,8 +125,10 @@ class RestartState:
         else:
             incarnation = self.membership.restore(saved.peers)
         self.membership.sign_own_record(*address, above=incarnation)
-        is_whole = saved.is_whole and not is_forgotten
+        is_whole = saved.is_whole and not is_forgotten and not self._is_restored(saved)
         self.spread.resume(saved.values.get("epoch", 0), is_whole, saved.values.get("unproven", 0))
+        if COPIED_KEY in saved.values:
+            self.log.keep(COPIED_KEY, None)
         self.created_at = saved.values.get(_CREATED_KEY, 0)
         if not self.created_at:
             self.created_at = 1 if has_had_entries(self.log) else int(self.turn.date * 1000)
@@ -137,6 +140,15 @@ class RestartState:
         # The start binds the log to a network, and chooses an epoch and an incarnation that later ones must exceed.
         self.log.require_sync()
         return was_member
+
+    def _is_restored(self, saved: SavedState) -> bool:
+        """Return whether the log is a copy, whose original may have continued our stream.
+
+        On some file systems, every start looks like a restore. Other peers accept only `max_epochs` streams of ours, so
+        near that limit we continue the stream, and rely on the first neighbour to reveal a stale log.
+        """
+        streams = self.positions.epochs(self.spread.own[0])
+        return COPIED_KEY in saved.values and 4 * streams < 3 * self.turn.config.max_epochs
 
     def _idle_streams(self, values: Mapping[str, int]) -> dict[Stream, float]:
         """Return the time since which each idle stream has been idle."""

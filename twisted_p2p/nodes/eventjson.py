@@ -88,4 +88,6 @@ def _message_event(at: float, message: Message) -> dict[str, Any]:
         event["cursor"] = message.cursor
     if message.replayed:
         event["replayed"] = True
+    if message.late:
+        event["late"] = True
     return event

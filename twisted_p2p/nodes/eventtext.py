@@ -34,9 +34,9 @@ def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | 
     kind, peer = event["event"], event.get("peer", "")
     name = paint.name(peer, short_name(peer, event.get("nick") or ""))
     if kind in ("message", "direct"):
-        to = " (to you)" if kind == "direct" else ""
+        note = " (to you)" if kind == "direct" else " (late)" if event.get("late") else ""
         body = topic_text(event.get("topic", "")) + shortened(sanitise_text(text_of(event["message"])), longest)
-        return f"{paint(clock_text(event['time'], event['at']), 2)} {name}{to} {body}"
+        return f"{paint(clock_text(event['time'], event['at']), 2)} {name}{note} {body}"
     if kind in ("joined", "left", "failed"):
         where = f" ({_address(event)})" if kind == "joined" else ""
         return notice_line(event["at"], f"{name} {kind}{where}", paint)

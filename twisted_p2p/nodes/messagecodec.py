@@ -26,7 +26,7 @@ GROUP_OVERHEAD = 120
 # Every peer creates a Message for every delivery, so speed matters. With attrs this took 0.33 µs of the 3.8 µs of a
 # delivery; with msgspec it takes 0.07 µs.
 class Message(msgspec.Struct, frozen=True, eq=False):
-    """A message that a peer has broadcast. Comparisons ignore `cursor` and `replayed`.
+    """A message that a peer has broadcast. Comparisons ignore `cursor`, `replayed` and `late`.
 
     Attributes:
         message, value: two names for the JSON value that was sent.
@@ -40,6 +40,8 @@ class Message(msgspec.Struct, frozen=True, eq=False):
             Store it with your own data, and resume with `messages(after=cursor)`.
         replayed: whether the message was sent before this peer joined.
         topic: the pub/sub topic, or "" if there is none.
+        late: whether a newer message of this sender was delivered first. This happens only in rare cases, mainly if the
+            sender lost this message in a power failure or a restore, and another peer supplied it afterwards.
         id: the message id, 64 hex digits.
         title: always "#BROADCAST".
     """
@@ -54,6 +56,7 @@ class Message(msgspec.Struct, frozen=True, eq=False):
     cursor: int = 0
     replayed: bool = False
     topic: str = ""
+    late: bool = False
     title: ClassVar[str] = "#BROADCAST"
 
     @property
@@ -203,7 +206,7 @@ def decode(bundle: Bundle, log: RateLimitedLog = _log, skipped: set[str | None] 
         log: defaults to a log whose rate limit the whole process shares.
         skipped: receives the topic of each undecodable message, or None if its topic is unknown.
     """
-    origin, epoch, seq, replayed = bundle.origin, bundle.epoch, bundle.seq, bundle.replayed
+    origin, epoch, seq, replayed, late = bundle.origin, bundle.epoch, bundle.seq, bundle.replayed, bundle.late
     try:
         groups = _decode_all(bundle.messages)
     except _UNREADABLE:
@@ -214,7 +217,7 @@ def decode(bundle: Bundle, log: RateLimitedLog = _log, skipped: set[str | None] 
     for group in groups:
         name, time, topic, first = group.id, group.time, group.topic, cursor + 1 + len(messages)
         messages += [
-            Message(value, time, origin, epoch, seq, name, place, first + place, replayed, topic)
+            Message(value, time, origin, epoch, seq, name, place, first + place, replayed, topic, late)
             for place, value in enumerate(group.values[: MESSAGES_MAX - len(messages)])
         ]
     if len(messages) == MESSAGES_MAX < sum(len(group.values) for group in groups):

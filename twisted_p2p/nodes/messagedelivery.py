@@ -52,6 +52,12 @@ class MessageDelivery:
                 "Another process is using this peer's key, or this peer's log is an older copy. The peer continues "
                 "in a new stream. Use each data directory, and each copy of it, in only one process."
             )
+        elif not fork.kept:
+            self._warnings.warn(
+                "{peer} has broadcast from an older copy of its log, or two processes are using its key. Its earlier "
+                "messages may have been delivered out of order.",
+                peer=fork.origin,
+            )
         else:
             self._warnings.warn(
                 "{peer} has broadcast two different bundles with the number {seq} in its stream {epoch}: two "

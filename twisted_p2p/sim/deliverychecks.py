@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.sim.messageindex import SentStream, delivered, sent_streams
+from twisted_p2p.sim.messageindex import SendOrder, SentStream, delivered, messages_of, send_orders, sent_streams
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
@@ -36,7 +36,35 @@ def integrity(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def fifo(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Check that each origin's messages are delivered in the order of their broadcast."""
+    """Check that each origin's messages are delivered in the order of their broadcast, across all of its streams."""
+    orders = send_orders(world.peers, world.honest_ids)
+    return _order_within_streams(world) + [
+        violation for peer in world.all_honest for violation in _order_across_streams(peer, orders)
+    ]
+
+
+def _order_across_streams(peer: SimPeer, orders: dict[str, SendOrder]) -> list[str]:
+    """Check that a message is overtaken only if its origin had lost it, and that exactly those are marked as late."""
+    found: dict[str, None] = {}
+    newest: dict[str, bytes] = {}
+    for bundle in peer.received:
+        order, name = orders.get(bundle.origin), bundle.origin[:6]
+        for message in messages_of(bundle.messages):
+            if order is None or message not in order.ranks:
+                continue
+            latest = newest.setdefault(bundle.origin, message)
+            if order.ranks[message] >= order.ranks[latest]:
+                newest[bundle.origin] = message
+                if bundle.late and order.is_complete:
+                    found[f"fifo: {peer} marked a message of {name} as late, but received it in order"] = None
+            elif not order.was_lost(message, before=latest):
+                found[f"fifo: {peer} received the streams of {name} out of order"] = None
+            elif not bundle.late:
+                found[f"fifo: {peer} received a lost message of {name} out of order, and did not mark it"] = None
+    return [*found]
+
+
+def _order_within_streams(world: World) -> list[str]:
     found: list[str] = []
     honest = world.honest_ids
     place = {

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from twisted_p2p.core.actions import RequestReceived
+from twisted_p2p.core.interfaces import COPIED_KEY
 from twisted_p2p.core.wire import History
 from twisted_p2p.sim.fakesignatures import CheapSigner
 from twisted_p2p.sim.faultplan import FaultStep, PlanRunner
@@ -150,21 +151,11 @@ def _restart_of_all_with_their_logs(play: PlanRunner, rng: random.Random) -> Non
 
 @fault
 def _restart_with_an_old_copy_of_the_log(play: PlanRunner, rng: random.Random) -> None:
-    _lose_the_newest(play, rng, rng.uniform(5, 8), is_known=False)
-
-
-@fault
-def _power_failure(play: PlanRunner, rng: random.Random) -> None:
-    """Lose the newest log entries, and mark the log as possibly incomplete."""
-    _lose_the_newest(play, rng, rng.uniform(0.5, 2), is_known=True)
-
-
-def _lose_the_newest(play: PlanRunner, rng: random.Random, after: float, is_known: bool) -> None:
-    peer = play.random_peer(rng)
+    """Roll a disk back in a way that the peer cannot detect, as a file system snapshot does."""
+    after, peer = rng.uniform(5, 8), play.random_peer(rng)
     if peer.log.saved.values.get("unproven"):
         return  # its broadcasts since the restart would be republished, although other peers may have them
     old, words = peer.snapshot(), rng.randint(0, 3)
-    old.log.saved.is_whole = not is_known
 
     def swap() -> None:
         if peer.running:
@@ -175,6 +166,101 @@ def _lose_the_newest(play: PlanRunner, rng: random.Random, after: float, is_know
 
     play.later(rng.uniform(0.1, after), lambda: broadcast_from([peer], rng.randint(0, 3)))
     play.later(after, swap)
+
+
+@fault
+def _power_failure(play: PlanRunner, rng: random.Random) -> None:
+    _cut_power(play, rng, [play.random_peer(rng)], rng.uniform(0.5, 2), downtime=0.0)
+
+
+@fault
+def _power_failure_of_many(play: PlanRunner, rng: random.Random) -> None:
+    running = play.world.running
+    peers = rng.sample(running, max(1, int(len(running) * rng.choice((0.3, 0.5, 1.0)))))
+    _cut_power(play, rng, peers, rng.uniform(0.1, 10), downtime=10.0)
+
+
+@fault
+def _power_failure_after_joining(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.world.add()
+    _cut_power(play, rng, [peer], rng.uniform(0.1, 5), downtime=10.0)
+    play.join(peer)
+
+
+@fault
+def _power_failure_that_resets_the_clock(play: PlanRunner, rng: random.Random) -> None:
+    """Restart with a clock that is behind, as on a machine without a battery-backed clock."""
+    peer, after = play.random_peer(rng), rng.uniform(0.1, 5)
+    play.later(after, lambda: setattr(peer, "clock_error", -rng.uniform(1, 50)))
+    _cut_power(play, rng, [peer], after, downtime=5.0)
+    play.later(rng.uniform(10, 25), lambda: setattr(peer, "clock_error", 0.0))
+
+
+def _cut_power(play: PlanRunner, rng: random.Random, peers: list[SimPeer], after: float, downtime: float) -> None:
+    """Cut the power in `after` seconds. The peers broadcast before that, and as soon as they have restarted."""
+
+    def cut() -> None:
+        for peer in peers:
+            if peer.running:
+                peer.lose_power()
+                play.later(rng.uniform(0, downtime), partial(_restart_and_talk, play, rng, peer))
+
+    for peer in peers:
+        peer.write_back()
+    play.later(rng.uniform(0, after), lambda: broadcast_from(peers, rng.randint(0, 3)))
+    play.later(after, cut)
+
+
+def _restart_and_talk(play: PlanRunner, rng: random.Random, peer: SimPeer) -> None:
+    play.restart_peer(peer)
+    broadcast_from([peer], rng.randint(0, 3))
+
+
+@fault
+def _restore_from_a_backup(play: PlanRunner, rng: random.Random) -> None:
+    """Restore a copy that the peer recognises as such. It may have started another stream since the backup."""
+    peer, after = play.random_peer(rng), rng.uniform(1, 20)
+    backup = peer.snapshot()
+    backup.log.saved.values[COPIED_KEY] = 1
+
+    def restore() -> None:
+        if peer.running:
+            peer.kill()
+            peer.restore(backup)
+            play.later(rng.uniform(0, 5), partial(_restart_and_talk, play, rng, peer))
+
+    if rng.random() < 0.5:
+        _cut_power(play, rng, [peer], rng.uniform(0, after), downtime=0.0)
+    play.later(rng.uniform(0, after), lambda: broadcast_from([peer], rng.randint(0, 10)))
+    play.later(after, restore)
+
+
+@fault
+def _reboots_while_a_reader_is_away(play: PlanRunner, rng: random.Random) -> None:
+    """Leave a reader with a backlog in several streams of one sender. The reboots lose no data."""
+    sender, reader = rng.sample(play.world.running, 2)
+    reader.kill()
+
+    def reboot() -> None:
+        if sender.running:
+            broadcast_from([sender], rng.randint(1, 20), "x" * rng.choice((10, 5_000)))
+            sender.write_back()
+            sender.lose_power()
+            _restart_and_talk(play, rng, sender)
+
+    for _ in range(rng.randint(1, 3)):
+        play.later(rng.uniform(0, 8), reboot)
+    play.later(rng.uniform(4, 20), lambda: play.restart_peer(reader))
+
+
+RECOVERY_FAULTS = (
+    "power failure of many",
+    "power failure after joining",
+    "power failure that resets the clock",
+    "restore from a backup",
+    "reboots while a reader is away",
+)
+"""The faults that `fuzz` adds to a plan on top of the others."""
 
 
 @fault

@@ -14,7 +14,7 @@ import attrs
 
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
-from twisted_p2p.sim.faults import FAULTS, inject_fault
+from twisted_p2p.sim.faults import FAULTS, RECOVERY_FAULTS, inject_fault
 from twisted_p2p.sim.invariants import AT_REST, UNDER_FAULTS, Check, settles
 from twisted_p2p.sim.resultchecks import all_members_respond, receipts_complete, requests_completed
 from twisted_p2p.sim.scenariohelpers import broadcast_from
@@ -27,6 +27,8 @@ RESPONSE_TIMEOUT = 30.0
 """Seconds to wait for the last responses after the network has settled. Some applications respond after 20 s."""
 NAT_PLAN_INTERVAL = 10
 """One plan in this many comes from `_nat_plan`."""
+RECOVERY_SHARE = 0.6
+"""The share of plans that get power failures and restores on top of their other faults."""
 PLAN_DURATION = 30.0
 """Virtual seconds over which the steps of a plan are spread."""
 SETTLE_LIMIT = 150.0
@@ -51,6 +53,8 @@ OUTCOMES: dict[str, Callable[[World], int]] = {
     "refutations": _counted("refuted"),
     "early bundles dropped": _counted("early_dropped"),
     "new epochs": _new_epochs,
+    "streams held back": _counted("streams_held"),
+    "late bundles": _counted("late_bundles"),
     "forks seen": _counted("forks"),
     "own streams that fell behind": _counted("fell_behind_itself"),
     "bundles replayed": lambda world: sum(bundle.replayed for peer in world.peers for bundle in peer.received),
@@ -80,9 +84,24 @@ def _nat_plan(seed: int, peers: int) -> FaultPlan:
     return FaultPlan(seed, peers, config, (0.01, 0.1), 0.0, 0.0, tuple(sorted(steps, key=lambda step: step.at)), 0.7)
 
 
-def generate_plan(seed: int, peers: int = PEERS) -> FaultPlan:
-    """Generate the plan for `seed`."""
-    return attrs.evolve(_fault_plan(seed, peers), validation_steps=draw_validation_steps(seed))
+def generate_plan(seed: int, peers: int = PEERS, with_recovery: bool = True) -> FaultPlan:
+    """Generate the plan for `seed`.
+
+    Args:
+        with_recovery: Whether to add `RECOVERY_FAULTS`. The rest of the plan does not depend on them.
+    """
+    plan = _fault_plan(seed, peers)
+    steps = sorted([*plan.steps, *(_recovery_steps(plan) if with_recovery else ())], key=lambda step: step.at)
+    return attrs.evolve(plan, steps=tuple(steps), validation_steps=draw_validation_steps(seed))
+
+
+def _recovery_steps(plan: FaultPlan) -> list[FaultStep]:
+    rng = random.Random(f"recovery {plan.seed}")
+    count = rng.randint(1, 5) if rng.random() < RECOVERY_SHARE else 0
+    return [
+        FaultStep(round(rng.uniform(0, PLAN_DURATION), 2), rng.choice(RECOVERY_FAULTS), rng.getrandbits(32))
+        for _ in range(count)
+    ]
 
 
 def _fault_plan(seed: int, peers: int) -> FaultPlan:
@@ -102,7 +121,8 @@ def _fault_plan(seed: int, peers: int) -> FaultPlan:
         max_wants=rng.choice((10, 10_000)),
         page=rng.choice((2, 300)),
     )
-    names, pause = rng.sample(list(FAULTS), rng.randint(2, len(FAULTS))), 0.0
+    faults = [name for name in FAULTS if name not in RECOVERY_FAULTS]
+    names, pause = rng.sample(faults, rng.randint(2, len(faults))), 0.0
     if config.retention_age < 100 and rng.random() < 0.3:
         config = attrs.evolve(config, departed_keep=60.0)
         pause = config.departed_keep + 2 * config.retention_age + 200.0

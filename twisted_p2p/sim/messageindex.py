@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from functools import lru_cache
-from itertools import islice
+from itertools import islice, pairwise
 from weakref import WeakKeyDictionary
 
 import attrs
@@ -12,14 +12,13 @@ import msgspec
 
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.wire import message_groups
 from twisted_p2p.sim.peer import SimPeer
-
-_groups = msgspec.json.Decoder(list[msgspec.Raw])
 
 
 @lru_cache(maxsize=4096)
 def _messages(body: bytes) -> list[bytes]:
-    return [bytes(message) for message in _groups.decode(body)]
+    return message_groups(body)
 
 
 def messages_of(body: msgspec.Raw) -> list[bytes]:
@@ -93,4 +92,48 @@ def sent_streams(peers: Sequence[SimPeer]) -> dict[Stream, SentStream]:
             of = found.setdefault(place[0], SentStream(peer))
             of.add(at, message, place)
             of.is_forked |= of.origin is not peer
+    return found
+
+
+@attrs.define
+class SendOrder:
+    """The order in which one key broadcast its messages, over all streams and all processes that had the key in turn.
+
+    Attributes:
+        ranks: The place of each message in that order. The messages of forked streams have none.
+        is_complete: Whether every message has a rank.
+    """
+
+    ranks: dict[bytes, int]
+    senders: dict[bytes, SimPeer]
+    is_complete: bool
+
+    def was_lost(self, message: bytes, before: bytes) -> bool:
+        """Return whether `message` may have been missing from the log of the process that broadcast `before`."""
+        sender = self.senders[message]
+        return sender is not self.senders[before] or message in sender.maybe_lost
+
+
+def send_orders(peers: Sequence[SimPeer], origins: Container[str]) -> dict[str, SendOrder]:
+    """Return the send order of each of `origins` that has one.
+
+    Two cases have none, as guarantees.md states: two processes used the key at the same time, or a sender that had lost
+    a whole stream went on to broadcast in an older one.
+    """
+    forked = {stream for stream, of in sent_streams(peers).items() if of.is_forked}
+    processes: dict[str, list[SimPeer]] = {}
+    for peer in peers:
+        if peer.peer in origins:
+            processes.setdefault(peer.peer, []).append(peer)
+    found: dict[str, SendOrder] = {}
+    for origin, senders in processes.items():
+        sent = sorted(((at, message, peer) for peer in senders for at, message in peer.sent), key=lambda each: each[0])
+        ranked = {message: peer for _, message, peer in sent if peer.places[message][0] not in forked}
+        order = SendOrder({message: n for n, message in enumerate(ranked)}, ranked, len(ranked) == len(sent))
+        has_gone_back = any(
+            ranked[later].places[later][0] < ranked[earlier].places[earlier][0] and order.was_lost(earlier, later)
+            for earlier, later in pairwise(ranked)
+        )
+        if not (has_gone_back or any(peer.has_twin for peer in senders)):
+            found[origin] = order
     return found

@@ -41,6 +41,7 @@ from twisted_p2p.core.actions import (
     WriteLines,
     split_at_commit,
 )
+from twisted_p2p.core.broadcast.order import late_key
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
@@ -215,6 +216,10 @@ class SimPeer:
         """The messages that the peer has broadcast, and that may be missing on its disk."""
         self.is_old_copy = False
         """Whether the peer's disk was restored from an old copy."""
+        self.has_twin = False
+        """Whether another process with the same key was running when this one started."""
+        self._written_back: tuple[float, Counter[tuple[str, int]]] | None = None
+        """The time of the last `write_back`, and `request_counts` at that time."""
         self.member_since: float | None = None
         """The virtual time at which the peer became a member of the network."""
         self._since: float | None = None
@@ -275,6 +280,7 @@ class SimPeer:
 
     def start(self) -> None:
         """Start listening, as a network of one peer."""
+        self.has_twin |= any(other.peer == self.peer for other in self.world.listening.values())
         self.running = True
         self.world.listening[self.address] = self
         self.do(lambda now: self.core.start(self.address, now))
@@ -342,6 +348,9 @@ class SimPeer:
             first = self.core.positions.of(stream)
             if self.do(lambda now: self.core.broadcast(list(encoded), now)):
                 self.sent += [(self.world.now, message) for message in encoded]
+                if self.stream != stream:
+                    self._note_republished()
+                    return
                 places = range(first, self.log.saved.positions[stream])
                 self.places.update(dict.fromkeys(encoded, (stream, places)))
 
@@ -474,8 +483,26 @@ class SimPeer:
         self.request_counts = snapshot.request_counts | Counter(
             {question: n for question, n in self.request_counts.items() if n > 1}
         )
-        self.is_old_copy, self._forgotten_until = True, 0
+        self.is_old_copy, self._forgotten_until, self._written_back = True, 0, None
         self.maybe_lost.update(dict.fromkeys(message for at, message in self.sent if at >= snapshot.at))
+
+    def write_back(self) -> None:
+        """Write everything to disk, as the kernel does periodically. Later commits can be lost in `lose_power`."""
+        self.log.write_back()
+        self._written_back = self.world.now, self.request_counts.copy()
+
+    def lose_power(self) -> None:
+        """Kill the process, and lose the commits since `write_back` that were not synced.
+
+        The application's data goes back to the same point.
+        """
+        self.kill()
+        if self._written_back is None:
+            self.log.saved.is_whole = False
+            return
+        (at, requests), log = self._written_back, self.log.after_power_failure()
+        received = [bundle for bundle in self.received if bundle.number <= log.last]
+        self.restore(DiskSnapshot(at, log, received, [gap for gap in self.gaps if gap.number <= log.last], requests))
 
     def forget(self) -> None:
         """Reset the application to that of a newcomer. Its earlier broadcasts may not reach other peers."""
@@ -497,7 +524,8 @@ class SimPeer:
             self.gaps.append(Gap(origin, epoch, entry.seq, entry.last, entry.number))
         else:
             messages = read_bundle(entry.line).messages
-            self.received.append(Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed))
+            is_late = entry.seq >= self.log.saved.values.get(late_key(entry.stream), entry.seq + 1)
+            self.received.append(Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed, is_late))
 
     def freeze(self) -> None:
         """Pause the process, as SIGSTOP does: connections stay open, but nothing is read and no timer fires."""

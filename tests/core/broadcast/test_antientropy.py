@@ -6,7 +6,7 @@ import attrs
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.puppet import OWN, Line, Puppet, Stage, peer_id
+from tests.core.puppet import EPOCH, OWN, Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import LAN, Config
@@ -98,16 +98,16 @@ class InitialSyncTests(SynchronousTestCase):
 
     def test_link_goes_live_after_last_page_of_positions(self) -> None:
         line = self.new()
-        bucket = bucket_of(ALICE.peer)
+        bucket, other = bucket_of(ALICE.peer), ALICE.peer[:2] + "f" * 62
         line.send(wire.Digest("streams", digest_of((*CAROL.stream, 3), self.own).buckets | {str(bucket): OTHER}))
         line.send(wire.Positions([(ALICE.peer, 1, 5)], [bucket], more=True))
         self.assertFalse(line.is_live)
         line.take_all()
-        line.send(wire.Positions([(ALICE.peer, 2, 6)], [bucket]))
+        line.send(wire.Positions([(other, EPOCH, 6)], [bucket]))
         self.assertTrue(line.is_live)
         [graft] = kinds(line, wire.Graft)
         assert isinstance(graft, wire.Graft)
-        self.assertEqual(sorted(graft.streams), [(ALICE.peer, 1, 1), (ALICE.peer, 2, 1)])
+        self.assertEqual(sorted(graft.streams), [(ALICE.peer, 1, 1), (other, EPOCH, 1)])
 
     def test_second_digest_during_sync_closes_link(self) -> None:
         line = self.new()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from tests.core.broadcast.test_tree import TreeCase
-from tests.core.puppet import EPOCH
+from tests.core.puppet import EPOCH, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 
@@ -23,7 +23,7 @@ class GraftBatchingTests(TreeCase):
 
     def test_requests_for_many_streams_are_batched_into_pages(self) -> None:
         self.begin(attrs.evolve(LAN, page=3))
-        self.to_bob.send(wire.Frontier([(self.carol.peer, epoch, 2) for epoch in range(EPOCH, EPOCH + 7)]))
+        self.to_bob.send(wire.Frontier([(peer_id(0xA0 + n), EPOCH + n, 2) for n in range(7)]))
         self.stage.pass_time(1.5 * LAN.graft_timeout + 0.01)
         streams = [graft.streams for line in self.lines for graft in self.grafts(line)]
         self.assertEqual([len(asked) for asked in streams], [3, 3, 1])

@@ -197,7 +197,8 @@ class GossipAntiEntropy:
         self._prove_own_stream(sync, reported)
         self.baseline.mark_shared()
         self.push.sender.go_live(sync.flow, reported, sync.received)
-        for stream in {**reported, **sync.received}:
+        # Earlier streams come first, so that an origin's later streams are held back instead of being requested.
+        for stream in sorted({**reported, **sync.received}, key=lambda stream: stream[1]):
             theirs = sync.received.get(stream, 1)
             if theirs > reported.get(stream, 1):
                 self.catchup.on_remote_position(link, stream, theirs)
@@ -208,11 +209,12 @@ class GossipAntiEntropy:
         self.events.on_synchronised()
 
     def _prove_own_stream(self, sync: InitialSync, reported: dict[Stream, int]) -> None:
-        """Use the first neighbour's position to detect a stale log that lacks bundles of our own stream."""
+        """Use the neighbour's positions to detect a stale log that lacks some of our own bundles or streams."""
         own = self.push.own
         is_equal = own not in reported and own not in sync.received
         theirs = sync.own if is_equal else sync.received.get(own, 1)
-        if self.push.prove(theirs):
+        newest = max((epoch for origin, epoch in sync.received if origin == own[0]), default=0)
+        if self.push.prove(theirs, newest):
             reported[own], sync.received[own] = self.positions.of(own), theirs
 
     def on_nodes_in_network(self, link: Link, frame: NodesInNetwork) -> bool:

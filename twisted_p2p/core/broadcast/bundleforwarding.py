@@ -16,6 +16,7 @@ from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.broadcast.newstreamlimits import NewStreamLimit
+from twisted_p2p.core.broadcast.order import SenderOrder
 from twisted_p2p.core.broadcast.refusedbundles import RefusedBundles
 from twisted_p2p.core.broadcast.reorderbuffer import ReorderBuffer
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
@@ -23,6 +24,7 @@ from twisted_p2p.core.broadcast.validation import BundleFilter, FilterOutcome
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Broadcast, Unreadable
 
@@ -32,6 +34,10 @@ _EVICTED_EPOCH_KEY = "displaced"
 """The log key that stores the highest epoch among the evicted streams."""
 _EVICTION_RETRY_DELAY = 10.0
 """The seconds to wait before searching for evictable streams again, after a search found none."""
+_EPOCH_LIMIT = 2**52
+"""Streams of ours from this epoch on are invented. Moving above them would exhaust the valid epochs."""
+_OVERTAKE_BURST, _OVERTAKE_INTERVAL = 3, 3_600.0
+"""The rate limit on moving above another stream of ours. Two processes with one key would take turns for ever."""
 
 
 @attrs.define(eq=False)
@@ -50,6 +56,7 @@ class EagerPush:
     events: BundleEvents
     bundle_filter: BundleFilter
     refusals: RefusedBundles
+    order: SenderOrder
     epoch: int = 0
     unproven: int = 0
     """The first seq of our own stream in this run, or 0 once a neighbour has confirmed the earlier part of the stream.
@@ -64,6 +71,7 @@ class EagerPush:
     """No eviction is attempted before this time."""
     _has_duplicate_identity: bool = False
     """Whether a record has shown that another process uses our key."""
+    _overtakes: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(_OVERTAKE_BURST, _OVERTAKE_INTERVAL))
     _forked: dict[Stream, None] = attrs.field(factory=dict)
     """The streams whose forks have been reported to the application."""
     undistributed: dict[Stream, int] = attrs.field(factory=dict)
@@ -92,11 +100,20 @@ class EagerPush:
             is_whole: Whether the log certainly holds everything that was written to it.
             unproven: The value of `unproven` at the end of the previous run.
         """
-        if epoch and is_whole:
+        if epoch and is_whole and self._newest_own_epoch() <= epoch:
             self.epoch, self._is_resumed = epoch, True
             self.unproven = unproven or self.positions.of(self.own)
         else:
-            self.epoch = max(int(self.turn.date * 1000), epoch + 1)
+            self.epoch = self._epoch_after(epoch)
+
+    def _newest_own_epoch(self, reported: int = 0) -> int:
+        """Return the highest epoch among our known streams and one that a neighbour has `reported`, or 0."""
+        epochs = (*self.positions.epochs_of(self.signer.peer), reported)
+        return max((epoch for epoch in epochs if epoch < _EPOCH_LIMIT), default=0)
+
+    def _epoch_after(self, epoch: int) -> int:
+        """Return the epoch for a new stream. Receivers order our streams by epoch, even if our clock has gone back."""
+        return max(int(self.turn.date * 1000), epoch + 1, self._newest_own_epoch() + 1)
 
     def resume_replay(self, values: Mapping[str, int]) -> None:
         """Restore from the log which history from before our join is still outstanding."""
@@ -118,6 +135,7 @@ class EagerPush:
         """Drop all state of a forgotten stream."""
         self._forked.pop(stream, None)
         self.end_replay(stream)
+        self.order.forget(stream)
         self.sender.forget(stream)
         self.events.on_stream_forgotten(stream)
 
@@ -129,17 +147,53 @@ class EagerPush:
             self.new_streams.on_stream_started(stream, link.peer)
             self.positions.move(stream, position)
 
-    def prove(self, position: int) -> bool:
-        """Compare our stream with the first neighbour's position in it, and return whether our log is stale.
+    def prove(self, position: int, newest: int = 0) -> bool:
+        """Compare our streams with a new neighbour's positions in them, and return whether our log is stale.
 
-        If it is, the bundles broadcast in this run reuse existing seqs. No peer has received them yet, so they are
-        published again in a new stream.
+        If it is, the bundles broadcast in this run reuse existing seqs, or would be ordered before older bundles. No
+        peer has received them yet, so they are published again in a new stream.
+
+        Args:
+            position: The neighbour's position in our current stream. Only the first neighbour's counts.
+            newest: The highest epoch among our streams that the neighbour has reported.
         """
+        if self._overtake(newest):
+            return True
         first, self.unproven = self.unproven, 0
-        if not first or position <= first:
-            if first and self._has_duplicate_identity:
-                self._start_new_stream()
+        if first and position > first:
+            self.publish(self._withdraw(first))
+            return True
+        if first and self._has_duplicate_identity:
+            self._start_new_stream()
+        return False
+
+    def _keep_newest(self) -> None:
+        if self.positions.has_later(self.own):
+            self._overtake()
+
+    def _overtake(self, reported: int = 0) -> bool:
+        """Continue above any stream of ours that has a higher epoch than the current one. Return whether there was one.
+
+        Our log has lost such a stream, and either continues an older one or was started with a clock that is behind.
+        If other peers have received bundles of the current stream, they may order the two streams wrongly. A bundle
+        without messages then reports a fork to them.
+        """
+        newest = self._newest_own_epoch(reported)
+        if newest <= self.epoch or not self._overtakes.try_take("", self.turn.now):
             return False
+        first = self.unproven or self.undistributed.get(self.own) or self.positions.of(self.own)
+        is_forked = first > 1 and not self.unproven
+        groups = self._withdraw(first, newest)
+        if is_forked:
+            self._publish_bundle([], is_forked=True)
+        self.publish(groups)
+        return True
+
+    def _withdraw(self, first: int, above: int = 0) -> list[bytes]:
+        """Withdraw our bundles from seq `first` on, which no peer has received, and return their message groups.
+
+        A new stream starts, whose epoch exceeds `above`.
+        """
         old, lines = self.own, list[bytes]()
         while more := self.log.read(old, first + len(lines), self.turn.config.line_max):
             lines += more
@@ -148,10 +202,10 @@ class EagerPush:
             self.log.withdraw(old, first)
             self.positions.move(old, first)
         for flow in self.flows.values():
-            flow.mark_level(old)
-        self._start_new_stream()
-        self.publish([group for line in lines for group in wire.groups_of(line)])
-        return True
+            if not flow.live:
+                flow.mark_level(old)
+        self._start_new_stream(above)
+        return [group for line in lines for group in wire.groups_of(line)]
 
     def on_duplicate_identity(self) -> None:
         """Handle a record with our id that we did not create: another process has our key, or the log is a stale copy.
@@ -174,6 +228,7 @@ class EagerPush:
 
     def publish(self, groups: list[bytes]) -> None:
         """Broadcast encoded message groups in order, packing as many into each bundle as fit."""
+        self._keep_newest()
         room, batch = self.turn.config.bundle_bytes, list[bytes]()
         for group in groups:
             if batch and len(group) + 1 > room:
@@ -184,9 +239,12 @@ class EagerPush:
         if batch:
             self._publish_bundle(batch)
 
-    def _publish_bundle(self, groups: list[bytes]) -> None:
-        stream, body = self.own, b"[%b]" % b",".join(groups)
+    def _publish_bundle(self, groups: list[bytes], is_forked: bool = False) -> None:
+        stream = self.own
         seq = self.positions.of(stream)
+        ends = self.order.predecessors(stream) if seq == 1 else None
+        parts = [wire.predecessors_group(ends, self.turn.date, is_forked), *groups] if ends else groups
+        body = b"[%b]" % b",".join(parts)
         if not any(flow.live for flow in self.flows.values()):
             self.undistributed.setdefault(stream, seq)
         sig = self.signer.sign(wire.bundle_bytes(self.network, *stream, seq, body))
@@ -198,6 +256,13 @@ class EagerPush:
         position = self.positions.of(self.own)
         sent = [flow.cursor.get(self.own, position) for flow in self.flows.values() if flow.live and flow.eager]
         return max(0, position - max(sent, default=position))
+
+    def has_sent_all(self, flow: LinkFlow) -> bool:
+        """Return whether a neighbour has been sent all our bundles. It holds back our stream until it has the rest."""
+        own = self.own
+        return own not in flow.cursor and not any(
+            stream[0] == own[0] and cursor < self.positions.of(stream) for stream, cursor in flow.cursor.items()
+        )
 
     # --- receiving
 
@@ -241,7 +306,9 @@ class EagerPush:
             position = self.positions.of(stream)
             if seq < position:
                 return
-        if seq > position:
+        if seq > position or (
+            self.order.newest.get(frame.origin) != frame.epoch and self.events.must_wait(link, frame)
+        ):
             if flow.eager and (self.positions.knows(stream) or len(flow.cursor) < self.turn.config.max_streams):
                 flow.mark_ahead(stream, seq + 1)
             self.reorder_buffer.add(link.id, frame, line)
@@ -251,7 +318,7 @@ class EagerPush:
             self.new_streams.on_stream_started(stream, link.peer)
         self._accept(link, stream, seq, line, frame)
         if early is not None:
-            self._release(stream)
+            self.release(stream)
 
     def _verify(self, link: Link, frame: Broadcast) -> bool:
         """Verify a bundle, and close the sender's link if it is invalid.
@@ -297,10 +364,10 @@ class EagerPush:
             self._forked[frame.stream] = None
             self.turn.notify(Fork(*frame.stream, frame.seq, kept, line))
 
-    def _start_new_stream(self) -> None:
-        """Start a new stream, because another process has broadcast in ours."""
+    def _start_new_stream(self, above: int = 0) -> None:
+        """Start a new stream, because another process or a lost run has broadcast with our key."""
         self.turn.counts["own_forks"] += 1
-        self.epoch = max(int(self.turn.date * 1000), self.epoch + 1)
+        self.epoch = self._epoch_after(max(self.epoch, above))
         self.unproven, self._is_resumed = 0, False
 
     def on_own_stream_disputed(self) -> None:
@@ -375,13 +442,33 @@ class EagerPush:
         may_drop = filter_.rule.check is not None or filter_.bans.ends or filter_.skipped
         if may_drop and frame is not None and not is_own and self._is_filtered(source, frame):
             return
+        is_late = self.order.newest.get(stream[0]) != stream[1] and self._switch_stream(source, stream, seq)
         self.positions.move(stream, seq + 1)
         is_replayed = bool(self.replay) and self._is_replayed(stream, seq)
         number = self.log.append(stream, seq, line, self.turn.now, is_replayed)
         self.sender.forward(source, stream, seq, line, is_own)
         if frame is not None and not is_own:
-            self.turn.deliver(Bundle(frame.origin, frame.epoch, seq, frame.messages, number, is_replayed))
+            self.turn.deliver(Bundle(frame.origin, frame.epoch, seq, frame.messages, number, is_replayed, is_late))
+            if seq == 1 and wire.reports_fork(seq, frame.messages):
+                self._report_fork(frame, b"", line)
         self.events.on_accepted(source, stream, seq)
+
+    def _switch_stream(self, source: Link | None, stream: Stream, seq: int) -> bool:
+        """Handle a bundle that is not in its origin's newest open stream, and return whether it is late.
+
+        A bundle that opens a stream can overtake earlier ones on a busy link, and the origin may have lost those. So
+        first announce how far the earlier streams go.
+        """
+        if self.order.on_accepted(stream, seq):
+            return True
+        if stream[0] == self.signer.peer and stream[1] > self.epoch:
+            self.turn.timers.after(0, self._keep_newest)
+        if ends := self.order.predecessors(stream):
+            frontier = wire.Frontier([(stream[0], epoch, end) for epoch, end in ends.items()])
+            for flow in [*self.flows.values()]:
+                if flow.live and flow.link is not source:
+                    self.links.send(flow.link, frontier)
+        return False
 
     def _is_filtered(self, source: Link | None, frame: Broadcast) -> bool:
         """Return whether to drop the next bundle of a stream. If it is skipped, advance the position."""
@@ -398,11 +485,14 @@ class EagerPush:
             self.end_replay(stream)
         return seq < end
 
-    def _release(self, stream: Stream) -> None:
-        """Accept the buffered bundles that are now in order, and drop those that have arrived by another path."""
+    def release(self, stream: Stream) -> None:
+        """Accept the buffered bundles that are now in order, and drop those that have arrived by another path.
+
+        If the stream is held back, its next bundle is dropped too, and is requested again later.
+        """
         while (seq := self.reorder_buffer.earliest(stream)) is not None and seq <= self.positions.of(stream):
             held = self.reorder_buffer.take(stream, seq)
-            if seq == self.positions.of(stream):
+            if seq == self.positions.of(stream) and not self.order.is_held(stream, self.replay):
                 self._accept(None, stream, seq, held.line, held.frame)
 
     # --- starting streams
@@ -410,7 +500,7 @@ class EagerPush:
     def begin_at(self, stream: Stream, position: int) -> None:
         """Start a stream at `position`, dropping any earlier buffered bundles."""
         self.positions.move(stream, position)
-        self._release(stream)
+        self.release(stream)
 
     def begin_replayed(self, stream: Stream, first: int, position: int) -> None:
         """Start a stream at seq `first`. Bundles before `position` were broadcast before our join."""
@@ -428,7 +518,7 @@ class EagerPush:
         first, last = self.positions.of(stream), position - 1
         self.turn.notify(Gap(*stream, first, last, self.log.skip(stream, first, last, self.turn.now)))
         self._pass_gap(stream, position)
-        self._release(stream)
+        self.release(stream)
 
     def _pass_gap(self, stream: Stream, position: int) -> None:
         self.sender.on_skipped(stream, position)

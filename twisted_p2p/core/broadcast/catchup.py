@@ -1,4 +1,7 @@
-"""Requests missing bundles from one neighbour at a time, and reports a gap only after all neighbours were asked."""
+"""Requests missing bundles from one neighbour at a time, and reports a gap only after all neighbours were asked.
+
+A stream that `broadcast.order` holds back is not requested until the origin's earlier streams are complete.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,7 @@ from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.graftbatches import GraftBatcher
 from twisted_p2p.core.broadcast.grafttimeout import GraftTimeout
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
+from twisted_p2p.core.broadcast.order import HOLD_TIMEOUT_FACTOR
 from twisted_p2p.core.broadcast.streamarrivallinks import StreamSources
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.broadcast.unfulfilledannouncements import Promises
@@ -21,7 +25,7 @@ from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
-from twisted_p2p.core.wire import Floor
+from twisted_p2p.core.wire import Broadcast, Floor, predecessors_of
 
 _UNHELPFUL_FLOOR_PENALTY = 2.0
 """The penalty for a FLOOR that did not help. The FLOOR may still be true: if every log has dropped some bundles, every
@@ -46,6 +50,8 @@ class WantedStream:
             the value is the first seq that it holds.
         missing_since: When a full round first failed to find the next bundle.
         resume: The seq of the bundle that must prove that the stream continues after a gap.
+        is_held: Whether the stream waits for an earlier stream of its origin.
+        successor: The held stream whose first bundle has named this stream as a predecessor, if any.
     """
 
     since: float
@@ -56,6 +62,8 @@ class WantedStream:
     asked: dict[int, int | None] = attrs.field(factory=dict)
     missing_since: float | None = None
     resume: int | None = None
+    is_held: bool = False
+    successor: Stream | None = None
     round_began: float = attrs.field(default=attrs.Factory(lambda want: want.since, takes_self=True))
 
 
@@ -78,6 +86,8 @@ class CatchUp:
     timeout does."""
     _raised: dict[int, dict[Stream, None]] = attrs.field(factory=dict)
     """For each link, the wanted streams that it announced first."""
+    _to_review: dict[Stream, None] = attrs.field(factory=dict)
+    """The held streams that may be released at the end of this turn."""
     _timer: Timer | None = None
     _last_search: float = float("-inf")
     """When we last looked beyond our neighbours for missing bundles."""
@@ -108,21 +118,39 @@ class CatchUp:
             return
         if self.push.refusals.has(link.peer, stream, self.positions.of(stream)):
             return
-        want = self.wants.get(stream)
+        want = self.wants.get(stream) or self._add_want(link, stream, delay_request)
         if want is None:
-            if not self.push.may_begin(stream, link) or not self._make_room(link.id):
-                self.turn.counts["wants_full"] += 1
-                return
-            if not self.positions.knows(stream):
-                self.push.new_streams.expect(stream, link.peer)
-            want = self.wants[stream] = WantedStream(self.turn.now, link.id, deadline=self.turn.now)
-            self._raised.setdefault(link.id, {})[stream] = None
-            if delay_request:
-                want.deadline += self.graft_timeout.timeout
+            return
         want.ahead[link.id] = max(position, want.ahead.get(link.id, 0))
         if want.source is None and self._is_overdue(stream, want):
             self._ask_next(stream, want)
-        if self._timer is None:
+        self._start_timer()
+
+    def _add_want(
+        self, link: Link, stream: Stream, delay_request: bool, is_awaited: bool = False
+    ) -> WantedStream | None:
+        """Start catching up in a stream, unless a limit forbids it.
+
+        Args:
+            is_awaited: A later stream is about to be held back for this one.
+        """
+        # Held streams must not take the space that their predecessors need.
+        is_awaited = is_awaited or self.push.order.next_wanted(stream) is not None
+        has_room = is_awaited and len(self.wants) < 2 * self.turn.config.max_wants
+        if not self.push.may_begin(stream, link) or not (has_room or self._make_room(link.id)):
+            self.turn.counts["wants_full"] += 1
+            return None
+        if not self.positions.knows(stream):
+            self.push.new_streams.expect(stream, link.peer)
+        want = self.wants[stream] = WantedStream(self.turn.now, link.id, deadline=self.turn.now)
+        self._raised.setdefault(link.id, {})[stream] = None
+        self.push.order.on_wanted(stream)
+        if delay_request:
+            want.deadline += self.graft_timeout.timeout
+        return want
+
+    def _start_timer(self) -> None:
+        if self._timer is None and self.wants:
             self._timer = self.turn.timers.after(self.graft_timeout.timeout / 2, self._retry_overdue)
 
     def _make_room(self, link_id: int) -> bool:
@@ -163,7 +191,7 @@ class CatchUp:
             del want.ahead[link_id]
             if link_id != want.source:
                 self.grafts.notify_level(link_id, stream)
-        if not want.ahead:
+        if not (want.ahead or self._declared_end(stream)):
             self._drop(stream)
 
     def on_link_lost(self, link: Link) -> None:
@@ -188,20 +216,80 @@ class CatchUp:
             self.forget(stream)
         self.promises.cancel_origins(origins)
 
+    # --- holding back later streams
+
+    def must_wait(self, link: Link, frame: Broadcast) -> bool:
+        """Return whether a verified bundle that is next in its stream must wait for its origin's earlier streams.
+
+        If so, the caller treats it as out of order. The predecessors that it names are requested.
+        """
+        stream, push = frame.stream, self.push
+        if push.order.is_open(stream):
+            return False
+        # The baseline decides how much of the history from before our join is delivered.
+        named = {} if stream in push.replay else predecessors_of(frame.epoch, frame.seq, frame.messages)
+        ends = {(frame.origin, epoch): end for epoch, end in named.items()}
+        if ends := {earlier: end for earlier, end in ends.items() if self._await(link, earlier, end, stream)}:
+            push.order.declared[stream] = ends
+        return push.order.is_held(stream, push.replay)
+
+    def _await(self, link: Link, stream: Stream, end: int, successor: Stream) -> bool:
+        """Catch up to `end` in a predecessor. Return False if we have reached it, or do not accept this stream."""
+        self.push.revive(stream, link)
+        if end <= self.positions.of(stream) or stream == self.push.own or not self.push.may_begin(stream, link):
+            return False
+        want = self.wants.get(stream) or self._add_want(link, stream, delay_request=True, is_awaited=True)
+        if want is not None:
+            want.successor = successor
+            self._start_timer()
+        return True
+
+    def _declared_end(self, stream: Stream) -> int:
+        """Return the position that a held stream waits for in a wanted stream, or 0 if none does."""
+        want = self.wants.get(stream)
+        if want is None or want.successor is None:
+            return 0
+        end = self.push.order.declared.get(want.successor, {}).get(stream, 0)
+        return end if end > self.positions.of(stream) else 0
+
+    def _hold(self, stream: Stream, want: WantedStream) -> bool:
+        """Suspend the requests for a stream if it is held back, and return whether it is."""
+        if not want.is_held and self.push.order.is_held(stream, self.push.replay):
+            self.turn.counts["streams_held"] += 1
+            want.is_held, want.source, want.asked, want.missing_since, want.resume = True, None, {}, None, None
+        return want.is_held
+
+    def release_held(self) -> None:
+        """Deliver and request the streams that no longer have to wait."""
+        while self._to_review:
+            stream, _ = self._to_review.popitem()
+            want, order = self.wants.get(stream), self.push.order
+            if want is None or not want.is_held:
+                continue
+            if not all(map(self._declared_end, order.unfinished(stream))):
+                # A predecessor has lost its place. The next comparison fetches the first bundle, which names it again.
+                self._give_up(stream)
+            elif not order.is_held(stream, self.push.replay):
+                want.is_held, want.since, want.round_began = False, self.turn.now, self.turn.now
+                self.push.release(stream)
+                if stream in self.wants:
+                    self._ask_next(stream, want)
+
     # --- requesting
 
     def _retry_overdue(self) -> None:
         """Retry overdue requests. This runs periodically while any stream is wanted."""
         self._timer = None
         for stream, want in list(self.wants.items()):
-            if self._is_overdue(stream, want):
+            if want.is_held:
+                self._to_review[stream] = None
+            elif self._is_overdue(stream, want):
                 self._ask_next(stream, want)
         missing = [stream for stream, want in self.wants.items() if want.missing_since is not None]
         if missing and self.turn.now >= self._last_search + self.turn.config.graft_timeout / 2:
             self._last_search = self.turn.now
             self.events.on_unavailable(self.turn.rng.choice(missing)[0])
-        if self.wants:
-            self._timer = self.turn.timers.after(self.graft_timeout.timeout / 2, self._retry_overdue)
+        self._start_timer()
 
     def _is_overdue(self, stream: Stream, want: WantedStream) -> bool:
         """Return whether it is time to send the first or the next request for a stream.
@@ -221,13 +309,15 @@ class CatchUp:
 
     def _ask_instead(self, link: Link, stream: Stream, want: WantedStream) -> None:
         """Ask another link in place of `link`, or give up if no peer has reported a higher position."""
-        if not want.ahead:
+        if not (want.ahead or self._declared_end(stream)):
             self._give_up(stream)
         elif want.source == link.id:
             self._ask_next(stream, want)
 
     def _ask_next(self, stream: Stream, want: WantedStream) -> None:
         """Ask a link that has not been asked yet, preferring peers that are ahead. If none is left, end the round."""
+        if self._hold(stream, want):
+            return
         fresh = [link_id for link_id in want.ahead if link_id not in want.asked]
         if not fresh:
             position, refusals = self.positions.of(stream), self.push.refusals
@@ -264,6 +354,9 @@ class CatchUp:
         The bundle may still exist elsewhere, because a neighbour that joined late never had it. So for `gap_patience`
         seconds, look for other peers, starting with the origin, and repeat the round. If no neighbour has a later
         bundle either, the announcements were false, so give up. The next comparison may raise the stream again.
+
+        The first bundle of a later stream also proves that bundles are missing. They become a gap after the same time,
+        or after a longer time if a neighbour claims to have them, because that neighbour may only be slow.
         """
         if want.resume is not None and want.source is not None:
             want.asked[want.source] = None
@@ -271,10 +364,15 @@ class CatchUp:
         floors = [(floor, link_id) for link_id, floor in want.asked.items() if floor is not None]
         want.source, want.resume, want.deadline = None, None, self.turn.now + self.turn.config.graft_timeout
         want.missing_since = self._missing_since(stream, is_continuous=want.missing_since is not None)
-        if floors and self.turn.now < want.missing_since + self.turn.config.gap_patience:
+        end, timeout = self._declared_end(stream), self.turn.config.gap_patience
+        if want.ahead and not floors:
+            timeout *= HOLD_TIMEOUT_FACTOR
+        if (floors or end) and self.turn.now < want.missing_since + timeout:
             want.asked, want.round_began = {}, self.turn.now
         elif floors:
             self._resume_after_gap(stream, want, floors)
+        elif end:
+            self._skip(stream, min(end, self.push.reorder_buffer.earliest(stream) or end))
         else:
             self.turn.counts["given_up"] += 1
             self._give_up(stream)
@@ -329,6 +427,8 @@ class CatchUp:
         origin = stream[0]
         if origin == self.push.own[0]:
             return stream != self.push.own
+        if self._declared_end(stream):
+            return True
         if self.membership.is_sample and origin not in self.membership.entries:
             return majority_lacks or self.positions.has_later(stream)
         return self.positions.has_later(stream) or not self.membership.is_alive(origin)
@@ -343,8 +443,11 @@ class CatchUp:
         """Handle a bundle that arrived before its predecessors, which may still be in transit."""
         self.promises.mark_kept(link, stream)
         self.on_remote_position(link, stream, seq + 1, delay_request=True)
-        if stream not in self.wants:
+        if stream in self.wants:
+            self._hold(stream, self.wants[stream])
+        else:
             self.push.reorder_buffer.drop(stream)
+            self.push.order.declared.pop(stream, None)
 
     def ends_gap(self, stream: Stream, seq: int) -> bool:
         """Return whether this bundle proves that its stream continues after a gap. If so, report the gap."""
@@ -356,6 +459,11 @@ class CatchUp:
 
     def _skip(self, stream: Stream, position: int) -> None:
         self.turn.counts["gaps"] += 1
+        since, later = self.wants[stream].missing_since, self.push.order.next_wanted(stream)
+        if since is not None and later is not None and self.wants[later].is_held:
+            # The search covered all streams of the origin, so a gap in the next one needs no timeout of its own.
+            searched = max(since, self.wants[later].since), self.turn.now
+            put_bounded(self._missing, later, searched, self.turn.config.max_wants)
         self.push.skip_to(stream, position)
         self.on_progress(None, stream, self.positions.of(stream))
 
@@ -367,6 +475,9 @@ class CatchUp:
     def _drop(self, stream: Stream) -> None:
         link_id = self.wants.pop(stream).raised_by
         self.push.new_streams.forget(stream)
+        self.push.order.on_unwanted(stream)
+        if (later := self.push.order.next_wanted(stream)) is not None:
+            self._to_review[later] = None
         del self._raised[link_id][stream]
         if not self._raised[link_id]:
             del self._raised[link_id]

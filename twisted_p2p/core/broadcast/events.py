@@ -45,6 +45,9 @@ class BundleEvents(Protocol):
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
         """Handle a bundle that arrived out of order."""
 
+    def must_wait(self, link: Link, frame: wire.Broadcast) -> bool:
+        """Return whether a verified bundle, which would open its stream, must wait for the origin's earlier streams."""
+
     def ends_gap(self, stream: Stream, seq: int) -> bool:
         """Return whether to accept a bundle that follows a gap. If so, `EagerPush.skip_to` has been called."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from heapq import nsmallest
 
 import attrs
@@ -75,6 +75,10 @@ class StreamPositions:
     def epochs(self, origin: str) -> int:
         """Return the number of known streams of `origin`."""
         return len(self._epochs.get(origin, ()))
+
+    def epochs_of(self, origin: str) -> Collection[int]:
+        """Return the epochs of the known streams of `origin`."""
+        return self._epochs.get(origin, ())
 
     def has_later(self, stream: Stream) -> bool:
         """Return whether the origin has started a newer stream."""

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sys
+from collections.abc import Mapping
 from typing import Annotated, Generic, TypeVar
 
 import msgspec
@@ -21,6 +23,10 @@ GROUP_ID = slice(7, 71)
 MESSAGES_MAX = 16_384
 """The most messages delivered from a bundle: as many one-digit values as fit in `bundle_bytes`. The rest are dropped.
 """
+PREDECESSORS_MAX = 16
+"""The most earlier streams that the first bundle of a stream names."""
+_PREDECESSORS_PREFIX = b'{"after":'
+_PREDECESSORS_BYTES = 1_024
 Value = TypeVar("Value")
 _END = ord("}")
 _NOTHING = msgspec.Raw(b"null")
@@ -71,6 +77,47 @@ class Group(Struct, Generic[Value], frozen=True):
     topic: Annotated[str, Meta(max_length=TOPIC_MAX)] = ""
 
 
+class _Predecessors(Struct):
+    after: Annotated[list[tuple[Number, Seq]], Meta(max_length=PREDECESSORS_MAX)]
+    forked: bool = False
+
+
+_decode_predecessors = msgspec.json.Decoder(_Predecessors).decode
+
+
+def predecessors_group(ends: Mapping[int, int], date: float, is_forked: bool = False) -> bytes:
+    """Encode the group that opens a stream, with the origin's position in each of its earlier streams, by epoch.
+
+    The group has no messages, so a peer that does not know it delivers nothing from it.
+
+    Args:
+        is_forked: Whether the epochs of those streams may not reflect the order in which the origin used them.
+    """
+    after = msgspec.json.encode([*ends.items()]) + (b',"forked":true' if is_forked else b"")
+    return b'%b%b,"id":"%b","time":%.3f,"values":[]}' % (_PREDECESSORS_PREFIX, after, b"0" * 64, date)
+
+
+def predecessors_of(epoch: int, seq: int, messages: msgspec.Raw) -> dict[int, int]:
+    """Return the positions that a bundle's origin had reached in its earlier streams, by epoch.
+
+    Only the first bundle of a stream names any. A malformed list counts as none.
+    """
+    return {earlier: end for earlier, end in sorted(_read_predecessors(seq, messages).after) if earlier < epoch}
+
+
+def reports_fork(seq: int, messages: msgspec.Raw) -> bool:
+    """Return whether a bundle's origin reports that its earlier streams may have been delivered in the wrong order."""
+    return _read_predecessors(seq, messages).forked
+
+
+def _read_predecessors(seq: int, messages: msgspec.Raw) -> _Predecessors:
+    head = bytes(memoryview(messages)[1:_PREDECESSORS_BYTES]) if seq == 1 else b""
+    if head.startswith(_PREDECESSORS_PREFIX):
+        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return _decode_predecessors(head[: head.find(b"}") + 1])
+    return _Predecessors([])
+
+
 def bundle_line(origin: str, epoch: int, seq: int, sig: str, messages: bytes) -> bytes:
     """Encode a bundle. `messages` is an encoded JSON array."""
     head = f'{{"title":"#BROADCAST","origin":"{origin}","epoch":{epoch},"seq":{seq},"sig":"{sig}","messages":'
@@ -95,7 +142,12 @@ def signature_of(line: bytes) -> str:
 
 def groups_of(line: bytes) -> list[bytes]:
     """Return the encoded message groups of one of our own bundles."""
-    return [bytes(group) for group in _split(read_bundle(line).messages)]
+    return message_groups(read_bundle(line).messages)
+
+
+def message_groups(messages: msgspec.Raw | bytes) -> list[bytes]:
+    """Split the `messages` of a bundle into encoded groups, without the group that names its predecessors."""
+    return [group for group in map(bytes, _split(messages)) if not group.startswith(_PREDECESSORS_PREFIX)]
 
 
 def decode_bundle(line: bytes) -> Broadcast:

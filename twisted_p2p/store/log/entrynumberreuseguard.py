@@ -5,7 +5,7 @@ log that is a copy continues far ahead. The distance is random, because one back
 
 A copy is recognised by the marker: an empty file that is recreated at each start, and whose inode number and times are
 stored in the index. No tool that copies files preserves both. A rollback of a file system snapshot does, and is not
-detected. Mistaking a log for a copy, as after `chown`, only costs numbers.
+detected. Mistaking a log for a copy, as after `chown`, only costs numbers and a new stream.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from pathlib import Path
 
 from twisted.logger import Logger
 
+from twisted_p2p.core.interfaces import COPIED_KEY
 from twisted_p2p.store.log.metadatatables import read_totals, read_values, write_values
 from twisted_p2p.system import disk
 
@@ -49,6 +50,8 @@ def jump_if_copied(database: sqlite3.Connection, marker: Path) -> None:
     if is_copy:
         least = max(_MIN_JUMP, (_NUMBERS - last) // _FRACTION)
         jump(database, last + least + fingerprint % least)
+    if is_copy and stored is not None:
+        write_values(database, {COPIED_KEY: 1})
     write_values(database, {_MARKER: fingerprint})
     database.execute("COMMIT")
     if is_copy and not (last or values):

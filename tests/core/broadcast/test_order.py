@@ -1,0 +1,245 @@
+"""A sender's streams are delivered in order, the wait for an earlier stream is bounded, and exceptions are marked."""
+
+from __future__ import annotations
+
+import attrs
+import msgspec
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.puppet import EPOCH, OWN, Line, Puppet, Stage, message
+from twisted_p2p.core import wire
+from twisted_p2p.core.actions import Gap
+from twisted_p2p.core.broadcast.order import HOLD_TIMEOUT_FACTOR
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.interfaces import COPIED_KEY
+
+CAROL = Puppet(0x30)
+OLD, NEW, NEWEST = EPOCH, EPOCH + 1_000, EPOCH + 2_000
+HOLD_TIMEOUT = HOLD_TIMEOUT_FACTOR * LAN.gap_patience
+
+
+def opening(epoch: int, ends: dict[int, int]) -> bytes:
+    """Return the first bundle of one of Carol's streams, which names her positions in earlier streams."""
+    body = b"[%b,%b]" % (wire.predecessors_group(ends, 1.5), message("first"))
+    sig = CAROL.signer.sign(wire.bundle_bytes(CAROL.network, CAROL.peer, epoch, 1, body))
+    return wire.bundle_line(CAROL.peer, epoch, 1, sig, body)
+
+
+def bundles(epoch: int, *seqs: int) -> list[bytes]:
+    return [CAROL.bundle(seq, epoch=epoch) for seq in seqs]
+
+
+class OrderCase(SynchronousTestCase):
+    """The peer has the neighbours Alice and Bob, and has delivered the first bundle of Carol's old stream."""
+
+    config = LAN
+
+    def setUp(self) -> None:
+        self.stage = Stage(self.config)
+        self.alice, self.bob = self.stage.befriend(Puppet(0x10)), self.stage.befriend(Puppet(0x20))
+        self.alice.send(wire.JoinedInNetwork(CAROL.record()))
+        self.alice.send_lines(*bundles(OLD, 1))
+        self.bob.take_all()
+
+    @property
+    def delivered(self) -> list[tuple[int, int]]:
+        """The epoch and seq of each bundle that was delivered after the set-up."""
+        return [(bundle.epoch, bundle.seq) for bundle in self.stage.received[1:]]
+
+    def requested(self, line: Line) -> set[int]:
+        """Return the epochs that were requested on a link since the last take."""
+        return {epoch for frame in line.take_all() if isinstance(frame, wire.Graft) for _, epoch, _ in frame.streams}
+
+    def repeat(self, seconds: float, *frames: wire.Frame) -> None:
+        """Let Bob send the frames every second."""
+        for _ in range(int(seconds)):
+            self.bob.send(*frames)
+            self.stage.pass_time(1)
+
+
+class DeclaredPredecessorTests(OrderCase):
+    """The first bundle of a stream names the end of the previous one."""
+
+    def test_new_stream_is_neither_delivered_nor_forwarded_before_the_old_one_is_complete(self) -> None:
+        self.alice.send_lines(opening(NEW, {OLD: 4}), *bundles(NEW, 2), *bundles(OLD, 2))
+        self.assertEqual((self.delivered, self.bob.take_seqs()), ([(OLD, 2)], [2]))
+        self.alice.send_lines(*bundles(OLD, 3))
+        self.assertEqual(self.delivered, [(OLD, 2), (OLD, 3), (NEW, 1), (NEW, 2)])
+        self.assertEqual(self.bob.take_seqs(), [3, 1, 2])
+        self.assertEqual((self.stage.core.catchup.wants, self.stage.core.eager_push.order.declared), ({}, {}))
+
+    def test_new_stream_is_delivered_at_once_if_the_old_one_is_complete(self) -> None:
+        self.alice.send_lines(opening(NEW, {OLD: 2}))
+        self.assertEqual(self.delivered, [(NEW, 1)])
+
+    def test_unannounced_predecessor_is_requested(self) -> None:
+        self.alice.send_lines(opening(NEW, {OLD: 4}))
+        self.stage.pass_time(5)
+        self.assertEqual(self.requested(self.alice) | self.requested(self.bob), {OLD})
+
+    def test_three_streams_that_arrive_in_reverse_are_delivered_in_order(self) -> None:
+        self.alice.send_lines(opening(NEWEST, {OLD: 3, NEW: 2}), opening(NEW, {OLD: 3}), *bundles(OLD, 2))
+        self.assertEqual(self.delivered, [(OLD, 2), (NEW, 1), (NEWEST, 1)])
+
+    def test_end_that_no_peer_has_becomes_a_gap_after_the_gap_timeout(self) -> None:
+        self.alice.send_lines(opening(NEW, {OLD: 4}))
+        self.stage.pass_time(LAN.gap_patience)
+        self.assertEqual((self.stage.gaps, self.delivered), ([], []))
+        self.stage.pass_time(10)
+        self.assertEqual((self.stage.gaps, self.delivered), ([Gap(CAROL.peer, OLD, 2, 3)], [(NEW, 1)]))
+        self.assertLess(self.stage.gaps[0].number, self.stage.received[-1].number)
+
+    def test_several_lost_streams_share_one_gap_timeout(self) -> None:
+        self.alice.send_lines(opening(NEWEST, {OLD: 4, NEW: 3, NEW + 1: 2}))
+        self.stage.pass_time(2 * LAN.gap_patience)
+        self.assertEqual([gap.epoch for gap in self.stage.gaps], [OLD, NEW, NEW + 1])
+        self.assertEqual(self.delivered, [(NEWEST, 1)])
+
+    def test_neighbour_that_claims_the_end_but_never_sends_it_delays_the_gap_only_for_a_time(self) -> None:
+        self.alice.send_lines(opening(NEW, {OLD: 4}))
+        claim = wire.Floor(CAROL.peer, OLD, 2, 2, 4)
+        self.repeat(2 * LAN.gap_patience, claim, wire.Frontier([(CAROL.peer, OLD, 4)]))
+        self.assertEqual(self.stage.gaps, [])
+        self.repeat(HOLD_TIMEOUT, claim)
+        self.assertEqual((self.stage.gaps, self.delivered), ([Gap(CAROL.peer, OLD, 2, 3)], [(NEW, 1)]))
+
+    def test_peer_without_neighbours_reports_no_gap(self) -> None:
+        self.alice.send_lines(opening(NEW, {OLD: 4}))
+        self.alice.close()
+        self.bob.close()
+        self.stage.pass_time(2 * HOLD_TIMEOUT)
+        self.assertEqual((self.stage.gaps, self.delivered, self.stage.core.catchup.wants), ([], [], {}))
+
+    def test_malformed_or_impossible_predecessors_are_ignored(self) -> None:
+        for after in (b"7", b"[[1]]", b"[[-1,2]]", b"[[%d,9]]" % NEW, b"[%b]" % b",".join([b"[1,2]"] * 17), b"[" * 999):
+            self.assertEqual(wire.predecessors_of(NEW, 1, msgspec.Raw(b'[{"after":%b,"values":[]}]' % after)), {})
+
+
+class FullTableTests(OrderCase):
+    config = attrs.evolve(LAN, max_wants=1, early_max=1)
+
+    def test_held_stream_leaves_room_for_its_predecessor_and_is_requested_again(self) -> None:
+        self.alice.send(wire.Frontier([(CAROL.peer, NEW, 3)]))
+        self.alice.send_lines(opening(NEW, {OLD: 3}), *bundles(NEW, 2))
+        self.stage.pass_time(5)
+        self.assertEqual(self.requested(self.alice) | self.requested(self.bob), {OLD})
+        self.bob.send_lines(*bundles(OLD, 2))
+        self.assertEqual((self.delivered, self.requested(self.alice)), ([(OLD, 2), (NEW, 1)], {NEW}))
+
+
+class AnnouncedPredecessorTests(OrderCase):
+    """Only a neighbour knows the end of the old stream: the sender has lost it, or runs an earlier release."""
+
+    def test_new_stream_waits_for_bundles_that_a_neighbour_has_announced(self) -> None:
+        self.bob.send(wire.Frontier([(CAROL.peer, OLD, 3)]))
+        self.alice.send_lines(*bundles(NEW, 1))
+        self.bob.send_lines(*bundles(OLD, 2))
+        self.assertEqual(self.delivered, [(OLD, 2), (NEW, 1)])
+
+    def test_streams_are_requested_one_after_another(self) -> None:
+        self.bob.send(wire.Frontier([(CAROL.peer, NEW, 2), (CAROL.peer, OLD, 3)]))
+        self.stage.pass_time(2)
+        self.assertEqual(self.requested(self.bob), {OLD})
+        self.bob.send_lines(*bundles(OLD, 2))
+        self.assertIn(NEW, self.requested(self.bob))
+
+    def test_end_of_the_old_stream_is_announced_before_the_new_stream_is_forwarded(self) -> None:
+        self.alice.send_lines(*bundles(NEW, 1))
+        frontier, bundle = self.bob.take_all()
+        self.assertEqual((frontier, bundle.epoch), (wire.Frontier([(CAROL.peer, OLD, 2)]), NEW))
+
+    def test_invented_streams_delay_a_new_stream_only_until_the_timeout(self) -> None:
+        self.bob.send(wire.Floor(CAROL.peer, 1, 1, 5, 9))
+        self.alice.send_lines(*bundles(NEW, 1))
+        for second in range(int(HOLD_TIMEOUT) + 2):
+            self.assertEqual(self.delivered if second < HOLD_TIMEOUT else [], [])
+            self.repeat(1, *[wire.Floor(CAROL.peer, 2 + second, 1, 5, 9)] * 2)
+        self.assertEqual(self.delivered, [(NEW, 1)])
+
+    def test_claims_do_not_delay_an_open_stream(self) -> None:
+        self.bob.send(wire.Frontier([(CAROL.peer, OLD - 1, 9)]))
+        self.alice.send_lines(*bundles(OLD, 2))
+        self.assertEqual(self.delivered, [(OLD, 2)])
+
+
+class LateBundleTests(OrderCase):
+    def test_only_bundles_after_a_newer_stream_are_late_also_after_a_restart(self) -> None:
+        self.alice.send_lines(*bundles(NEW, 1), *bundles(OLD, 2), *bundles(NEW, 2))
+        self.assertEqual([bundle.late for bundle in self.stage.received], [False, False, True, False])
+        again = Stage(log=self.stage.log, now=self.stage.now + 1)
+        order = again.core.eager_push.order
+        self.assertEqual([order.is_late((CAROL.peer, OLD), seq) for seq in (1, 2)], [False, True])
+        again.befriend(Puppet(0x10)).send_lines(*bundles(OLD, 3))
+        self.assertEqual([bundle.late for bundle in again.received], [True])
+
+    def test_log_of_an_earlier_release_shows_which_stream_is_the_newest(self) -> None:
+        self.alice.send_lines(*bundles(NEW, 1))
+        del self.stage.log.saved.values[f"newest {CAROL.peer}"]
+        again = Stage(log=self.stage.log, now=self.stage.now + 1)
+        again.befriend(Puppet(0x10)).send_lines(*bundles(OLD, 2))
+        self.assertEqual([bundle.late for bundle in again.received], [True])
+
+    def test_forgotten_streams_leave_no_values_in_the_log(self) -> None:
+        self.alice.send_lines(*bundles(NEW, 1), *bundles(OLD, 2))
+        for epoch in (OLD, NEW):
+            self.stage.core.eager_push.forget((CAROL.peer, epoch))
+        self.assertEqual([name for name in self.stage.log.saved.values if name.startswith(("late", "newest"))], [])
+
+
+class OwnStreamTests(SynchronousTestCase):
+    """The peer has broadcast two bundles, and restarts."""
+
+    def setUp(self) -> None:
+        self.stage = Stage()
+        self.stage.befriend(Puppet(0x10))
+        self.stage.broadcast("a")
+        self.stage.broadcast("b")
+        self.epoch = self.stage.core.eager_push.epoch
+
+    def restart(self, is_whole: bool = True, is_copy: bool = False) -> int:
+        """Restart on the same log, and return the epoch."""
+        log = self.stage.log
+        log.saved.is_whole = is_whole
+        log.saved.values.update({COPIED_KEY: 1} if is_copy else {})
+        self.stage = Stage(log=log, now=self.stage.now + 1)
+        return self.stage.core.eager_push.epoch
+
+    def first_bundle(self) -> wire.Broadcast:
+        return wire.read_bundle(self.stage.log.read(self.stage.core.eager_push.own, 1, 1)[0])
+
+    def test_only_the_first_bundle_of_a_later_stream_names_predecessors(self) -> None:
+        self.assertEqual(bytes(self.first_bundle().messages), b"[%b]" % message("a"))
+        epoch = self.restart(is_whole=False)
+        self.stage.broadcast("c")
+        self.stage.broadcast("d")
+        self.assertEqual(wire.predecessors_of(epoch, 1, self.first_bundle().messages), {self.epoch: 3})
+        self.assertNotIn(b"after", self.stage.log.read((OWN, epoch), 2, 1)[0])
+
+    def test_restored_log_starts_one_new_stream(self) -> None:
+        epoch = self.restart(is_copy=True)
+        self.assertEqual((epoch > self.epoch, self.restart()), (True, epoch))
+
+    def test_log_that_always_looks_like_a_copy_stays_within_the_stream_limit(self) -> None:
+        for _ in range(LAN.max_epochs + 1):
+            self.restart(is_copy=True)
+            self.stage.broadcast("again")
+        self.assertEqual(self.stage.core.positions.epochs(OWN), 3 * LAN.max_epochs // 4)
+
+    def test_unsent_bundles_move_above_a_stream_that_the_log_has_lost(self) -> None:
+        """The lost stream has a higher epoch because the clock has gone back, or because we continue an older one."""
+        lost = self.epoch + 3_600_000
+        for is_whole in (True, False):
+            self.setUp()
+            self.restart(is_whole)
+            self.stage.broadcast("c")
+            self.stage.befriend(Puppet(0x10), (OWN, self.epoch, 3), (OWN, lost, 5))
+            bundle = self.first_bundle()
+            self.assertEqual((bundle.epoch, wire.message_groups(bundle.messages)), (lost + 1, [message("c")]))
+            self.assertEqual(wire.predecessors_of(bundle.epoch, 1, bundle.messages), {self.epoch: 3})
+
+    def test_invented_streams_of_ours_cannot_exhaust_our_epochs(self) -> None:
+        self.stage.befriend(Puppet(0x11), (OWN, 2**53 - 1, 5))
+        self.assertEqual(self.stage.core.eager_push.epoch, self.epoch)
+        for number in range(5):
+            self.stage.befriend(Puppet(0x12 + number), (OWN, self.stage.core.eager_push.epoch + 1, 5))
+        self.assertEqual(self.stage.core.eager_push.epoch, self.epoch + 6)

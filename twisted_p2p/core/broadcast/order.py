@@ -1,0 +1,163 @@
+"""Orders the streams of one origin: a stream is delivered only after the origin's earlier streams.
+
+A sender starts a new stream whenever it cannot be sure of its log. The stream is *held back* for one of two reasons:
+
+- Its first bundle names the positions that the origin had reached in its earlier streams. They are signed, so the
+  stream waits until each of them is reached, or `broadcast.catchup` has reported the rest as a gap.
+- A neighbour is ahead in an earlier stream. This covers bundles that the origin itself has lost, and origins that name
+  no predecessors. Any neighbour can make that claim, so the wait has a timeout.
+
+A held bundle is neither logged nor forwarded, so everything that reads the log sees the same order. Once a bundle of a
+stream has been accepted, the stream is *open*. A bundle of an earlier stream that arrives after that is *late*.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Container, Mapping
+
+import attrs
+
+from twisted_p2p.core.boundeddict import put_bounded
+from twisted_p2p.core.broadcast.streampositions import StreamPositions
+from twisted_p2p.core.interfaces import IMessageLog, Stream
+from twisted_p2p.core.turncontext import TurnContext
+from twisted_p2p.core.wire import PREDECESSORS_MAX
+
+HOLD_TIMEOUT_FACTOR = 3.0
+"""How long an unproven claim can delay an origin's messages, in gap timeouts. Confirming a gap takes more than one."""
+_NEWEST_PREFIX = "newest "
+"""The prefix of the log key that stores the epoch of an origin's newest open stream. The origin follows."""
+_LATE_PREFIX = "late "
+"""The prefix of the log key that stores the first late seq of a stream. The origin and the epoch follow."""
+
+
+@attrs.define(eq=False, repr=False)
+class SenderOrder:
+    """Decides which streams are held back, and which bundles are late."""
+
+    turn: TurnContext
+    log: IMessageLog
+    positions: StreamPositions
+    newest: dict[str, int] = attrs.field(factory=dict)
+    """The epoch of each origin's newest open stream."""
+    declared: dict[Stream, dict[Stream, int]] = attrs.field(factory=dict)
+    """For each held stream whose first bundle has arrived: the position to reach in each of its predecessors."""
+    _late: dict[Stream, int] = attrs.field(factory=dict)
+    """The first late seq of a stream. All of its later bundles are late too."""
+    _wanted: dict[str, list[int]] = attrs.field(factory=dict)
+    """The sorted epochs of each origin's wanted streams."""
+    _waits: dict[str, tuple[float, float]] = attrs.field(factory=dict)
+    """For each origin: when a claim first and last held back one of its streams, since its last accepted bundle."""
+
+    def load(self, values: Mapping[str, int]) -> None:
+        """Restore the open and the late streams from the log's values."""
+        for name, value in values.items():
+            if name.startswith(_NEWEST_PREFIX):
+                self.newest[name.removeprefix(_NEWEST_PREFIX)] = value
+            elif name.startswith(_LATE_PREFIX):
+                origin, epoch = name.removeprefix(_LATE_PREFIX).split()
+                self._late[origin, int(epoch)] = value
+
+    def forget(self, stream: Stream) -> None:
+        """Drop the state of a forgotten stream."""
+        if self.newest.get(stream[0]) == stream[1]:
+            del self.newest[stream[0]]
+            self.log.keep(_NEWEST_PREFIX + stream[0], None)
+        if self._late.pop(stream, None) is not None:
+            self.log.keep(late_key(stream), None)
+
+    def predecessors(self, stream: Stream) -> dict[int, int]:
+        """Return our position in the origin's most recent streams before `stream`, by epoch."""
+        origin, epoch = stream
+        ends = {other: self.positions.of((origin, other)) for other in self.positions.epochs_of(origin)}
+        count = min(PREDECESSORS_MAX, max(1, self.turn.config.max_epochs // 4))  # older streams may be forgotten
+        return dict(sorted((other, end) for other, end in ends.items() if other < epoch and end > 1)[-count:])
+
+    # --- accepted bundles
+
+    def is_open(self, stream: Stream) -> bool:
+        """Return whether a bundle of this stream or of a later one has been accepted, so that waiting cannot help."""
+        return self.newest.get(stream[0], -1) >= stream[1]
+
+    def on_accepted(self, stream: Stream, seq: int) -> bool:
+        """Record a bundle that does not belong to its origin's newest open stream, and return whether it is late."""
+        origin, epoch = stream
+        if origin not in self.newest:
+            # The log of an earlier release has no such value, but it retains the newest bundle of each stream.
+            stored = [other for other in self.positions.epochs_of(origin) if other > epoch]
+            self._open(origin, max((other for other in stored if self.log.floor((origin, other))), default=epoch))
+        elif epoch > self.newest[origin]:
+            self._open(origin, epoch)
+        if epoch == self.newest[origin]:
+            return False
+        self.turn.counts["late_bundles"] += 1
+        if stream not in self._late:
+            self._late[stream] = seq
+            self.log.keep(late_key(stream), seq)
+        return True
+
+    def _open(self, origin: str, epoch: int) -> None:
+        self.newest[origin] = epoch
+        self.log.keep(_NEWEST_PREFIX + origin, epoch)
+
+    def is_late(self, stream: Stream, seq: int) -> bool:
+        """Return whether a logged bundle was accepted after a bundle of a later stream."""
+        return seq >= self._late.get(stream, seq + 1)
+
+    # --- holding back
+
+    def on_wanted(self, stream: Stream) -> None:
+        """Record that we are behind in a stream."""
+        insort(self._wanted.setdefault(stream[0], []), stream[1])
+
+    def on_unwanted(self, stream: Stream) -> None:
+        """Record that a stream has caught up, or is no longer requested."""
+        epochs = self._wanted[stream[0]]
+        del epochs[bisect_left(epochs, stream[1])]
+        if not epochs:
+            del self._wanted[stream[0]]
+        self.declared.pop(stream, None)
+
+    def on_progress(self, origin: str) -> None:
+        """Restart the timeout of an origin's held streams, because a bundle that they wait for has arrived."""
+        self._waits.pop(origin, None)
+
+    def next_wanted(self, stream: Stream) -> Stream | None:
+        """Return the origin's first wanted stream after `stream`, or None."""
+        epochs = self._wanted.get(stream[0], ())
+        place = bisect_right(epochs, stream[1])
+        return (stream[0], epochs[place]) if place < len(epochs) else None
+
+    def unfinished(self, stream: Stream) -> list[Stream]:
+        """Return the predecessors that have yet to reach the position that the first bundle of `stream` names."""
+        return [earlier for earlier, end in self.declared.get(stream, {}).items() if self.positions.of(earlier) < end]
+
+    def is_held(self, stream: Stream, replaying: Container[Stream]) -> bool:
+        """Return whether a stream must wait for an earlier one. The first call that finds a claim starts its timeout.
+
+        Args:
+            replaying: The streams whose history from before our join is incomplete.
+        """
+        if self.is_open(stream):
+            return False
+        if self.unfinished(stream):
+            return True
+        origin, epoch = stream
+        is_behind = self._wanted.get(origin, [epoch])[0] < epoch or any(
+            other < epoch and (origin, other) in replaying for other in self.positions.epochs_of(origin)
+        )
+        return is_behind and not self._has_timed_out(origin)
+
+    def _has_timed_out(self, origin: str) -> bool:
+        now, config = self.turn.now, self.turn.config
+        since, last = self._waits.get(origin, (now, now))
+        if now - last > config.gap_patience:
+            since = now
+        put_bounded(self._waits, origin, (since, now), config.max_wants)
+        return now - since > HOLD_TIMEOUT_FACTOR * config.gap_patience
+
+
+def late_key(stream: Stream) -> str:
+    """Return the log key that stores the first late seq of a stream."""
+    return f"{_LATE_PREFIX}{stream[0]} {stream[1]}"
