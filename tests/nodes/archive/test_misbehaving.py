@@ -92,13 +92,13 @@ class ReaderTests(ReaderCase):
 
     def test_endless_inventory_within_a_reported_gap_is_abandoned(self) -> None:
         """Any member can sign a bundle with a huge seq, which makes all lower seqs count as delivered."""
-        stream, take_all = ("0" * 64, 1), HistoryReader._take_all
+        stream, take = ("0" * 64, 1), HistoryReader._take
 
-        def take_all_after_gap(reader: HistoryReader, bundles: Any) -> Any:
-            reader._take(b"", Bundle(*stream, 2**50, b"[]"))
-            return take_all(reader, bundles)
+        def take_after_gap(reader: HistoryReader, line: bytes, bundle: Bundle) -> Any:
+            take(reader, b"", Bundle(*stream, 2**50, b"[]"))
+            return take(reader, line, bundle)
 
-        self.patch(HistoryReader, "_take_all", take_all_after_gap)
+        self.patch(HistoryReader, "_take", take_after_gap)
         self.assert_goes_live_beside(
             lambda behind: [[*stream, behind[2] + 1, behind[2] + MAX_INVENTORY_BUNDLES]], 3 * TIMEOUT
         )

@@ -16,11 +16,12 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.queries import positions_of
+from twisted_p2p.core.wire import predecessors_of, read_bundle
 from twisted_p2p.errors import NoAnswer, P2PError
 from twisted_p2p.nodes.archive.archiveselection import BACKFILL, TIMEOUT, ArchiveSelection, BadArchive, NoArchive
 from twisted_p2p.nodes.archive.bundleranges import BundleRange
 from twisted_p2p.nodes.archive.client import RANGE_BYTES, ArchiveClient, SignedBundle, size_of
-from twisted_p2p.nodes.archive.historypageserver import PageBlock
+from twisted_p2p.nodes.archive.historypageserver import PAGE_BYTES, PageBlock
 from twisted_p2p.nodes.archive.missingbundlefetch import ArchiveMerger
 from twisted_p2p.nodes.messagecodec import Message, decode, visible
 from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained, Unknown
@@ -45,6 +46,8 @@ LATE_BUNDLES_MAX = 100_000
 """The maximum number of bundles within reported gaps that an archive may still send."""
 STREAMS_MAX = 1_000_000
 """The maximum number of streams in an archive, because the reader stores a seq for each."""
+_PREDECESSOR_DEPTH = 20
+"""How many streams in a row may name predecessors that the reader has not met yet."""
 _UNLIMITED_AGE = 1e12
 """An age in seconds that exceeds that of any message in a log."""
 
@@ -88,6 +91,8 @@ class HistoryReader:
     """Whether to return each bundle as one message with its signed line, like `Node.lines`. Used by a new archive."""
     _have: dict[Stream, int] = attrs.field(factory=dict, init=False)
     """By stream, the last seq that was delivered or reported as a gap."""
+    _newest: dict[str, int] = attrs.field(factory=dict, init=False)
+    """By origin, the highest epoch from which a bundle was delivered."""
     _delivered_count: int = attrs.field(default=0, init=False)
     """The number of new bundles that were received from archives."""
     _gap_bundles: int = attrs.field(default=0, init=False)
@@ -198,15 +203,15 @@ class HistoryReader:
         if self._node.is_joining:
             await self._node.puller.expulsion.run(self._node.when_ready)
         while not self._closed:
-            async for part in self._read_archives():
-                yield self._take_all(part)
+            async for items in self._in_sender_order(self._read_archives()):
+                yield items
             self._deadline = min(self._deadline, clock.seconds() + MAX_ARCHIVE_LAG)
             lacking = self._lacking()
             if lacking and clock.seconds() < self._deadline:
                 await pause(clock, LATE_INTERVAL)
             elif lacking and lacking not in self._confirmed and len(self._confirmed) < CONFIRMATIONS_MAX:
-                async for part in self._merger.fetch(lacking):
-                    yield self._take_all(part)
+                async for items in self._in_sender_order(self._merger.fetch(lacking)):
+                    yield items
                     # The log has advanced meanwhile, so the archive may be lagging again.
                     self._deadline = clock.seconds() + MAX_ARCHIVE_LAG
                 self._confirmed.append(self._undelivered(lacking))
@@ -354,8 +359,51 @@ class HistoryReader:
     def _is_wanted(self, origin: str) -> bool:
         return self._own or origin != self._node.peer
 
-    def _take_all(self, bundles: Sequence[SignedBundle]) -> list[Item]:
-        return [item for line, bundle in bundles for item in self._take(line, bundle)]
+    async def _in_sender_order(
+        self, parts: AsyncIterator[list[SignedBundle]], depth: int = 0
+    ) -> AsyncIterator[list[Item]]:
+        """Yield the items of `parts`. Before a sender's next stream, yield what is missing of its earlier streams.
+
+        An archive stores bundles in order of arrival, and those that it had missed come later or not at all.
+        """
+        async for part in parts:
+            items: list[Item] = []
+            for line, bundle in part:
+                if bundle.epoch > self._newest.get(bundle.origin, -1) and depth < _PREDECESSOR_DEPTH:
+                    async for earlier in self._finish_predecessors(bundle, depth + 1):
+                        yield items + earlier
+                        items = []
+                items += self._take(line, bundle)
+            yield items
+
+    async def _finish_predecessors(self, bundle: Bundle, depth: int) -> AsyncIterator[list[Item]]:
+        """Yield the undelivered items of the streams before that of `bundle`, as far as it or this peer knows them."""
+        origin, declared = bundle.origin, predecessors_of(bundle.epoch, bundle.seq, bundle.messages)
+        known = queries.earlier_positions(self._node.shell.core, (origin, bundle.epoch))
+        for epoch in sorted({*declared, *known}) if self._is_wanted(origin) else ():
+            end = max(declared.get(epoch, 1), known.get(epoch, 1))
+            for lacking in self._undelivered([BundleRange(origin, epoch, 1, end - 1)]):
+                yield []  # The caller passes on its items now, because a failed request would lose them.
+                for parts in (self._merger.fetch([lacking]), self._read_log((origin, epoch), end)):
+                    async for items in self._in_sender_order(parts, depth):
+                        yield items
+            for lost in self._undelivered([BundleRange(origin, epoch, 1, declared.get(epoch, 1) - 1)]):
+                self._have[origin, epoch] = lost.last
+                self._gap_bundles += lost.size
+                yield [Gap(*lost)]
+
+    async def _read_log(self, stream: Stream, end: int) -> AsyncIterator[list[SignedBundle]]:
+        """Yield the undelivered bundles of a stream before seq `end` that this peer's log has."""
+        shell = self._node.shell
+        while not self._closed and 0 < (first := shell.core.log.floor(stream, self._have.get(stream, 0) + 1)) < end:
+            lines = shell.core.log.read(stream, first, PAGE_BYTES)
+            if not lines:
+                return
+            yield [
+                (line, Bundle(*stream, seq, read_bundle(line).messages, replayed=True))
+                for seq, line in enumerate(lines, first)
+            ]
+            await pause(shell.clock, 0)
 
     def _take(self, line: bytes, bundle: Bundle) -> list[Item]:
         """Return the messages of an undelivered bundle, preceded by the gap before it, if there is one."""
@@ -365,6 +413,7 @@ class HistoryReader:
             return []
         self._delivered_count += 1
         self._gap_bundles += bundle.seq - last - 1
+        newest = self._newest[bundle.origin] = max(bundle.epoch, self._newest.get(bundle.origin, 0))
         if not self._is_wanted(bundle.origin):
             return []
         if not queries.validation_of(self._node.shell.core).accepts(bundle):
@@ -375,12 +424,14 @@ class HistoryReader:
         messages = decode(bundle)
         for message in visible(messages) if self._topic is None else messages:
             if self._topic is None or matches_topic(self._topic, message.topic):
-                items.append(msgspec.structs.replace(message, cursor=0))
+                items.append(msgspec.structs.replace(message, cursor=0, late=bundle.epoch < newest))
         return items
 
     def _deduplicate(self, item: Item) -> list[Item]:
         """Return the part of a log item that no archive has already delivered."""
         last = self._have.get((item.origin, item.epoch), 0)
         if isinstance(item, Message):
+            if item.epoch < self._newest.get(item.origin, 0):
+                item = msgspec.structs.replace(item, late=True)
             return [item] if item.seq > last else []
         return [attrs.evolve(item, first=max(item.first, last + 1))] if item.last > last else []
