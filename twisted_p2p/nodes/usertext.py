@@ -6,7 +6,6 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from twisted_p2p.core.unicodeforms import normalise
 from twisted_p2p.system import machine
 
 if TYPE_CHECKING:
@@ -33,6 +32,10 @@ def normalise_name(text: str) -> str:
 
     macOS writes é as an e and a combining accent, whereas keyboards produce a single character. Both look the same.
     """
+    if text.isascii():
+        return text
+    from twisted_p2p.core.unicodeforms import normalise  # imported lazily: the `p2p` command starts without the core
+
     return normalise("NFC", text)
 
 
