@@ -1,0 +1,101 @@
+"""Tests for `PatternList`, against Git."""
+
+from __future__ import annotations
+
+import os
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+from tests.nodes.folders.trees import read_tree, write_tree
+from tests.scale import sized
+from tests.systems import posix_only
+from twisted_p2p.store.folders.patterns import PatternList, parse_patterns
+
+NAMES = ".env", "b.json", "7", "#x", "!y", "z ", "*", "line\nfeed"
+TREE = {f"{directory}{name}": b"" for directory in ("", "a/", "a/a/", "a/docs/", "docs/", "d\n/") for name in NAMES}
+PATTERNS = [
+    *[
+        r"**/.env",
+        r".env",
+        r"/.env",
+        r"/*.json",
+        r"*.json",
+        r"docs/*.json",
+        r"docs",
+        r"docs/",
+        r"/docs/",
+        r"a/**",
+        r"a/**/",
+        r"a/**/7",
+        r"a/*",
+        r"*",
+        r"**",
+        r"*/",
+        r"**/",
+        r"/*",
+    ],
+    *[
+        r"[^a]",
+        r"[!a]",
+        r"[0-9]",
+        r"[[:digit:]]",
+        r"?",
+        r"\#x",
+        r"\!y",
+        r"\*",
+        r"a/*/7",
+        r"**/a/7",
+        r"a**n",
+        r"*/7",
+        r"7/",
+        r"line*",
+        r"**/docs/**",
+        r"a/a",
+    ],
+    *["z\\ ", ".env  ", "# comment", ""],
+]
+
+
+def ignored_by_git(root: Path, paths: list[str]) -> set[str]:
+    """Return the paths that `git check-ignore` selects in the repository that contains `root`."""
+    return {*git(root, "check-ignore", "-z", "--stdin", text="\0".join(paths)).split("\0")} - {""}
+
+
+def git(root: Path, *words: str, text: str = "") -> str:
+    """Run Git without the user's settings, and return its output."""
+    program = shutil.which("git")
+    if program is None:
+        raise SkipTest("Git is not installed.")
+    environment = {"HOME": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
+    done = subprocess.run([program, *words], cwd=root, env=environment, input=text, capture_output=True, text=True)
+    assert done.returncode in (0, 1), done.stderr
+    return done.stdout
+
+
+class PatternTests(SynchronousTestCase):
+    """Tests for `PatternList`."""
+
+    @posix_only("The names are illegal on Windows.")
+    def test_single_patterns_and_random_lists_select_what_git_ignores(self) -> None:
+        root = Path(self.mktemp()).resolve()
+        write_tree(root, TREE)
+        tree, rng = read_tree(root), random.Random(0)
+        git(root, "init", "-q")
+        mixed = [[rng.choice(["", "!"]) + each for each in rng.sample(PATTERNS, 5)] for _ in range(sized(30, 1000))]
+        for lines in [*([each] for each in PATTERNS), *mixed]:
+            (root / ".gitignore").write_text("\n".join(lines))
+            patterns = PatternList(parse_patterns((root / ".gitignore").read_bytes()), is_lenient=True)
+            selected = {path for path, content in tree.items() if patterns.covers(path, content is None)}
+            self.assertEqual(selected, ignored_by_git(root, [*tree]), lines)
+
+    def test_invalid_pattern_is_named_in_the_error(self) -> None:
+        for pattern in ("!", "/", "[z-a]", "[[:unknown:]]", "a\\"):
+            error = self.assertRaises(ValueError, PatternList, ["*.tmp", pattern])
+            self.assertIn(repr(pattern), str(error))
+
+    def test_file_from_a_windows_editor_is_parsed(self) -> None:
+        self.assertEqual(parse_patterns(b"\xef\xbb\xbf.env\r\n# comment\r\n\r\n*.key\r\n"), [".env", "*.key"])
