@@ -81,6 +81,13 @@ class DeclaredPredecessorTests(OrderCase):
         self.alice.send_lines(opening(NEWEST, {OLD: 3, NEW: 2}), opening(NEW, {OLD: 3}), *bundles(OLD, 2))
         self.assertEqual(self.delivered, [(OLD, 2), (NEW, 1), (NEWEST, 1)])
 
+    def test_stream_of_a_restored_sender_does_not_shorten_the_wait_of_an_earlier_stream(self) -> None:
+        """The backup was made in the old stream, so the newest stream names a lower end than the new one."""
+        self.alice.send_lines(opening(NEW, {OLD: 5}), opening(NEWEST, {OLD: 3}), *bundles(OLD, 2))
+        self.stage.pass_time(1)
+        self.alice.send_lines(*bundles(OLD, 3, 4))
+        self.assertEqual(self.delivered, [(OLD, 2), (OLD, 3), (OLD, 4), (NEW, 1), (NEWEST, 1)])
+
     def test_end_that_no_peer_has_becomes_a_gap_after_the_gap_timeout(self) -> None:
         self.alice.send_lines(opening(NEW, {OLD: 4}))
         self.stage.pass_time(LAN.gap_patience)

@@ -239,7 +239,8 @@ class CatchUp:
         if end <= self.positions.of(stream) or stream == self.push.own or not self.push.may_begin(stream, link):
             return False
         want = self.wants.get(stream) or self._add_want(link, stream, delay_request=True, is_awaited=True)
-        if want is not None:
+        # After a restore, a later stream may name an earlier end. The highest end covers all held streams.
+        if want is not None and end >= self._declared_end(stream):
             want.successor = successor
             self._start_timer()
         return True
