@@ -142,6 +142,26 @@ def test_new_member_receives_the_messages_that_it_lost_and_that_it_missed(machin
     assert machine.call("[item.value for item in peer.messages(after=0, timeout=0)]") == [1, 2, 3, 4, 5]
 
 
+def test_peer_that_has_just_been_restored_keeps_its_id_and_its_log(machine: Machine, ann: Network) -> None:
+    """`cp` does not sync the files that it writes."""
+    join = f"peer.join_network('127.0.0.1:{ann.port}', timeout={TIMEOUT})"
+    machine.start()
+    machine.call(join)
+    identity = machine.call("peer.peer")
+    deliver(ann, 1, 2)
+    machine.call("peer.stop()")
+    machine.process.stop(signal.SIGKILL)
+    backup = machine.disk.with_name("backup")
+    system("mv", machine.data_dir, backup)
+    system("cp", "-a", backup, machine.data_dir)
+    machine.start()
+    machine.call(join)
+    machine.lose_power()
+    machine.start()
+    assert machine.call("peer.peer") == identity
+    assert machine.call("[item.value for item in peer.messages(after=0, timeout=0)]") == [1, 2]
+
+
 def test_peer_that_has_not_joined_yet_keeps_its_id_and_accepts_any_invitation(machine: Machine, tmp_path: Path) -> None:
     machine.start()
     identity = machine.call("peer.peer")

@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -340,7 +341,7 @@ class DefaultPathTests(SynchronousTestCase):
 
 
 class SyncTests(DataDirCase):
-    """A new directory survives a power failure, also on file systems that sync each directory separately."""
+    """A new or copied directory survives a power failure, also on file systems that sync each directory separately."""
 
     def test_entries_of_the_directory_and_its_new_parents_are_synced(self) -> None:
         root, synced = Path(self.mktemp()).resolve(), list[Path]()
@@ -348,3 +349,21 @@ class SyncTests(DataDirCase):
         self.patch(disk, "sync_folder", synced.append)
         DataDir.open(root / "new" / "data").close()
         self.assertEqual({*synced}, {root, root / "new", root / "new" / "data"})
+
+    def test_files_of_a_copy_are_synced_but_not_those_of_the_application(self) -> None:
+        """The names are those of the storage page, so a new kind of file is not forgotten."""
+        page = (ROOT / "docs" / "internals" / "storage.md").read_text(encoding="utf-8")
+        table = page.partition("| file | content |")[2].partition("\n\n")[0]
+        names = {*re.findall(r"^\| `([^`]+)`", table, re.MULTILINE)} - {"lock", "control", "folders/"}
+        self.assertIn("founder.key", names)
+        DataDir.open(self.path).close()
+        (self.path / "folders").mkdir()
+        files = [self.path / name for name in (*names, "folders/one", "files.sqlite-wal", "archive.sqlite")]
+        for file in (*files, self.path / "application.sqlite"):
+            file.touch()
+        inodes, folders = set[int](), list[Path]()
+        self.patch(disk, "sync", lambda opened: inodes.add(os.fstat(opened).st_ino))
+        self.patch(disk, "sync_folder", folders.append)
+        self.opened()
+        self.assertEqual(inodes, {file.stat().st_ino for file in files})
+        self.assertEqual({folder.name for folder in folders}, {"folders", "data", "deep"})
