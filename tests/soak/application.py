@@ -173,7 +173,7 @@ class Application:
                     "read",
                     sender=item.value["from"],
                     n=item.value["n"],
-                    late=getattr(item, "late", False),
+                    late=item.late,
                     began=item.time,
                     epoch=item.epoch,
                     seq=item.seq,
