@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import functools
+import hashlib
 import os
 import re
 import shutil
@@ -19,6 +21,7 @@ import attrs
 
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.errors import FileError
+from twisted_p2p.store.file_access import copy_access
 from twisted_p2p.store.sharedfiles import FileOnDisk, hash_range
 from twisted_p2p.system import disk
 
@@ -64,7 +67,10 @@ class PartFile:
         return self.path + PART_SUFFIX
 
     def begin(self) -> Generator[None, None, None]:
-        """Create the `.part` file, or open it and verify its pieces in steps. Raises FileError."""
+        """Create the `.part` file, or open it and verify its pieces in steps. Raises FileError.
+
+        Pieces of zeros stay holes, and pieces that the file at `path` has are copied from it.
+        """
         check_free(self.path, self.may_replace)
         for part in part_paths(self.path, self.manifest.id):
             with file_errors(part):
@@ -72,10 +78,40 @@ class PartFile:
                 self._open(part)
                 is_ours = yield from self._lock_and_scan()
             if is_ours:
+                if self.may_replace and os.path.isfile(self.path) and not os.path.islink(self.path):
+                    # The old file may be private. `finish` passes its permissions on.
+                    with contextlib.suppress(OSError):
+                        os.chmod(part, 0o600)
+                    yield from self.copy_pieces_from(self.path)
                 return
             self.close()
             self.held = 0
         raise FileError(f"{part} is an unrelated file, and was left unchanged. Remove it, or choose another name.")
+
+    def copy_pieces_from(self, old: str) -> Generator[None, None, None]:
+        """Copy the missing pieces that a local file has at the same offsets, if it is readable. Raises FileError."""
+        with contextlib.suppress(OSError):
+            opened = disk.open_file(old, os.O_RDONLY | disk.NO_LINK | disk.NO_WAIT)
+            try:
+                size = os.fstat(opened).st_size
+                for number in range(self.manifest.count):
+                    begin, length = self.manifest.extent(number)
+                    if begin + length <= size and not self.held >> number & 1:
+                        if self.manifest.is_piece(number, data := disk.read_at(opened, length, begin)):
+                            self.write(number, data)
+                        yield
+            finally:
+                os.close(opened)
+
+    @property
+    def held_bytes(self) -> int:
+        """The total size of the pieces that are present."""
+        manifest = self.manifest
+        has_last = manifest.count and self.held >> (manifest.count - 1)
+        return self.held.bit_count() * manifest.piece - (manifest.count * manifest.piece - manifest.size) * has_last
+
+    def _is_zeros(self, number: int) -> bool:
+        return self.manifest.hash_of(number) == _hash_of_zeros(self.manifest.extent(number)[1])
 
     def _open(self, part: str) -> None:
         """Open or create the `.part` file. Raises FileError if another fetch has it, or another user owns it."""
@@ -116,6 +152,8 @@ class PartFile:
         if not size:
             disk.make_sparse(self._file)
             disk.write_at(self._file, trailer, self.manifest.size)
+            zeros = bytes(b"01"[self._is_zeros(number)] for number in reversed(range(self.manifest.count)))
+            self.held = int(b"0" + zeros, 2)
             return True
         has_trailer = end == trailer and size == self.manifest.size + _TRAILER_LENGTH
         if not has_trailer and size != self.manifest.size:
@@ -125,6 +163,8 @@ class PartFile:
             if not _is_hole(self._file, begin, length):
                 found = yield from hash_range(self._file, begin, length)
                 self.held |= (found == self.manifest.hash_of(number)) << number
+            elif self._is_zeros(number):
+                self.held |= 1 << number
         # A file without a trailer is either unrelated, or a complete download whose process was killed before the
         # rename.
         return has_trailer or self.held == self.manifest.all
@@ -158,6 +198,9 @@ class PartFile:
             os.ftruncate(self._file, self.manifest.size)
             # Network file systems may report errors, such as a full disk, only when a descriptor is closed.
             os.close(os.dup(self._file))
+            if self.may_replace:
+                with contextlib.suppress(FileNotFoundError):
+                    copy_access(self.path, self.part)
             if self.is_durable:
                 disk.sync(self._file)
             if self.may_replace:
@@ -237,6 +280,11 @@ def check_free(path: str, may_replace: bool) -> None:
             f"{path} already exists, and was left unchanged. Choose another name, or replace it with --overwrite or "
             "overwrite=True."
         )
+
+
+@functools.lru_cache(maxsize=16)
+def _hash_of_zeros(length: int) -> bytes:
+    return hashlib.sha256(bytes(length)).digest()
 
 
 def _is_hole(opened: int, begin: int, length: int) -> bool:

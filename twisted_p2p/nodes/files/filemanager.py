@@ -249,7 +249,7 @@ class FileManager:
             rng=self._rng,
             wanted=wanted,
             timeout=timeout,
-            find_own=partial(self._find_own, wanted.file),
+            find_own=partial(self.find_own, wanted.file),
             connect=partial(self.connect, wanted.file),
             huge_lists=self._huge_lists,
             store_piece=self._store_piece,
@@ -331,7 +331,7 @@ class FileManager:
             if active:
                 self.serving.offer(active[0])
 
-    async def _find_own(self, file: str) -> Holding | None:
+    async def find_own(self, file: str) -> Holding | None:
         """Return the local peer's claim, if it offers the whole file. Then the file is copied."""
         own = self.serving.offer_of(file)
         if own is not None and not isinstance(own, PartFile | MemoryTarget) and await self.serving.is_available(file):

@@ -66,7 +66,7 @@ class HolderFinder:
     async def find_nearby(self, file: str, on_holder: OnHolder) -> bool:
         """Look for one holder with direct requests, which have no rate limit. Return whether one was found."""
         likely = self._likely_holders(file)
-        if isinstance(await self._ask(file, likely, on_holder), Obtained):
+        if isinstance(await self.ask(file, likely, on_holder), Obtained):
             return True
         # Concurrent look-ups are cheaper as one poll.
         if self._is_widening:
@@ -76,7 +76,7 @@ class HolderFinder:
             others = [peer for peer in self._plausible_holders() if peer not in likely]
             # Sample randomly: with only the most recent holders, every look-up would miss if more holders take turns.
             others = self.rng.sample(others, min(len(others), DIRECT_MAX - len(likely)))
-            if isinstance(await self._ask(file, others, on_holder, renews_index=True), Obtained):
+            if isinstance(await self.ask(file, others, on_holder, renews_index=True), Obtained):
                 return True
         finally:
             self._is_widening = False
@@ -87,11 +87,11 @@ class HolderFinder:
         """Look for all holders with a poll."""
         if not await self.polls.find(file, on_holder):
             # The poll may not have been sent, and early releases reply only for the first file of a poll.
-            await self._ask(file, self._likely_holders(file), on_holder)
+            await self.ask(file, self._likely_holders(file), on_holder)
 
     async def ask_members(self, file: str, on_holder: OnHolder, timeout: float) -> Obtained[Holding] | Absent | Unknown:
         """Ask every live member directly. Only this can confirm an absence, because polls do not carry denials."""
-        return await self._ask(file, self.puller.members(), on_holder, timeout)
+        return await self.ask(file, self.puller.members(), on_holder, timeout)
 
     def _usable(self, peers: list[str]) -> list[str]:
         is_penalised = self.puller.sources.is_penalised
@@ -109,7 +109,7 @@ class HolderFinder:
             return self._usable(members)
         return self._usable(self.puller.sources.proven(FEATURE))
 
-    async def _ask(
+    async def ask(
         self,
         file: str,
         peers: list[str],

@@ -71,6 +71,9 @@ class FolderContents(Protocol):
     async def is_available(self, file: str) -> bool:
         """Return whether the offer for a file id can be read."""
 
+    async def is_partial(self, file: str) -> bool:
+        """Return whether a file id is the manifest of a folder of which the disk has no complete copy."""
+
     def find_batch(self, file: str, name: str) -> ServedPart | None:
         """Return a batch of small files, given the file id of the manifest and the name of the batch."""
 
@@ -325,7 +328,7 @@ class FileServer:
         if request.get("dial") is True:
             return self._dial(direct.origin)
         if part is None:
-            reply: dict[str, Any] = {"size": offer.manifest.size, "held": offer.held.bit_count()}
+            reply: dict[str, Any] = {"size": offer.manifest.size, "held": await self._claimed_pieces(offer)}
             if request.get(INDEX) is True and offer.manifest.id in self.offers:
                 reply[INDEX] = encode_index(self.offers, offer.manifest.id)
             return reply | ({MORE: more} if more else {})
@@ -346,10 +349,15 @@ class FileServer:
         asked = files[:MORE_MAX] if isinstance(files, list) else []
         offers = [(number, self.offer_of(file)) for number, file in enumerate(asked) if isinstance(file, str)]
         return [
-            (number, offer.manifest.size, offer.held.bit_count())
+            (number, offer.manifest.size, await self._claimed_pieces(offer))
             for number, offer in offers
             if offer is not None and await self.is_available(offer.manifest.id)
         ]
+
+    async def _claimed_pieces(self, offer: Offer) -> int:
+        """Return the number of pieces to report. The whole manifest of a folder stands for a complete copy."""
+        is_partial = self.folders is not None and await self.folders.is_partial(offer.manifest.id)
+        return max(0, offer.held.bit_count() - is_partial)
 
     def find(self, file: str, part: Any) -> ServedPart | None:
         """Return a readable part of a file, or None if the local peer does not have it."""

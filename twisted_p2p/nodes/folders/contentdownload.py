@@ -15,11 +15,12 @@ from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.files.fetching import PROGRESS_INTERVAL
 from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget
-from twisted_p2p.nodes.files.pulljobtypes import Holding
+from twisted_p2p.nodes.files.pulljobtypes import DIRECT_MAX, LOOKUP_TIMEOUT, Holding
 from twisted_p2p.nodes.files.resulttypes import FileAbsent, FileDescriptor, Progress
 from twisted_p2p.nodes.folders.batchpull import BatchPull
 from twisted_p2p.nodes.folders.concurrency import run_together
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
+from twisted_p2p.nodes.pull.jobtypes import Absent, Obtained
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.store.folders.applymanifest import FolderUpdate
 from twisted_p2p.store.folders.filehashing import Steps
@@ -33,6 +34,8 @@ to open a piece link takes, and doubles with each retry.
 """
 INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY = 2.0, 30.0
 """Seconds between searches for further holders. The delay doubles."""
+INITIAL_DENIAL_DELAY, MAX_DENIAL_DELAY = 0.25, 4.0
+"""Seconds without data after which the holders are asked whether they still have a large file. The delay doubles."""
 CHANGED = "No live peer has this version of the file; it may have changed since the folder was shared"
 
 T = TypeVar("T")
@@ -61,6 +64,8 @@ class FolderTransfer:
     _senders: set[str] = attrs.field(factory=set)
     _large_senders: int = 0
     _large_timeouts: dict[str, float] = attrs.field(factory=dict)
+    _untried: set[str] = attrs.field(factory=set)
+    """The large files that have not had a lane yet. The timeout is suspended for them while a holder is live."""
     _last_data_at: float = 0.0
     _last_report_at: float = -inf
     _disk_tasks: int = 0
@@ -89,6 +94,7 @@ class FolderTransfer:
         )
         batches.add([index for index in wanted if entries[index].size <= MAX_BATCH_BYTES])
         large = [entries[index] for index in reversed(wanted) if entries[index].size > MAX_BATCH_BYTES]
+        self._untried = {entry.file for entry in large}
         self._report()
         try:
             lanes = [self._pull_large_files(large) for _ in range(LARGE_FILE_LANES)]
@@ -108,7 +114,8 @@ class FolderTransfer:
 
     async def _enforce_timeout(self) -> None:
         while self.timeout is not None:
-            remaining = self.timeout if self._disk_tasks else self._last_data_at + self.timeout - self._clock.seconds()
+            is_suspended = self._disk_tasks or (self._untried and self._other_live_holders())
+            remaining = self.timeout if is_suspended else self._last_data_at + self.timeout - self._clock.seconds()
             if remaining <= 0:
                 raise NoAnswer(f"No data arrived for {self.timeout:g} s")
             await pause(self._clock, remaining)
@@ -130,6 +137,9 @@ class FolderTransfer:
 
     def _live_holders(self) -> list[str]:
         return [peer for peer in self.holders if peer == self.files.shell.peer or self.files.puller.is_live(peer)]
+
+    def _other_live_holders(self) -> list[str]:
+        return [peer for peer in self._live_holders() if peer != self.files.shell.peer]
 
     async def _pull_batches(self, batches: BatchPull) -> None:
         """Pull until all batches are stored, or all known holders are live and lack the remaining files."""
@@ -165,6 +175,9 @@ class FolderTransfer:
     async def _pull_large_files(self, queue: list[FolderEntry]) -> None:
         while queue:
             entry = queue.pop()
+            if entry.file in self._untried and self._other_live_holders():
+                self._on_data()
+            self._untried.discard(entry.file)
             timeout = self._large_timeouts.pop(entry.file, LARGE_FILE_TIMEOUT)
             try:
                 await self._pull_large_file(entry, timeout)
@@ -172,22 +185,64 @@ class FolderTransfer:
                 # The denials are final only if the peers that had the folder are among those that were asked.
                 if self._live_holders() != [*self.holders]:
                     queue.insert(0, entry)
+                    if not self._untried:
+                        await pause(self._clock, INITIAL_SEARCH_DELAY)
             except NoAnswer:
                 self._large_timeouts[entry.file] = 2 * timeout
                 queue.insert(0, entry)
 
+    async def _await_denial(self, file: str, is_idle: Callable[[], bool]) -> None:
+        """Raise FileAbsent once the live holders of the folder, and in a small network all peers, deny having a file.
+
+        Args:
+            is_idle: Returns whether the download has made no progress since the last call.
+        """
+
+        async def deny(peers: list[str]) -> bool:
+            return not peers or isinstance(
+                await self.files.finder.ask(file, peers, lambda *_: None, LOOKUP_TIMEOUT), Absent
+            )
+
+        delay = INITIAL_DENIAL_DELAY
+        while True:
+            await pause(self._clock, delay)
+            delay = min(2 * delay, MAX_DENIAL_DELAY)
+            holders = self._other_live_holders()
+            others = [peer for peer in self.files.puller.members() if peer not in holders]
+            if is_idle() and self._live_holders() and await deny(holders):
+                # A peer that does not reply must not hold up the other files, so only a holder among them counts.
+                outcome = await self.files.finder.ask(file, others[:DIRECT_MAX], lambda *_: None, LOOKUP_TIMEOUT)
+                if not isinstance(outcome, Obtained) and await self.files.find_own(file) is None and is_idle():
+                    raise FileAbsent(CHANGED)
+
     async def _pull_large_file(self, entry: FolderEntry, timeout: float) -> None:
-        disks, parts, counted = self.offers.disks, list[PartFile](), 0
+        disks, parts, counted, reused = self.offers.disks, list[PartFile](), 0, None
+        has_data = False
 
         async def open_part(manifest: Manifest) -> DownloadTarget:
+            nonlocal reused
             parts.append(PartFile(self.update.staging.path(entry.file), manifest, may_replace=True))
             self._disk_tasks += 1
             try:
-                await disks.submit_steps(parts[0].place, parts[0].begin())
+                await disks.submit_steps(parts[0].place, self.update.open_part(parts[0]))
             finally:
                 self._disk_tasks -= 1
-            self.offers.downloading[entry.file] = parts[0]
+                self._on_data()
+            self.offers.downloading[entry.file], reused = parts[0], parts[0].held_bytes
             return parts[0]
+
+        def on_data() -> None:
+            nonlocal has_data
+            has_data = True
+            self._on_data()
+
+        def is_idle() -> bool:
+            nonlocal has_data
+            had_data, has_data = has_data, False
+            return not had_data and not (parts and reused is None)
+
+        async def download_part() -> None:
+            await download.run()
 
         def on_progress(progress: Progress) -> None:
             nonlocal counted
@@ -196,17 +251,17 @@ class FolderTransfer:
             self._report()
 
         wanted = FileDescriptor(entry.file, entry.size)
-        download = self.files.download(wanted, timeout, open_part, on_progress, self._on_data)
+        download = self.files.download(wanted, timeout, open_part, on_progress, on_data)
         try:
-            target = await download.run()
-            await disks.submit(target.place, parts[0].finish)
-            await self._on_disk(self.update.store_staged(entry.file, target.manifest.hashes))
-            self.update.result.transferred += entry.size
+            await run_together([download_part()], background=[self._await_denial(entry.file, is_idle)])
+            await disks.submit(parts[0].place, parts[0].finish)
+            await self._on_disk(self.update.store_staged(entry.file, parts[0].manifest.hashes))
         except NoAnswer:
             self._done -= counted
             raise
         finally:
             for part in parts:
+                self.update.result.transferred += 0 if reused is None else part.held_bytes - reused
                 if self.offers.downloading.get(entry.file) is part:
                     del self.offers.downloading[entry.file]
                 disks.submit(part.place, part.close).addErrback(lambda _: None)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
+from collections import Counter
 from collections.abc import Sequence
-from functools import partial
+from math import inf
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -15,12 +18,18 @@ from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.core.folders.smallfilebatches import parse_batch
 from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
+from twisted_p2p.store.folders.changereport import FetchStatus
 from twisted_p2p.store.folders.filehashing import LargeFolderFile, join, read_small_file
 from twisted_p2p.store.folders.servedfolders import HeldFolder, HeldFolderStore
+from twisted_p2p.store.folders.target_disks import TargetDisks
 from twisted_p2p.store.sharedfiles import Offer
 
 _STORE_QUEUE = "\0folders"
 """The `DiskThreadPool` queue for the store."""
+_CHECK_VALIDITY_PER_FILE = 1e-4
+"""Seconds per file for which the check of a copy on disk is reused. This is about 20 times what the check takes."""
+_Duplicates = WeakKeyDictionary[HeldFolder, dict[str, list[str]]]
+"""For each folder in which a small file has changed: the paths that may still have each repeated content."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -31,6 +40,7 @@ class FolderOffers:
         store: None if the peer has no data directory.
         current: The newest version of each folder, by `HeldFolder.key`.
         downloading: The large files that running fetches are downloading, by file id.
+        fetches: The outcome of the last fetch to each target since the node was started, by path.
     """
 
     log = Logger()
@@ -38,11 +48,19 @@ class FolderOffers:
     store: HeldFolderStore | None
     current: dict[tuple[str, bool], HeldFolder] = attrs.field(factory=dict)
     downloading: dict[str, Offer] = attrs.field(factory=dict)
+    fetches: dict[str, FetchStatus] = attrs.field(factory=dict)
+    target_disks: TargetDisks = attrs.field(init=False)
+    _duplicates: _Duplicates = attrs.field(factory=WeakKeyDictionary)
+    _checks: WeakKeyDictionary[HeldFolder, tuple[float, bool]] = attrs.field(factory=WeakKeyDictionary)
+    """The time and the result of the last check of each copy on disk."""
     _previous: dict[tuple[str, bool], HeldFolder] = attrs.field(factory=dict)
     """The version before the newest one. It is still served, so that a download in progress can continue."""
     _by_manifest: dict[str, list[HeldFolder]] = attrs.field(factory=dict)
     _large_files: dict[str, dict[LargeFolderFile, None]] = attrs.field(factory=dict)
     """The copies of each large file, by file id. The last one is served."""
+
+    def __attrs_post_init__(self) -> None:
+        self.target_disks = TargetDisks(None if self.store is None else self.store.directory)
 
     async def restore(self) -> None:
         """Serve the folders that were held before the last restart."""
@@ -64,6 +82,8 @@ class FolderOffers:
         """Stop serving all versions of a folder."""
         self._unindex(self._previous.pop(key, None))
         held = self.current.pop(key)
+        if held.source is None:
+            self.fetches.pop(held.root, None)
         self._unindex(held)
         self._persist(held, is_removal=True)
 
@@ -122,12 +142,31 @@ class FolderOffers:
         for large in reversed([*self._large_files.get(file, ())]):
             if self.disks.is_stuck(large.place):
                 continue
-            if await self.disks.submit(large.place, partial(large.read, 0, 0)) is not None:
+            if await self.disks.submit(large.place, large.is_available):
                 copies = self._large_files.get(file, {})
                 if large in copies:
                     copies[large] = copies.pop(large)
                     return True
         return file in self.downloading and file not in self._large_files
+
+    async def is_partial(self, file: str) -> bool:
+        """Return whether a file id is the manifest of a folder of which the disk has no complete copy."""
+        folders = [*self._by_manifest.get(file, ())]
+        for held in reversed(folders):
+            if held.source is not None or await self._is_on_disk(held):
+                return False
+        return bool(folders)
+
+    async def _is_on_disk(self, held: HeldFolder) -> bool:
+        now = self.disks.clock.seconds()
+        checked_at, is_intact = self._checks.get(held, (-inf, False))
+        if self.disks.is_stuck(held.root):
+            return False
+        if now - checked_at > _CHECK_VALIDITY_PER_FILE * len(held.files):
+            self._checks[held] = now, is_intact  # Concurrent requests do not start further checks.
+            is_intact = await self.disks.submit(f"{held.root}\0check", lambda: _is_intact(held))
+            self._checks[held] = now, is_intact
+        return is_intact
 
     def find_batch(self, file: str, name: str) -> ServedPart | None:
         """Return a batch of small files, given the file id of the manifest and the name of the batch."""
@@ -137,24 +176,58 @@ class FolderOffers:
             return None
 
         def read(offset: int, length: int) -> Deferred[bytes | None]:
-            return self.disks.submit(folders[0].root, lambda: _read_batch(folders, entries, offset, length))
+            return self.disks.submit(folders[0].root, lambda: self._read_batch(folders, entries, offset, length))
 
         return ServedPart(sum(entry.size for entry in entries), read)
 
+    def _read_batch(
+        self, folders: Sequence[HeldFolder], entries: Sequence[FolderEntry], offset: int, length: int
+    ) -> bytes:
+        """Read a range of a batch. A file that has changed reads as zeros, so that it does not affect the others."""
+        chunks, end = list[bytes](), offset + length
+        for entry in entries:
+            if entry.size and offset < entry.size and end > 0:
+                chunks.append((self._read_entry(folders, entry) or bytes(entry.size))[max(0, offset) : end])
+            offset, end = offset - entry.size, end - entry.size
+        return b"".join(chunks)
 
-def _read_batch(folders: Sequence[HeldFolder], entries: Sequence[FolderEntry], offset: int, length: int) -> bytes:
-    """Read a range of a batch. A file that has changed reads as zeros, so that it does not affect the other files."""
-    chunks, end = list[bytes](), offset + length
-    for entry in entries:
-        if entry.size and offset < entry.size and end > 0:
-            chunks.append((_read_entry(folders, entry) or bytes(entry.size))[max(0, offset) : end])
-        offset, end = offset - entry.size, end - entry.size
-    return b"".join(chunks)
+    def _read_entry(self, folders: Sequence[HeldFolder], entry: FolderEntry) -> bytes | None:
+        """Read the content of an entry from any path that still has it."""
+        for held in folders:
+            if data := _read_path(held, entry.path, entry):
+                return data
+            if held not in self._duplicates:
+                self._duplicates[held] = _find_duplicates(held)
+            paths = self._duplicates[held].get(entry.file, [])
+            while last := paths[-1:]:
+                if data := _read_path(held, last[0], entry):
+                    return data
+                del paths[-1:]
+        return None
 
 
-def _read_entry(folders: Sequence[HeldFolder], entry: FolderEntry) -> bytes | None:
-    for held in folders:
-        known = held.files.get(entry.path)
-        if known and known.stamp.size == entry.size and (data := read_small_file(join(held.root, entry.path), known)):
-            return data
-    return None
+def is_complete(held: HeldFolder) -> bool:
+    """Return whether every file of a folder had its published content when it was last examined."""
+    return len(held.files) >= sum(bool(entry.file) for entry in held.manifest.entries)
+
+
+def _is_intact(held: HeldFolder) -> bool:
+    """Return whether a copy is complete, and all its files still have their size and mtime."""
+    try:
+        found = ((os.lstat(join(held.root, path)), known.stamp) for path, known in held.files.items())
+        return is_complete(held) and all((now.st_size, now.st_mtime_ns) == stamp[:2] for now, stamp in found)
+    except OSError:
+        return False
+
+
+def _read_path(held: HeldFolder, path: str, entry: FolderEntry) -> bytes | None:
+    known = held.files.get(path)
+    return read_small_file(join(held.root, path), known) if known and known.stamp.size == entry.size else None
+
+
+def _find_duplicates(held: HeldFolder) -> dict[str, list[str]]:
+    counts, paths = Counter(entry.file for entry in held.manifest.entries), dict[str, list[str]]()
+    for entry in held.manifest.entries:
+        if entry.file and counts[entry.file] > 1:
+            paths.setdefault(entry.file, []).append(entry.path)
+    return paths

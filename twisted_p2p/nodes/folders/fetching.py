@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Container, Iterable
 from pathlib import PurePath
+from typing import Any
 
 import attrs
 
@@ -20,10 +22,18 @@ from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference
 from twisted_p2p.nodes.folders.versionlookup import FolderNames
-from twisted_p2p.store.folders.applymanifest import FolderUpdate, check_target, open_target
-from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.applymanifest import (
+    FolderUpdate,
+    PathSelector,
+    check_target,
+    open_target,
+    select_entries,
+)
+from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult
+from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.servedfolders import HeldFolder
 from twisted_p2p.store.folders.targetstate import TargetState, read_version
+from twisted_p2p.store.partialdownloads import file_errors
 from twisted_p2p.store.sharedfiles import BytesInMemory
 
 MAX_VERSIONS_TRIED = 5
@@ -38,11 +48,39 @@ class FolderFetchOptions:
     delete: bool = False
     dry_run: bool = False
     newer_than: int | None = None
+    only: tuple[str, ...] = ()
+    max_delete: int | None = None
+    adopt: bool = False
+    list_only: bool = False
+
+    def __attrs_post_init__(self) -> None:
+        PatternList(self.only)
+        if self.max_delete is None:
+            return
+        if type(self.max_delete) is not int:
+            raise TypeError(f"max_delete must be a number of files, not {self.max_delete!r}.")
+        if self.max_delete < 0:
+            raise ValueError(f"max_delete must be 0 or more, not {self.max_delete}.")
+        if not self.delete:
+            raise ValueError("max_delete limits delete, which is not set. Set both, or neither.")
+
+    @property
+    def selector(self) -> PathSelector | None:
+        """The matcher for `only`, or None if the fetch applies to all paths."""
+        return PatternList(self.only).covers if self.only else None
+
+
+def read_only_patterns(only: Iterable[str]) -> tuple[str, ...]:
+    """Check the type of the argument `only`. Raises TypeError."""
+    patterns = (*only,) if isinstance(only, Iterable) and not isinstance(only, str) else (only,)
+    if not all(isinstance(pattern, str) for pattern in patterns):
+        raise TypeError(f"only must be a list of patterns such as '*.jpg', not {only!r}.")
+    return patterns
 
 
 @attrs.define(eq=False, repr=False)
 class FolderFetch:
-    """One fetch of a folder to the absolute path `root`."""
+    """One fetch of a folder to the absolute path `root`, which is "" for a listing without a target."""
 
     files: FileManager
     offers: FolderOffers
@@ -50,16 +88,33 @@ class FolderFetch:
     root: str
     options: FolderFetchOptions
     progress: Callable[[Progress], object]
+    date: Callable[[], float] = time.time
+    """Returns the Unix time."""
 
     async def run(self, wanted: FolderReference) -> FolderResult:
         """Fetch the folder. Raises FolderIncomplete, FileError, NoAnswer."""
+        if self.options.dry_run or self.options.list_only:
+            return await self._run(wanted)
+        fetches = self.offers.fetches
+        try:
+            result = await self._run(wanted)
+        except (FileError, NoAnswer) as error:
+            # Only held folders are listed, so a mistyped target leaves no record behind.
+            if (self.root, False) in self.offers.current:
+                failed = error.result.failed if isinstance(error, FolderIncomplete) else {}
+                fetches[self.root] = FetchStatus(fetches.get(self.root, FetchStatus()).fetched, str(error), failed)
+            raise
+        if (self.root, False) in self.offers.current:
+            fetches[self.root] = FetchStatus(self.date(), unconfirmed=result.unconfirmed)
+        return result
+
+    async def _run(self, wanted: FolderReference) -> FolderResult:
         options, result, version = self.options, FolderResult(self.root), wanted.version
         if version is not None and not self.names.is_authentic(version):
             raise FileError("The folder descriptor has an invalid signature, or belongs to another network.")
-        await self.offers.disks.submit(disk_queue(self.root), lambda: check_target(self.root))
+        known = await self.offers.disks.submit(disk_queue(self.root), self._check_target) if self.root else None
         is_by_name = not wanted.file or options.newer_than is not None
         if is_by_name:
-            known = await self.offers.disks.submit(disk_queue(self.root), lambda: read_version(self.root))
             version = await self.names.resolve(wanted, known, options.newer_than, options.timeout)
         for _ in range(MAX_VERSIONS_TRIED):
             is_complete = await self._fetch_version(wanted.file if version is None else version.file, version, result)
@@ -70,14 +125,16 @@ class FolderFetch:
                 version = await self.names.resolve(wanted, tried, None, 0.0)
             if version == tried:
                 break
-        result.written = sorted({*result.written})
+        result.written, result.deleted = sorted({*result.written}), sorted({*result.deleted})
+        result.warnings = [*dict.fromkeys(result.warnings)]
         if result.failed:
             raise FolderIncomplete.of(result)
         return result
 
     async def _fetch_version(self, file: str, version: FolderVersion | None, result: FolderResult) -> bool:
         """Update the target to one version, and return whether all content was available."""
-        self._check_not_own_source(file, version)
+        if not self.options.list_only:
+            self._check_not_own_source(file, version)
         disks, queue, options = self.offers.disks, disk_queue(self.root), self.options
         offer, holders = await self._download_manifest(file)
         if version is not None and self.files.puller.is_live(version.publisher):
@@ -86,10 +143,21 @@ class FolderFetch:
         result.folder, result.failed, result.unchanged = FOLDER_PREFIX + file, {}, 0
         if version is not None:
             result.name, result.publisher, result.version = version.name, version.publisher, version.version
+        if options.only or options.list_only:
+            selected = await disks.submit(queue, lambda: select_entries(manifest.entries, options.selector))
+            if options.only and not selected:
+                result.warnings.append(f"No path in the folder matches {' or '.join(options.only)}.")
+            if options.list_only:
+                result.entries = _describe_entries(manifest, selected)
+                return True
         state = TargetState(self.root)
         try:
-            await disks.submit(queue, lambda: open_target(state, options.dry_run, version))
-            update = FolderUpdate(state, manifest, result, options.delete, options.dry_run)
+            await disks.submit(queue, lambda: self._open_target(state, version, result))
+            # The limit applies to all versions that one fetch tries.
+            limit = None if options.max_delete is None else max(0, options.max_delete - len(result.deleted))
+            update = FolderUpdate(
+                state, manifest, result, options.delete, options.dry_run, selects=options.selector, max_deletions=limit
+            )
             await disks.submit_steps(queue, update.prepare())
             if options.dry_run:
                 return True
@@ -99,10 +167,32 @@ class FolderFetch:
             # After a cancellation, this runs behind the operation in progress, and before the next fetch here.
             closed = disks.submit(queue, state.close).addErrback(lambda _: None)
         await closed
-        if not update.missing:
+        if not options.only:
             await self.offers.add(HeldFolder(self.root, manifest, offer, present, version))
-            self.files.notify_holders(file, [peer for peer in holders if peer != self.files.shell.peer])
+            if not result.failed:
+                self.files.notify_holders(file, [peer for peer in holders if peer != self.files.shell.peer])
         return not update.missing
+
+    def _check_target(self) -> FolderVersion | None:
+        """Check the target and its disk, and return the version that it has. Blocks on the disk. Raises FileError."""
+        if not self.options.adopt:
+            with file_errors(self.root):
+                self.offers.target_disks.check(self.root, is_following=self.options.newer_than is not None)
+        check_target(self.root)
+        return read_version(self.root)
+
+    def _open_target(self, state: TargetState, version: FolderVersion | None, result: FolderResult) -> None:
+        """Open the target for one version. Blocks on the disk. Raises FileError."""
+        self._check_target()  # The disk may have been unplugged during the wait for a new version.
+        if other := open_target(state, self.options.dry_run, version, self.options.adopt):
+            what = "a folder that was fetched by id" if other == FOLDER_PREFIX else f"the folder {other}"
+            result.warnings.append(
+                f"The target also holds {what}, whose files are treated as yours. If this folder replaces it, fetch "
+                "with --adopt or adopt=True."
+            )
+        if not self.options.dry_run:
+            with file_errors(self.root):
+                self.offers.target_disks.record(self.root)
 
     def _check_not_own_source(self, file: str, version: FolderVersion | None) -> None:
         """Refuse to overwrite a published folder by fetching that same folder to it, or to one of its parents."""
@@ -128,3 +218,16 @@ class FolderFetch:
         offer = BytesInMemory(target.read(0, target.manifest.size) or b"", target.manifest)
         # A manifest that the local peer holds is read from memory, and no other peer is asked.
         return offer, dict.fromkeys(download.used_holders or [self.files.shell.peer])
+
+
+def _describe_entries(manifest: FolderManifest, selected: Container[str] | None) -> list[dict[str, Any]]:
+    return [
+        {
+            "path": each.path,
+            "type": "file" if each.file else "directory",
+            "size": each.size,
+            "modified": each.modified / 1e9,
+        }
+        for each in manifest.entries
+        if selected is None or each.path in selected
+    ]

@@ -1,6 +1,8 @@
-"""The report of what a fetch has changed in its target."""
+"""The reports of what a fetch has changed in its target, and how it has ended."""
 
 from __future__ import annotations
+
+from typing import Any
 
 import msgspec
 
@@ -19,6 +21,10 @@ class FolderResult(msgspec.Struct):
         failed: The reason for each file or directory that could not be fetched.
         unchanged: The number of files that already had the right content.
         transferred: The bytes of file content that were downloaded.
+        unconfirmed: Whether a fetch by name got no confirmation from the publisher, which may have a newer version.
+        skipped: The reason for each path that the publisher has left out.
+        warnings: Sentences for the user about what the fetch could not confirm, or has left undone.
+        entries: With `list_only`, the `path`, `size`, `modified` (Unix time) and `type` of each entry.
     """
 
     path: str
@@ -32,8 +38,27 @@ class FolderResult(msgspec.Struct):
     failed: dict[str, str] = {}
     unchanged: int = 0
     transferred: int = 0
+    unconfirmed: bool = False
+    skipped: dict[str, str] = {}
+    warnings: list[str] = []
+    entries: list[dict[str, Any]] = []
 
     def __str__(self) -> str:
         counts = {"deleted": len(self.deleted), "in conflict": len(self.conflicts), "failed": len(self.failed)}
         others = "".join(f", {number:,} {what}" for what, number in counts.items() if number)
         return f"{len(self.written):,} written, {self.unchanged:,} unchanged{others}"
+
+
+class FetchStatus(msgspec.Struct, frozen=True):
+    """The outcome of the last fetch to a target.
+
+    Attributes:
+        fetched: The Unix time of the last fetch that succeeded, or 0.
+        error: Why the last fetch failed, or "".
+        failed, unconfirmed: As in `FolderResult`.
+    """
+
+    fetched: float = 0.0
+    error: str = ""
+    failed: dict[str, str] = {}
+    unconfirmed: bool = False

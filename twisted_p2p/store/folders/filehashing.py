@@ -61,25 +61,54 @@ class HashedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return cls(manifest.id, stamp, manifest.hashes if manifest.size > MAX_BATCH_BYTES else b"")
 
 
-@attrs.frozen(eq=False)
+@attrs.define(eq=False)
 class LargeFolderFile:
-    """The `Offer` of a file that is too large for a batch."""
+    """The `Offer` of a file that is too large for a batch.
+
+    If the file no longer has `stamp`, each piece is verified before it is served. A file that was touched, restored
+    or appended to therefore stays available, and no other content is ever sent.
+    """
 
     place: str
     stamp: FileStamp
     manifest: Manifest
+    _checked_at: FileStamp | None = attrs.field(default=None, init=False)
+    _is_intact: dict[int, bool] = attrs.field(factory=dict, init=False)
+    """By piece number, the result of its verification while the file had the stamp `_checked_at`."""
+    _last_changed_piece: int = attrs.field(default=0, init=False)
 
     @property
     def held(self) -> int:
         """A bitmap with all pieces set."""
         return self.manifest.all
 
+    def is_available(self) -> bool:
+        """Return whether the file is readable, and no piece is known to have changed."""
+        return self.read(self.manifest.extent(self._last_changed_piece)[0], 1) is not None
+
     def read(self, offset: int, length: int) -> bytes | None:
-        """Read a byte range. Return None if the file has changed or is unreadable."""
+        """Read a byte range within one piece. Return None if the piece has changed or is unreadable."""
         with suppress(OSError), opened_file(self.place) as (opened, found):
             data = disk.read_at(opened, length, offset)
-            return data if len(data) == length and self.stamp.matches(found) else None
+            if len(data) != length or found.st_size < self.manifest.size:
+                return None
+            now = FileStamp.of(opened, os.fstat(opened))
+            return data if now == self.stamp else self._read_verified(opened, now, offset, data)
         return None
+
+    def _read_verified(self, opened: int, now: FileStamp, offset: int, data: bytes) -> bytes | None:
+        if now != self._checked_at:
+            self._checked_at, self._is_intact = now, {}
+        number = offset // self.manifest.piece
+        if number not in self._is_intact:
+            begin, length = self.manifest.extent(number)
+            piece = data if len(data) == length else disk.read_at(opened, length, begin)
+            self._is_intact[number] = self.manifest.is_piece(number, piece)
+            data = piece[offset - begin : offset - begin + len(data)]
+        if not self._is_intact[number]:
+            self._last_changed_piece = number
+            return None
+        return data
 
 
 def manifest_of(data: bytes | memoryview) -> Manifest:
@@ -102,18 +131,25 @@ def opened_file(path: str) -> Iterator[tuple[int, os.stat_result]]:
 
 
 def hash_path(path: str) -> Steps[HashedFile | None]:
-    """Hash a regular file. Return None if it changed meanwhile. Raises OSError."""
+    """Hash a regular file. Return None if it changed meanwhile. Raises OSError.
+
+    If the file has only grown, the result describes the content and the stamp that it had at the beginning.
+    """
     with opened_file(path) as (opened, found):
         stamp, size = FileStamp.of(opened, found), found.st_size
-        if size <= MAX_BATCH_BYTES:
-            manifest = manifest_of(disk.read_at(opened, size, 0))
-        else:
-            hashes, step = bytearray(), piece_size(size)
-            for offset in range(0, size, step):
-                hashes += yield from hash_range(opened, offset, min(step, size - offset))
-            manifest = Manifest(size, bytes(hashes))
-        is_stable = manifest.size == size and FileStamp.of(opened, os.fstat(opened)) == stamp
-        return HashedFile.of(manifest, stamp) if is_stable else None
+        manifest = yield from _hash_prefix(opened, size)
+        now = FileStamp.of(opened, os.fstat(opened))
+        is_stable = now == stamp or (now.size > size and manifest == (yield from _hash_prefix(opened, size)))
+        return HashedFile.of(manifest, stamp) if is_stable and manifest.size == size else None
+
+
+def _hash_prefix(opened: int, size: int) -> Steps[Manifest]:
+    if size <= MAX_BATCH_BYTES:
+        return manifest_of(disk.read_at(opened, size, 0))
+    hashes, step = bytearray(), piece_size(size)
+    for offset in range(0, size, step):
+        hashes += yield from hash_range(opened, offset, min(step, size - offset))
+    return Manifest(size, bytes(hashes))
 
 
 def read_small_file(path: str, known: HashedFile) -> bytes | None:

@@ -13,6 +13,7 @@ from itertools import count
 import attrs
 
 from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.store.file_access import InheritedAccess, copy_access
 from twisted_p2p.store.folders.changereport import FolderResult
 from twisted_p2p.store.folders.filehashing import (
     FileStamp,
@@ -47,6 +48,10 @@ class TargetEditor:
     reserved: Container[str]
     is_dry_run: bool = False
     _real_directories: set[str] = attrs.field(factory=set)
+    _inherited: dict[str, InheritedAccess] = attrs.field(factory=dict)
+    """By the local path of a directory. Like `_real_directories`, it is valid for one step."""
+    _moved: set[str] = attrs.field(factory=set)
+    """The staged files that were moved out of the target. They keep their permissions."""
 
     def locate(self, path: str) -> str:
         """Return the local path of a manifest path. Raises NotADirectoryError if it leads through a link."""
@@ -62,6 +67,7 @@ class TargetEditor:
         with contextlib.closing(steps):
             while True:
                 self._real_directories.clear()
+                self._inherited.clear()
                 try:
                     next(steps)
                 except StopIteration as end:
@@ -76,25 +82,58 @@ class TargetEditor:
         self.state.files[self.state.rules.key(entry.path)] = TrackedFile(entry.path, (entry.file,), is_written, hashed)
 
     def place(self, entry: FolderEntry, staged: str, hashes: bytes) -> Steps[None]:
-        """Rename staged content to the path of `entry`."""
+        """Rename staged and synced content to the path of `entry`."""
         full = self.locate(entry.path)
+        if staged not in self._moved:
+            self._inherit_access(staged, os.path.dirname(full))
         set_metadata(staged, entry)
         try:
             disk.rename_new(staged, full)
         except FileExistsError:
-            _copy_permissions(full, staged)
+            copy_access(full, staged)
             set_metadata(staged, entry)
             if (yield from self.is_unedited(entry.path)):
                 disk.replace(staged, full)
             else:
                 self.keep_as_conflict(entry.path)
                 disk.rename_new(staged, full)
+        self._moved.discard(staged)
+        self.state.note_change(entry.path)
         self.track(entry, hashes, is_written=True)
         self.result.written.append(entry.path)
+
+    def _inherit_access(self, staged: str, directory: str) -> None:
+        for each in (directory, self.state.staging):
+            if each not in self._inherited:
+                self._inherited[each] = InheritedAccess.of(each)
+        if self._inherited[directory] != self._inherited[self.state.staging]:
+            self._inherited[directory].apply(staged)
+
+    def move_out(self, path: str, file: str, staged: str) -> Steps[HashedFile | None]:
+        """Move a file to the staging directory, if it has the content `file` and no other hard link."""
+        if os.lstat(self.locate(path)).st_nlink > 1 or (hashed := (yield from self._hash(path))) is None:
+            return None
+        if hashed.file != file:
+            return None
+        disk.replace(self.locate(path), staged)
+        self.state.note_change(path)
+        self._moved.add(staged)
+        return hashed
+
+    def respell(self, old: str, new: str) -> None:
+        """Give an entry the spelling of `new`, on a file system where both paths name it."""
+        if posixpath.basename(old) != posixpath.basename(new) and not self.is_dry_run:
+            # Some file systems ignore a rename between two names of one file.
+            full, detour = self.locate(new), self._free_conflict_path(new)
+            self.state.announce_conflict(new, detour)
+            os.rename(full, self.locate(detour))
+            os.rename(self.locate(detour), full)
+            self.state.note_change(new)
 
     def make_directory(self, path: str) -> None:
         """Create a directory. A file or link at its path becomes a conflict copy."""
         full = self.locate(path)
+        self.state.note_change(path)
         try:
             os.mkdir(full)
         except FileExistsError:
@@ -117,6 +156,7 @@ class TargetEditor:
         except OSError as error:
             if error.errno not in _ABSENT:
                 raise
+        self.state.note_change(path)
         del self.state.files[key]
 
     def delete_directory(self, path: str) -> None:
@@ -128,6 +168,7 @@ class TargetEditor:
             if error.errno not in _ABSENT:
                 return
         self._real_directories.discard(path)
+        self.state.note_change(path)
         del self.state.directories[self.state.rules.key(path)]
 
     def is_unedited(self, path: str) -> Steps[bool]:
@@ -136,16 +177,26 @@ class TargetEditor:
         return tracked is not None and (yield from self._has_content(path, tracked.ids))
 
     def _has_content(self, path: str, ids: Container[str]) -> Steps[bool]:
-        """Return whether a path is a regular file with one of these file ids.
+        """Return whether a path is a regular file with one of these file ids."""
+        hashed = yield from self._hash(path)
+        return hashed is not None and hashed.file in ids
+
+    def _hash(self, path: str) -> Steps[HashedFile | None]:
+        """Hash a path. Return None if it is not a regular file, or has changed meanwhile.
 
         The file is always hashed: a stamp can miss an edit, and the caller is about to destroy the file.
         """
         full = self.locate(path)
         if not stat.S_ISREG(os.lstat(full).st_mode):
-            return False
+            return None
         hashed = yield from hash_path(full)
         self.locate(path)  # A directory may have become a link during the hashing.
-        return hashed is not None and hashed.file in ids and hashed.stamp == FileStamp.of(full, os.lstat(full))
+        return hashed if hashed is not None and hashed.stamp == FileStamp.of(full, os.lstat(full)) else None
+
+    def _free_conflict_path(self, path: str) -> str:
+        copies = (_conflict_path(path, number) for number in count(1))
+        unreserved = (copy for copy in copies if self.state.rules.key(copy) not in self.reserved)
+        return next(copy for copy in unreserved if not os.path.lexists(self.locate(copy)))
 
     def keep_as_conflict(self, path: str) -> None:
         """Rename a file, link or directory to NAME.conflict-N.EXT."""
@@ -153,14 +204,12 @@ class TargetEditor:
         is_directory = is_real_directory(os.lstat(full))
         if is_directory and any(is_data_directory(each) for each, _, _ in os.walk(full)):
             raise OSError(errno.EBUSY, "A directory that contains the data directory of a peer is in the way")
-        for number in count(1):
-            copy = _conflict_path(path, number)
-            if self.state.rules.key(copy) not in self.reserved and not os.path.lexists(self.locate(copy)):
-                break
+        copy = self._free_conflict_path(path)
         if not self.is_dry_run:
             self.state.announce_conflict(path, copy)
             (os.rename if is_directory else disk.rename_new)(full, self.locate(copy))
             self._real_directories.clear()
+            self.state.note_change(path)
         # A record for that name is obsolete, and would let `delete` mistake the copy for a fetched file.
         self.state.files.pop(self.state.rules.key(copy), None)
         self.result.conflicts[path] = copy
@@ -176,13 +225,6 @@ def set_metadata(full: str, entry: FolderEntry) -> None:
     if found.st_mtime_ns != entry.modified:
         with contextlib.suppress(OSError, OverflowError):
             os.utime(full, ns=(found.st_atime_ns, entry.modified))
-
-
-def _copy_permissions(old: str, new: str) -> None:
-    """Give a file the permissions of the regular file that it replaces, so that a private file stays private."""
-    with contextlib.suppress(OSError):
-        if stat.S_ISREG(mode := os.lstat(old).st_mode):
-            os.chmod(new, mode & 0o777 | 0o600)
 
 
 def _conflict_path(path: str, number: int) -> str:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 import attrs
 
+from twisted_p2p.store.folders.batchsync import sync_files
 from twisted_p2p.store.folders.filehashing import HashedFile, Steps, hash_path, opened_file, write_all
 from twisted_p2p.system import disk
 
@@ -38,11 +39,17 @@ class StagingArea:
                     yield
                 write_all(opened, disk.read_at(original, _COPY_CHUNK_BYTES, offset))
 
+    def sync(self, names: Iterable[str]) -> None:
+        """Make staged content survive a power failure. Only then may it get its final name."""
+        sync_files([self.path(name) for name in names])
+
     def verify(self, file: str) -> Steps[HashedFile | None]:
         """Check the content that is staged under a file id, and delete it if it is wrong."""
         path = self.path(file)
         # After a crash during a rename, the file may also be linked into the target, where the user can edit it.
-        hashed = (yield from hash_path(path)) if os.lstat(path).st_nlink <= 1 else None
+        hashed = None
+        with contextlib.suppress(PermissionError):  # It may have got the mode of a file that it was to replace.
+            hashed = (yield from hash_path(path)) if os.lstat(path).st_nlink <= 1 else None
         if hashed is not None and hashed.file == file:
             return hashed
         os.unlink(path)

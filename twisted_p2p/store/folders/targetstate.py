@@ -3,6 +3,9 @@
 A snapshot is written after each fetch. Before a fetch places a batch of files, it appends their paths and ids to a
 journal, so that it recognises them after a crash. Conflict copies are journalled too, so that they are still reported.
 Lost or damaged state is safe: unknown files count as local edits.
+
+The journal is synced before the changes that it announces, and those changes are synced before the snapshot that
+records them. The records belong to one folder; those of other folders that were fetched to the target are set aside.
 """
 
 from __future__ import annotations
@@ -16,9 +19,11 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, path_problem
-from twisted_p2p.core.folders.signedversions import FolderVersion
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion
 from twisted_p2p.errors import FileError
-from twisted_p2p.store.folders.filehashing import HashedFile, is_real_directory, replace_file, write_all
+from twisted_p2p.store.file_access import remove_default_acl
+from twisted_p2p.store.folders.batchsync import sync_directories, sync_files
+from twisted_p2p.store.folders.filehashing import HashedFile, is_real_directory, join, replace_file, write_all
 from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.system import disk
 
@@ -46,9 +51,23 @@ class TrackedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.ids if self.is_written else self.ids[1:]
 
 
-class _TargetSnapshot(msgspec.Struct):
+class _FolderRecords(msgspec.Struct):
     files: list[TrackedFile]
     directories: list[str]
+
+
+class _TargetSnapshot(_FolderRecords):
+    """The fields are those of `TargetState`. Release 1.2.0 wrote no `owner`, and did not sync what it recorded."""
+
+    owner: str = ""
+    others: dict[str, _FolderRecords] = {}
+    absent: list[str] = []
+    deferred: list[str] = []
+
+
+def _owner_of(version: FolderVersion | None) -> str:
+    """Identify a folder across its versions. All fetches by id count as one folder, because an id has no name."""
+    return FOLDER_PREFIX if version is None else f"{version.name}@{version.publisher}"
 
 
 def read_version(root: str) -> FolderVersion | None:
@@ -66,6 +85,9 @@ class TargetState:
         files: The tracked files, by `PathRules.key`.
         directories: The paths of the directories that fetches have created, by `PathRules.key`.
         unreported: The conflict copies that interrupted fetches were about to make, by original path.
+        owner: The folder to which `files` and `directories` belong, or "" if the target is new.
+        absent: The keys of the files that the last fetch could not create.
+        deferred: The keys of the obsolete files that were kept, because they may have been renamed to one of those.
     """
 
     root: str
@@ -73,6 +95,13 @@ class TargetState:
     files: dict[str, TrackedFile] = attrs.field(factory=dict)
     directories: dict[str, str] = attrs.field(factory=dict)
     unreported: dict[str, str] = attrs.field(factory=dict)
+    owner: str = ""
+    absent: set[str] = attrs.field(factory=set)
+    deferred: set[str] = attrs.field(factory=set)
+    _others: dict[str, _FolderRecords] = attrs.field(factory=dict)
+    """The records of the other folders by owner, with the most recent last."""
+    _unsynced_files: list[str] = attrs.field(factory=list)
+    _unsynced_directories: set[str] = attrs.field(factory=set)
     _journal: int = -1
 
     @property
@@ -99,14 +128,20 @@ class TargetState:
             raise FileError(f"Another fetch is writing to {self.root}. Wait until it has finished.") from None
         except OSError:
             pass  # Some network file systems have no locks.
+        remove_default_acl(self.staging)
         self.rules = PathRules.probe(self.staging)
 
     def load(self) -> None:
         """Read the snapshot, and replay the journal."""
         with contextlib.suppress(*_DAMAGE):
             snapshot = msgspec.json.decode(self._read("state"), type=_TargetSnapshot)
-            self.files = {self.rules.key(each.path): each for each in snapshot.files if self._is_safe(each.path)}
-            self.directories = {self.rules.key(path): path for path in snapshot.directories if self._is_safe(path)}
+            if not snapshot.owner:
+                # After a power failure, a file may have the recorded stamp and contain zeros.
+                snapshot.files = [_without_stamp(each) for each in snapshot.files]
+            self.files, self.directories = {}, {}
+            self._add_records(snapshot)
+            self.owner, self._others = snapshot.owner, snapshot.others
+            self.absent, self.deferred = {*snapshot.absent}, {*snapshot.deferred}
         for line in self._read("journal").splitlines():
             with contextlib.suppress(*_DAMAGE):
                 record = _decode_journal_line(line)
@@ -114,6 +149,16 @@ class TargetState:
                     self.unreported |= {path: copy for path, copy in record.items() if self._is_safe(copy)}
                 else:
                     self._apply((path, file) for path, file in record if self._is_safe(path))
+        version = read_version(self.root)
+        if not self.owner and (version or self.files or self.directories):
+            self.owner = _owner_of(version)
+
+    def _add_records(self, records: _FolderRecords) -> None:
+        for each in records.files:
+            known = self.files.get(key := self.rules.key(each.path))
+            if self._is_safe(each.path) and (known is None or (not known.is_written and known.ids == each.ids)):
+                self.files[key] = each
+        self.directories |= {self.rules.key(path): path for path in records.directories if self._is_safe(path)}
 
     def _read(self, name: str) -> bytes:
         try:
@@ -126,10 +171,36 @@ class TargetState:
         """Validate a stored path, because the state may have arrived with a copy of the target."""
         return not path_problem(path) and self.rules.is_legal(path)
 
-    def announce_version(self, version: FolderVersion) -> None:
-        """Record the version before the first change, so that an interrupted fetch also fixes the publisher."""
-        if version != read_version(self.root):
-            replace_file(self._path("version"), msgspec.json.encode(version), is_durable=False)
+    def bind(self, version: FolderVersion | None, adopts: bool) -> str:
+        """Switch to the records of a folder, and record its version if the target is locked.
+
+        This precedes the first change, so that an interrupted fetch also fixes the publisher.
+
+        Args:
+            adopts: Take over the records of the other folder that was fetched last.
+
+        Returns:
+            The previous owner if its records were set aside, and otherwise "".
+        """
+        previous, owner, is_locked = self.owner, _owner_of(version), self._journal >= 0
+        is_switch = previous not in ("", owner)
+        if is_switch:
+            if is_locked:
+                self.save()  # The journal must not be replayed for the new owner.
+            self._others[previous] = _FolderRecords([*self.files.values()], [*self.directories.values()])
+            self.files, self.directories, self.absent, self.deferred = {}, {}, set(), set()
+            self._add_records(self._others.pop(owner, _FolderRecords([], [])))
+        if adopts and self._others:
+            self._add_records(self._others.popitem()[1])
+        self.owner = owner
+        if is_locked and (adopts or previous != owner):
+            self.save()
+        if is_locked and version is not None and version != read_version(self.root):
+            replace_file(self._path("version"), msgspec.json.encode(version), is_durable=True)
+            sync_directories([self._path("")])
+        if is_locked and not previous:
+            sync_directories([self.root, os.path.dirname(self.root)])
+        return previous if is_switch and not adopts else ""
 
     def announce(self, entries: Iterable[FolderEntry]) -> None:
         """Record that these files and directories are about to be created."""
@@ -146,6 +217,7 @@ class TargetState:
         os.lseek(self._journal, 0, os.SEEK_END)
         # The line feed comes first, because a crash may have left an incomplete line.
         write_all(self._journal, b"\n" + msgspec.json.encode(record))
+        disk.sync(self._journal)
 
     def _apply(self, intents: Iterable[tuple[str, str]]) -> None:
         for path, file in intents:
@@ -158,11 +230,28 @@ class TargetState:
                 ids = old.ids if file in old.written_ids else (*old.ids, file)
                 self.files[key] = TrackedFile(path, ids, old.is_written, old.hashed)
 
+    def note_change(self, path: str, has_unsynced_content: bool = False) -> None:
+        """Have the next `sync_changes` make the creation, renaming or deletion of a path durable."""
+        self._unsynced_directories.add(path.rpartition("/")[0])
+        if has_unsynced_content:
+            self._unsynced_files.append(path)
+
+    def sync_changes(self) -> None:
+        """Make all noted changes survive a power failure."""
+        sync_files([join(self.root, path) for path in self._unsynced_files])
+        sync_directories([join(self.root, path) for path in sorted(self._unsynced_directories)])
+        self._unsynced_files, self._unsynced_directories = [], set()
+
     def save(self) -> None:
-        """Write the snapshot, and empty the journal."""
-        snapshot = _TargetSnapshot([*self.files.values()], [*self.directories.values()])
-        replace_file(self._path("state"), msgspec.json.encode(snapshot), is_durable=False)
-        os.ftruncate(self._journal, 0)
+        """Sync the changes, write the snapshot, and empty the journal."""
+        self.sync_changes()
+        records = [*self.files.values()], [*self.directories.values()]
+        snapshot = _TargetSnapshot(*records, self.owner, self._others, sorted(self.absent), sorted(self.deferred))
+        replace_file(self._path("state"), msgspec.json.encode(snapshot), is_durable=True)
+        sync_directories([self._path("")])
+        if os.fstat(self._journal).st_size:
+            os.ftruncate(self._journal, 0)
+            disk.sync(self._journal)
 
     def clear_staging(self) -> None:
         """Delete staged content that is no longer needed."""
@@ -173,3 +262,11 @@ class TargetState:
         opened, self._journal = self._journal, -1
         if opened >= 0:
             os.close(opened)
+
+
+def _without_stamp(tracked: TrackedFile) -> TrackedFile:
+    """Return a record whose file must be hashed again."""
+    if tracked.hashed is None:
+        return tracked
+    hashed = msgspec.structs.replace(tracked.hashed, stamp=tracked.hashed.stamp._replace(changed=-1))
+    return msgspec.structs.replace(tracked, hashed=hashed)
