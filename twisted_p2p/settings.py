@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.addressparsing import as_address, check_reachable, read_contacts, read_host, read_port
 from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.config_rules import corrected
 from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.ipaddressranges import is_this_machine
 from twisted_p2p.core.wire import History
@@ -201,13 +202,17 @@ def _read_plaintext(value: object) -> bool:
     return read_flag("plaintext", value)
 
 
-def _read_config(value: object) -> Config:
+def read_config(value: object) -> Config:
+    """Return the settings to use in place of the argument `config`, and log the corrections. Raises TypeError."""
     if not isinstance(value, Config):
         raise TypeError(
             "config must be a profile, such as twisted_p2p.LAN or attrs.evolve(LAN, retention_age=3600), not "
             f"{value!r}."
         )
-    return value
+    config, warnings = corrected(value)
+    for warning in warnings:
+        _log.warn("{warning}", warning=warning)
+    return config
 
 
 _PATHS = "data_dir", "network_key_file", "allow_file", "deny_file"
@@ -240,7 +245,7 @@ class Settings:
     genesis: bool = attrs.field(default=False, converter=_read_genesis)
     join: Sequence[tuple[str, int]] = attrs.field(default=(), converter=read_contacts)
     network: str = "p2p"
-    config: Config = attrs.field(default=LAN, converter=_read_config)
+    config: Config = attrs.field(default=LAN, converter=read_config)
     data_dir: str | os.PathLike[str] | None = None
     synchronous: str = attrs.field(default="NORMAL", converter=read_synchronous)
     history: History | None = attrs.field(default=None, converter=check_history)

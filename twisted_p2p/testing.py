@@ -28,7 +28,7 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.wire import History
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.settings import Settings
+from twisted_p2p.settings import Settings, read_config
 from twisted_p2p.sim.corechecks import members_known
 from twisted_p2p.sim.deliverychecks import validity
 from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
@@ -56,7 +56,7 @@ class MemoryNetwork:
         real_keys: bool = False,
     ) -> None:
         self.world = World(
-            seed, config, network="p2p", latency=latency, verifier=Ed25519Verifier() if real_keys else None
+            seed, read_config(config), network="p2p", latency=latency, verifier=Ed25519Verifier() if real_keys else None
         )
         self._has_real_keys = real_keys
         self._peers: dict[Node, SimPeer] = {}

@@ -29,6 +29,7 @@ from twisted_p2p.core.actions import (
     RequestOutcome,
     RequestReceived,
     RosterChanged,
+    SizeMismatch,
     WriteLines,
 )
 from twisted_p2p.core.broadcast.forgottenstreams import MAX_TOMBSTONES
@@ -342,6 +343,7 @@ _ORDER = {
     Changed: 2,
     Banned: 2,
     AdmissionRefused: 2,
+    SizeMismatch: 2,
     RequestOutcome: 2,
     RequestReceived: 2,
     RequestCancelled: 2,

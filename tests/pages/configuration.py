@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import ast
 import inspect
+import math
 import re
 import tokenize
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from io import StringIO
 from itertools import groupby
 from typing import NamedTuple
 
 from twisted_p2p.core import config
 from twisted_p2p.core.config import LAN, TEST, WAN, Config
+from twisted_p2p.core.config_rules import NONZERO, RULES, Rule
 
 INTRODUCTION = """\
 # Settings
@@ -32,6 +34,13 @@ peers should use the timeouts of the same profile, or those with shorter timeout
 
 Durations are in seconds and sizes in bytes. An empty `WAN` or `TEST` cell means the value of `LAN`. Each rate limit is
 a token bucket: `…_burst` events are allowed at once, followed by one per `…_interval` or by `…_rate` per second."""
+CORRECTIONS = """
+## Relations between settings
+
+If `early_bytes`, `active_max` or `active_target` has its default, it follows `message_max`, `active_target` or
+`active_max`, respectively. A value outside the following ranges is replaced by the nearest bound, with a warning that
+names the setting. A `message_max` above `retention_bytes` also causes a warning.
+"""
 
 
 class Settings(NamedTuple):
@@ -73,6 +82,18 @@ def values(profile: Config, names: list[str]) -> str:
     return ", ".join(map(value, theirs)) if profile is LAN or theirs != usual else ""
 
 
+def listed(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
+def bounds(rule: Rule) -> str:
+    """Format the range of a rule."""
+    if callable(rule.least) or callable(rule.most):
+        return "derived"
+    words = [f"at least {value(rule.least)}"] if rule.least else []
+    return ", ".join(words + ([f"at most {value(rule.most)}"] if rule.most < math.inf else []))
+
+
 def configuration_page() -> str:
     """Return the page as Markdown."""
     parts = [INTRODUCTION]
@@ -89,4 +110,7 @@ def configuration_page() -> str:
             "| --- | --- | --- | --- | --- |",
             *rows,
         ]
+    parts += [CORRECTIONS, "| Setting | Range | Reason |", "| --- | --- | --- |"]
+    parts += [f"| {listed(NONZERO)} | not 0 | The default is used instead. A configuration file refuses 0. |"]
+    parts += [f"| {listed(rule.names)} | {bounds(rule)} | {rule.why[0].upper()}{rule.why[1:]}. |" for rule in RULES]
     return "\n".join(parts) + "\n"

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import attrs
 
+from twisted_p2p.core.wire import LARGEST_MESSAGE
+
 
 @attrs.frozen(kw_only=True)
 class Config:
@@ -252,7 +254,8 @@ class Config:
     line_max: int = 1_048_576
     """The maximum length of a line on the wire, excluding the newline.
 
-    All peers of a network must use the same value.
+    Lines that carry messages may take 11 MiB in any case, so only a `message_max` above 8 MiB needs a higher value, on
+    all peers. Peers of 1.2.0 and earlier apply it to every line, and are presumed to have the same value.
     """
     hello_max: int = 4_096
     """The maximum size of a buffered partial line until the remote end has sent its `#HELLO`.
@@ -260,9 +263,10 @@ class Config:
     This is three times the longest `#HELLO`.
     """
     message_max: int = 262_144
-    """The maximum size of a message as JSON, including 120 bytes for its envelope.
+    """The maximum size of a message as JSON, including 120 bytes for its envelope. It can be raised to 8 MiB.
 
-    All peers of a network must use the same value.
+    It limits what this peer sends. A peer that receives a much larger message accepts it, and logs a warning. Peers of
+    1.2.0 and earlier report a gap instead of a broadcast that exceeds `line_max`, and requests of that size fail.
     """
     burst: int = 65_536
     """The bytes of messages written to one link per turn.
@@ -404,7 +408,7 @@ class Config:
 
         Raises:
             TypeError: A setting is not a number, or not an integer where one is required.
-            ValueError: A setting is negative or NaN.
+            ValueError: A setting is negative or NaN, or `message_max` is too high.
         """
         for field in attrs.fields(Config):
             value, is_whole = getattr(self, field.name), isinstance(field.default, int)
@@ -412,6 +416,11 @@ class Config:
                 raise TypeError(f"{field.name} must be a {'whole ' * is_whole}number, not {value!r}.")
             if not value >= 0:
                 raise ValueError(f"{field.name} must be 0 or greater, not {value!r}.")
+        if self.message_max > max(LARGEST_MESSAGE, self.line_max):
+            raise ValueError(
+                f"message_max must be at most {LARGEST_MESSAGE} (8 MiB), not {self.message_max}, unless all peers "
+                "raise line_max above it. Share larger data as a file, or send it in parts."
+            )
 
 
 LAN = Config()

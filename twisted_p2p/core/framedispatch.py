@@ -12,6 +12,9 @@ from twisted_p2p.core.componentfactory import CoreComponents
 from twisted_p2p.core.files.piecelinkframe import Pieces
 from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 
+_MAX_OTHERS = 99
+"""The number of peers that fit a #CONNECTABLE_NODES in addition to its sender."""
+
 
 class FrameDispatcher:
     """Maps each frame type to the component that handles it."""
@@ -120,5 +123,5 @@ class FrameDispatcher:
 
     def _on_ask_nodes_to_connect(self, link: Link, frame: wire.AskNodesToConnect) -> None:
         others = (record for record in self._membership.live_peers.draw_mixed() if record.peer != link.peer)
-        some = islice(others, 0 if self._membership.is_sample else 2 * self._core.overlay.target)
+        some = islice(others, 0 if self._membership.is_sample else min(2 * self._core.overlay.target, _MAX_OTHERS))
         self._links.send(link, wire.ConnectableNodes([self._membership.own, *some]))

@@ -62,7 +62,7 @@ class NodeComponents:
         self.callbacks = CallbackRegistry()
         self._listeners = MessageDelivery(shell.peer, self.callbacks)
         self.encoder = MessageEncoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
-        self._size_warnings = SizeWarnings(shell.core.config.message_max)
+        self._size_warnings = SizeWarnings(shell.core.config)
         self.readers = LogWaiters(shell)
         self.outbox = Outbox(shell, self.encoder, self._wake_readers)
         self.topology = TopologyReporter(shell)

@@ -16,15 +16,18 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import DirectEvent, RequestCancelled, RequestFault, RequestOutcome, RequestReceived
+from twisted_p2p.core.config import LAN
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, MessageTooBig, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
+from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.replies.producers import is_streamed
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
+_INTERNAL_ENCODER = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
 FAILURE_LOG_LIMIT = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
 _UNREADABLE = "The peer cannot decode the message or request as JSON."
@@ -159,8 +162,11 @@ class DirectMessaging:
         self._queues: dict[str, _SenderQueue] = {}
         self._failures = TokenBuckets(*FAILURE_LOG_LIMIT)
 
-    def _encode(self, value: Any) -> bytes:
-        return value.json if isinstance(value, EncodedValue) else self._encode_value(value)
+    def _encode(self, value: Any, topic: str) -> bytes:
+        """Encode a request or response. The protocol's own pages keep their size if `message_max` is lowered."""
+        if isinstance(value, EncodedValue):
+            return value.json
+        return _INTERNAL_ENCODER.encode(value) if topic.startswith(RESERVED_PREFIX) else self._encode_value(value)
 
     # --- outgoing
 
@@ -177,7 +183,7 @@ class DirectMessaging:
         return self._send(peer, value, topic, True, timeout)
 
     def _send(self, peer: object, value: Any, topic: str, answer: bool, timeout: float | None) -> Deferred[bytes]:
-        to, request = check_peer(peer), OutgoingRequest(next(self._keys), self._encode(value), topic, answer)
+        to, request = check_peer(peer), OutgoingRequest(next(self._keys), self._encode(value, topic), topic, answer)
         if to == self._shell.peer:
             raise ValueError("A peer cannot send a direct message or request to itself. Use the id of another peer.")
         asked = self._outgoing[request.key] = Deferred(lambda _: self._cancel(request.key))
@@ -282,17 +288,17 @@ class DirectMessaging:
         def done(result: Any) -> None:
             if self._running_handlers.get(key) is running:
                 del self._running_handlers[key]
-                self._settle(direct.origin, number, result)
+                self._settle(direct.origin, number, direct.topic, result)
 
         running.addBoth(done)
 
-    def _settle(self, peer: str, number: int, result: Any) -> None:
+    def _settle(self, peer: str, number: int, topic: str, result: Any) -> None:
         """Send a handler's result, or an error response if the handler failed."""
         if is_streamed(result):
             result = Failure(AskError(_STREAMED))
         if not isinstance(result, Failure):
             try:
-                self._send_response(peer, number, self._encode(result))
+                self._send_response(peer, number, self._encode(result, topic))
                 return
             except MessageTooBig as error:
                 self.log_failure("An application request handler failed", Failure())

@@ -1,8 +1,11 @@
-"""Logs, with a rate limit, the peers whose limit on the size of a message differs from ours."""
+"""Logs, with a rate limit, where `message_max` conflicts with the limits of other peers or of the log."""
 
 from __future__ import annotations
 
+from twisted.logger import Logger
+
 from twisted_p2p.core.actions import SizeMismatch, SizeProblem
+from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.net.logratelimit import BoundedLog
 
 REPEAT_INTERVAL = 600.0
@@ -25,14 +28,23 @@ _TEXTS = {
         "line_max on all peers."
     ),
 }
+_SMALL_LOG = (
+    "message_max={message_max:,} exceeds retention_bytes={retention_bytes:,} (--retention): a message that does not "
+    "fit the log is a gap for log readers, and for peers that catch up."
+)
+
+_log = Logger(namespace="p2p")
 
 
 class SizeWarnings:
     """Logs one warning for each peer and problem, up to the rate limit."""
 
-    def __init__(self, message_max: int) -> None:
-        self._message_max = message_max
+    def __init__(self, config: Config) -> None:
+        self._message_max = config.message_max
         self._log = BoundedLog("", "more warnings about message_max were not logged.", REPEAT_INTERVAL, is_warning=True)
+        if config.message_max > max(config.retention_bytes, LAN.message_max):
+            # The user has limited the disk space on purpose, so `config_rules` does not correct this.
+            _log.warn(_SMALL_LOG, message_max=config.message_max, retention_bytes=config.retention_bytes)
 
     def record(self, mismatch: SizeMismatch, now: float) -> None:
         """Log a mismatch, unless it is a repetition or exceeds the rate limit."""

@@ -13,6 +13,7 @@ from typing import Any
 import attrs
 
 from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.config_rules import NONZERO
 from twisted_p2p.core.invitation import is_invitation
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.optionhints import KnownOptions
@@ -30,17 +31,8 @@ PROTOCOL_TABLE = "protocol"
 SETTING_OPTIONS = {"max_known": "max-known", "retention_bytes": "retention", "relay_rate": "relay-rate"}
 """The protocol settings that have an option of their own, with its name."""
 _MINIMUMS: dict[str, float] = {
-    # Timers that restart themselves would spin, and timeouts would expire before any response.
-    **dict.fromkeys(("refill_interval", "back_interval", "alone_interval", "shuffle_interval", "sync_interval"), 0.001),
-    **dict.fromkeys(("ping_interval", "probe_interval", "departed_probe_interval", "retry_first", "retry_max"), 0.001),
-    **dict.fromkeys(("handshake_timeout", "dial_timeout", "ping_timeout", "suspicion_timeout", "graft_timeout"), 0.001),
-    **dict.fromkeys(("linger", "stall"), 0.001),
-    # These are divisors.
-    **dict.fromkeys(("lines_rate", "bytes_rate", "control_rate", "control_bytes_rate", "requests_rate"), 0.001),
-    **dict.fromkeys(("served_rate", "penalty_half_life", "promises_decay"), 0.001),
-    # Without these capacities, a peer cannot join or receive.
-    **dict.fromkeys(("active_max", "max_links", "requests_burst", "line_max", "hello_max", "message_max"), 1),
-    **dict.fromkeys(("burst", "max_streams", "max_epochs", "max_wants", "max_peers", "page", "control_max"), 1),
+    name: 1 if isinstance(getattr(LAN, name), int) else 0.001
+    for name in (*NONZERO, "max_links", "line_max", "hello_max", "message_max")
 }
 """The lowest value of each protocol setting that must not be 0."""
 _COMMAND_LINE_ONLY = ("config", "help", "version", "begin")

@@ -123,7 +123,7 @@ class InputLineDecoder:
         self._limit = limit
         self._encoding = encoding
         self._recoder = Utf8Transcoder()
-        self._tail = b""
+        self._tail = bytearray()
         self._number = 0
         self._skipping = self._after_return = False
         self._guessed_encoding = ""
@@ -146,7 +146,7 @@ class InputLineDecoder:
             self._tail += rest
             if self._is_too_long(self._tail):
                 lines.append(self._too_long(self._number + 1))
-                self._tail, self._skipping = b"", True
+                self._tail, self._skipping = bytearray(), True
         return lines
 
     def _detect_utf16le(self, second: bytes) -> None:
@@ -154,7 +154,7 @@ class InputLineDecoder:
         if second[:1] == b"\0" != second[1:2]:
             self._guessed_encoding = "UTF-16LE"
 
-    def _is_too_long(self, line: bytes) -> bool:
+    def _is_too_long(self, line: bytes | bytearray) -> bool:
         return self._limit is not None and len(line) > self._limit
 
     def _too_long(self, number: int) -> InputLine:
@@ -165,7 +165,7 @@ class InputLineDecoder:
         if self._skipping:
             self._skipping = False
             return []
-        line, self._tail = self._tail + end, b""
+        line, self._tail = bytes(self._tail + end), bytearray()
         if self._is_too_long(line):
             return [self._too_long(self._number)]
         if b"\0" in line or (self._guessed_encoding and self._number == 1):

@@ -67,7 +67,7 @@ class FaultyPeer:
             return self.behaviour.reply(self, direct.message)
 
         # The node's own encoder would refuse the replies that are out of range.
-        self.node.directs._encode = msgspec.json.encode
+        self.node.directs._encode = lambda value, topic: msgspec.json.encode(value)
         self.node.directs.set_internal_handler(self.dialect.topic, answer)
 
     def honest(self, request: Any) -> Deferred[Any]:
