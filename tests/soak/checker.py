@@ -103,9 +103,14 @@ class Checker:
             if name not in self._replaced and not self._may_be_unsynced(name, record["t"])
         }
         """The acknowledged writes that must survive."""
-        self._read = {(record["sender"], record["n"]) for _, record in self._select_all("read")}
+        self._heal_times = [record["t"] for record in select(self._nemesis, "healed")]
+        read = {
+            (record["sender"], record["n"])
+            for name, record in self._select_all("read")
+            if not self._may_be_lost_before_spreading(name, record["t"])
+        }
         broadcasts = {write for write in self._durable if self._attempts[write]["kind"] == "broadcast"}
-        self._due = broadcasts | (self._read & self._attempts.keys())
+        self._due = broadcasts | (read & self._attempts.keys())
         """The messages that every member must deliver, by Validity and by Agreement."""
 
     def check(self) -> Report:
@@ -133,6 +138,12 @@ class Checker:
     def _may_be_unsynced(self, name: str, written: float) -> bool:
         """Return whether a power failure may have undone a commit of this time."""
         return any(0 <= record["t"] - written < record.get("unsynced", 0) for record in self._rollbacks[name])
+
+    def _may_be_lost_before_spreading(self, name: str, received: float) -> bool:
+        """Return whether a reader may have lost a message in a power failure before the network was next healed."""
+        index = bisect.bisect_left(self._heal_times, received)
+        healed = self._heal_times[index] if index < len(self._heal_times) else math.inf
+        return any(record["cause"] == "power" and received <= record["t"] <= healed for record in self._rollbacks[name])
 
     def _life(self, name: str, when: float) -> int:
         """Return the number of rollbacks of a peer before a time."""

@@ -187,6 +187,16 @@ class CompletenessTests(CheckerTestCase):
         self.cut_power("ann")
         self.assert_lost_everywhere()
 
+    def test_read_message_is_not_due_if_all_its_holders_lose_power_before_the_next_healing(self):
+        self.send("ann", 1)
+        self.read("bob", "ann", 1)
+        self.record(NEMESIS, "healed")
+        self.send("ann", 2, archive=False)
+        self.read("bob", "ann", 2)
+        self.cut_power("ann")
+        self.cut_power("bob")
+        self.assert_violations(("lost", "cat", ("ann", 1)))
+
     def test_power_failure_does_not_excuse_later_messages(self):
         self.cut_power("ann")
         self.send("ann", 1, archive=False)
