@@ -15,6 +15,7 @@ import attrs
 from twisted_p2p.core.files.manifest import FILE_MAX, Manifest, piece_size
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.pathvalidation import AnyPath, BadPath, full_path
+from twisted_p2p.store.userfiles import user_files
 from twisted_p2p.system import disk
 
 HASH_STEP_BYTES = 2**20
@@ -175,7 +176,7 @@ def hash_file(path: AnyPath) -> Generator[None, None, FileOnDisk]:
     except OSError as error:
         raise FileError(f"Cannot read {full}: {error.strerror}.") from None
     finally:
-        os.close(opened)
+        user_files.close(opened)
 
 
 def hash_range(opened: int, offset: int, length: int) -> Generator[None, None, bytes]:
@@ -198,14 +199,14 @@ def _opened(path: str) -> Iterator[int]:
     try:
         yield opened
     finally:
-        os.close(opened)
+        user_files.close(opened)
 
 
 def _open(path: str) -> int:
     """Open a regular file for reading. Raises FileError for anything else, because a pipe could block for ever."""
-    opened = disk.open_file(path, os.O_RDONLY | disk.NO_WAIT)
+    opened = user_files.open(path, 0)
     if not stat.S_ISREG(os.fstat(opened).st_mode):
-        os.close(opened)
+        user_files.close(opened)
         raise FileError(f"Cannot share {path}: it is not a regular file. Share a file or a folder.")
     return opened
 

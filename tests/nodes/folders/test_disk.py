@@ -159,14 +159,14 @@ class ScanTests(DiskCase):
         shutil.rmtree(self.root)
         self.assertRaisesRegex(FileError, "is mounted", self.scan)
 
-    def test_unreadable_file_fails_the_scan_instead_of_being_left_out(self) -> None:
+    def test_read_error_fails_the_scan(self) -> None:
         write_tree(self.root, {"a": b""})
 
         def deny(path: str) -> None:
-            raise PermissionError(13, "Permission denied")
+            raise OSError(5, "Input/output error")
 
         self.patch(scanning, "hash_path", deny)
-        self.assertRaisesRegex(FileError, "cannot read .*a: Permission denied", self.scan)
+        self.assertRaisesRegex(FileError, "cannot read .*a: Input/output error", self.scan)
 
 
 class TargetTests(DiskCase):

@@ -13,10 +13,12 @@ class NestedFolderTests(FolderCase):
     def test_copy_inside_its_own_watched_source_is_not_published(self) -> None:
         first = self.share(watch=True)
         for node, name in ((self.ann, "own"), (self.bob, "other")):
-            for _ in range(3):
-                result = self.network.result(node.fetch("project/", self.source / "sub" / name))
+            versions = []
+            for _ in range(4):
+                versions.append(self.network.result(node.fetch("project/", self.source / "sub" / name)).version)
                 self.network.advance(5)
-                self.assertEqual(result.version, first["version"])
+            # One new version reports the copy as skipped.
+            self.assertEqual((len({*versions[1:]}), self.share()["files"]), (1, first["files"]))
         self.assertEqual(sorted(self.share()["skipped"]), ["sub/other", "sub/own"])
 
     def test_copy_of_another_folder_inside_a_source_is_published(self) -> None:

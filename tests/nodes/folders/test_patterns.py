@@ -18,45 +18,9 @@ from twisted_p2p.store.folders.patterns import PatternList, parse_patterns
 NAMES = ".env", "b.json", "7", "#x", "!y", "z ", "*", "line\nfeed"
 TREE = {f"{directory}{name}": b"" for directory in ("", "a/", "a/a/", "a/docs/", "docs/", "d\n/") for name in NAMES}
 PATTERNS = [
-    *[
-        r"**/.env",
-        r".env",
-        r"/.env",
-        r"/*.json",
-        r"*.json",
-        r"docs/*.json",
-        r"docs",
-        r"docs/",
-        r"/docs/",
-        r"a/**",
-        r"a/**/",
-        r"a/**/7",
-        r"a/*",
-        r"*",
-        r"**",
-        r"*/",
-        r"**/",
-        r"/*",
-    ],
-    *[
-        r"[^a]",
-        r"[!a]",
-        r"[0-9]",
-        r"[[:digit:]]",
-        r"?",
-        r"\#x",
-        r"\!y",
-        r"\*",
-        r"a/*/7",
-        r"**/a/7",
-        r"a**n",
-        r"*/7",
-        r"7/",
-        r"line*",
-        r"**/docs/**",
-        r"a/a",
-    ],
-    *["z\\ ", ".env  ", "# comment", ""],
+    *["**/.env", ".env", "/.env", "/*.json", "*.json", "docs/*.json", "docs", "docs/", "/docs/", "a/**", "a/**/"],
+    *["a/**/7", "a/*", "*", "**", "*/", "**/", "/*", "[^a]", "[!a]", "[0-9]", "[[:digit:]]", "?", r"\#x", r"\!y"],
+    *[r"\*", "a/*/7", "**/a/7", "a**n", "*/7", "7/", "line*", "**/docs/**", "a/a", "z\\ ", ".env  ", "# comment", ""],
 ]
 
 

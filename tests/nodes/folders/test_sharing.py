@@ -240,7 +240,8 @@ class NameTests(FolderCase):
         shutil.rmtree(self.source)
         self.source.mkdir()
         self.network.advance(3)
-        self.assertEqual(self.ann.shared_folders, [folder | {"path": str(self.source), "watch": True}])
+        (listed,) = self.ann.shared_folders
+        self.assertEqual(listed, listed | folder | {"path": str(self.source), "watch": True})
 
     def test_unshare_stops_watching_and_serving(self) -> None:
         folder = self.share(watch=True)

@@ -105,7 +105,7 @@ class FolderOffers:
     def _install(self, held: HeldFolder) -> None:
         replaced, self.current[held.key] = self.current.get(held.key), held
         # Files that were excluded just now must not stay available through the previous version.
-        is_restricted = replaced is not None and replaced.exclude != held.exclude
+        is_restricted = replaced is not None and (held.withdraws or replaced.exclude != held.exclude)
         if replaced is None or replaced.offer.manifest == held.offer.manifest or is_restricted:
             self._unindex(replaced)
             self._unindex(self._previous.pop(held.key, None) if is_restricted else None)

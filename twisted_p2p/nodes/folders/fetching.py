@@ -10,15 +10,14 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.files.manifest import Manifest
-from twisted_p2p.core.folders.manifest import MAX_MANIFEST_BYTES, FolderManifest
+from twisted_p2p.core.folders.manifest import FolderManifest
 from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion
 from twisted_p2p.errors import FileError, NoAnswer
-from twisted_p2p.nodes.files.filemanager import FileManager, MemoryTarget
-from twisted_p2p.nodes.files.piecerequests import DownloadTarget
-from twisted_p2p.nodes.files.resulttypes import FileDescriptor, Progress
+from twisted_p2p.nodes.files.filemanager import FileManager
+from twisted_p2p.nodes.files.resulttypes import Progress
 from twisted_p2p.nodes.folders.contentdownload import FolderTransfer, disk_queue
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
+from twisted_p2p.nodes.folders.manifestdownload import download_manifest
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference
 from twisted_p2p.nodes.folders.versionlookup import FolderNames
@@ -26,6 +25,7 @@ from twisted_p2p.store.folders.applymanifest import (
     FolderUpdate,
     PathSelector,
     check_target,
+    entries_and_links,
     open_target,
     select_entries,
 )
@@ -34,7 +34,6 @@ from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.servedfolders import HeldFolder
 from twisted_p2p.store.folders.targetstate import TargetState, read_version
 from twisted_p2p.store.partialdownloads import file_errors
-from twisted_p2p.store.sharedfiles import BytesInMemory
 
 MAX_VERSIONS_TRIED = 5
 """How many versions one fetch by name tries, if the publisher keeps changing the files that are still missing."""
@@ -125,6 +124,9 @@ class FolderFetch:
                 version = await self.names.resolve(wanted, tried, None, 0.0)
             if version == tried:
                 break
+        if is_by_name and version is not None and (doubt := self.names.doubt(version)):
+            result.unconfirmed = True
+            result.warnings.append(doubt)
         result.written, result.deleted = sorted({*result.written}), sorted({*result.deleted})
         result.warnings = [*dict.fromkeys(result.warnings)]
         if result.failed:
@@ -133,30 +135,37 @@ class FolderFetch:
 
     async def _fetch_version(self, file: str, version: FolderVersion | None, result: FolderResult) -> bool:
         """Update the target to one version, and return whether all content was available."""
+        selector = self.options.selector
         if not self.options.list_only:
             self._check_not_own_source(file, version)
         disks, queue, options = self.offers.disks, disk_queue(self.root), self.options
-        offer, holders = await self._download_manifest(file)
+        earlier = self.offers.current.get((self.root, False))
+        offer, holders = await download_manifest(
+            self.files, file, earlier.offer.data if earlier else b"", options.timeout
+        )
         if version is not None and self.files.puller.is_live(version.publisher):
             holders[version.publisher] = None
-        manifest = await disks.submit(queue, lambda: FolderManifest.parse(offer.data))
+        manifest = await disks.submit(
+            queue, lambda: FolderManifest.parse(offer.data, earlier.manifest if earlier else None)
+        )
+        result.skipped = {path: reason for path, reason in manifest.skipped.items() if _touches(selector, path)}
         result.folder, result.failed, result.unchanged = FOLDER_PREFIX + file, {}, 0
         if version is not None:
             result.name, result.publisher, result.version = version.name, version.publisher, version.version
         if options.only or options.list_only:
-            selected = await disks.submit(queue, lambda: select_entries(manifest.entries, options.selector))
+            selected = await disks.submit(queue, lambda: select_entries(entries_and_links(manifest), selector))
             if options.only and not selected:
                 result.warnings.append(f"No path in the folder matches {' or '.join(options.only)}.")
             if options.list_only:
                 result.entries = _describe_entries(manifest, selected)
                 return True
-        state = TargetState(self.root)
+        state = TargetState(self.root, known=earlier.files if earlier else {})
         try:
             await disks.submit(queue, lambda: self._open_target(state, version, result))
             # The limit applies to all versions that one fetch tries.
             limit = None if options.max_delete is None else max(0, options.max_delete - len(result.deleted))
             update = FolderUpdate(
-                state, manifest, result, options.delete, options.dry_run, selects=options.selector, max_deletions=limit
+                state, manifest, result, options.delete, options.dry_run, selects=selector, max_deletions=limit
             )
             await disks.submit_steps(queue, update.prepare())
             if options.dry_run:
@@ -205,29 +214,19 @@ class FolderFetch:
                     "not contain the source."
                 )
 
-    async def _download_manifest(self, file: str) -> tuple[BytesInMemory, dict[str, None]]:
-        """Return the manifest, and the peers that have it."""
 
-        async def open_buffer(manifest: Manifest) -> DownloadTarget:
-            if manifest.size > MAX_MANIFEST_BYTES:
-                raise FileError(f"The folder's manifest is larger than the limit of {MAX_MANIFEST_BYTES >> 20} MiB.")
-            return MemoryTarget(manifest)
-
-        download = self.files.download(FileDescriptor(file), self.options.timeout, open_buffer, lambda _: None)
-        target = await download.run()
-        offer = BytesInMemory(target.read(0, target.manifest.size) or b"", target.manifest)
-        # A manifest that the local peer holds is read from memory, and no other peer is asked.
-        return offer, dict.fromkeys(download.used_holders or [self.files.shell.peer])
+def _touches(selector: PathSelector | None, path: str) -> bool:
+    return selector is None or selector(path, True)
 
 
 def _describe_entries(manifest: FolderManifest, selected: Container[str] | None) -> list[dict[str, Any]]:
     return [
         {
             "path": each.path,
-            "type": "file" if each.file else "directory",
+            "type": "link" if each.path in manifest.links else "file" if each.file else "directory",
             "size": each.size,
             "modified": each.modified / 1e9,
         }
-        for each in manifest.entries
+        for each in sorted(entries_and_links(manifest), key=lambda each: each.path)
         if selected is None or each.path in selected
     ]

@@ -8,21 +8,26 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from twisted.internet.defer import Deferred
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.errors import FileError, NotRunning
+from twisted_p2p.nodes.argumentchecks import read_flag
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.resulttypes import Progress
-from twisted_p2p.nodes.folders.contentserver import FolderOffers
+from twisted_p2p.nodes.folders.contentserver import FolderOffers, is_complete
 from twisted_p2p.nodes.folders.fetching import FolderFetch, FolderFetchOptions
-from twisted_p2p.nodes.folders.publishing import FolderPublisher, describe_folder
+from twisted_p2p.nodes.folders.publishing import FolderPublisher, ScanStatus, ShareOptions, describe_folder
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference, check_folder_name, parse_folder_reference
 from twisted_p2p.nodes.folders.versionlookup import FolderNames
 from twisted_p2p.nodes.waiters import Waiters
-from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult
+from twisted_p2p.store.folders.exclusions import normalise_pattern
+from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.servedfolders import HeldFolder, HeldFolderStore
 from twisted_p2p.store.pathvalidation import AnyPath, BadPath, full_path
+from twisted_p2p.store.userfiles import user_files
 
 
 class FolderManager:
@@ -64,32 +69,42 @@ class FolderManager:
     def end(self) -> None:
         """Stop watching. The file manager cancels the running operations."""
         self._publisher.stop()
+        user_files.close_idle()
 
     async def answer(self, direct: Direct) -> Any:
         """Handle a name look-up. Raises AskError."""
         await self.when_restored()
+        shown = self._names.shown_version(direct)
+        if shown is not None and (root := self._publisher.note_own_version(shown)) is not None:
+            overtaking = self._files.start_operation(self._publisher.overtake(root))
+            overtaking.addErrback(lambda failure: failure.trap(NotRunning, CancelledError))
         return self._names.answer(direct)
 
     @property
     def shared(self) -> list[dict[str, Any]]:
         """The descriptors of the held folders, with their local paths. Safe to read from any thread."""
-        return [
-            describe_folder(held) | {"path": held.root, "watch": held.source is not None and held.source.watch}
-            for held in self._offers.current.copy().values()
-        ]
+        return [describe_folder(held) | self._local_details(held) for held in self._offers.current.copy().values()]
+
+    def _local_details(self, held: HeldFolder) -> dict[str, Any]:
+        status = {"updated": None, "error": "", "skipped": {**held.manifest.skipped}, "failed": {}, "confirmed": True}
+        if (source := held.source) is None:
+            fetch = self._offers.fetches.get(held.root, FetchStatus())
+            error = fetch.error or ("" if is_complete(held) else "The copy is incomplete. Fetch the folder again.")
+            status |= {"updated": fetch.fetched or None, "error": error, "failed": {**fetch.failed}}
+            return {"path": held.root, "watch": False, "status": status | {"confirmed": not fetch.unconfirmed}}
+        scan, is_durable = self._publisher.statuses.get(held.root, ScanStatus()), self._offers.store is not None
+        status |= {"updated": scan.scanned, "error": scan.error}
+        options = {"exclude": [*source.exclude], "exclude_from": [*source.exclude_from], "gitignore": source.gitignore}
+        return {"path": held.root, "watch": source.watch, **options, "durable": is_durable, "status": status}
 
     def share(
         self, file: AnyPath | bytes, name: str | None, exclude: Iterable[str], watch: bool
     ) -> Deferred[dict[str, Any]]:
-        """Share a folder, a file or bytes. Raises TypeError or ValueError for invalid patterns."""
-        patterns = [exclude] if isinstance(exclude, str) else [*exclude]
-        if not all(isinstance(pattern, str) for pattern in patterns):
-            raise TypeError(f"exclude must be a list of patterns such as '*.tmp', not {exclude!r}.")
-        if not all(pattern.strip("/") and pattern.isprintable() for pattern in patterns):
-            raise ValueError(f"Invalid exclude patterns {patterns!r}: each must be printable, and not empty.")
-        return self._files.start_operation(self._share(file, name, patterns, watch))
+        """Share a folder, a file or bytes."""
+        options = read_share_options(exclude or None, None, None, watch or None, False)
+        return self._files.start_operation(self._share(file, name, options))
 
-    async def _share(self, file: AnyPath | bytes, name: str | None, exclude: list[str], watch: bool) -> dict[str, Any]:
+    async def _share(self, file: AnyPath | bytes, name: str | None, options: ShareOptions) -> dict[str, Any]:
         if not isinstance(file, bytes | bytearray | memoryview):
             root = await self._resolve(file, "share")
             await self.when_restored()
@@ -100,10 +115,11 @@ class FolderManager:
             )
             if is_folder or is_lost:
                 checked_name = None if name is None else check_folder_name(name)
-                return await self._publisher.share(root, checked_name, exclude, watch)
-        if exclude or watch:
+                return await self._publisher.share(root, checked_name, options)
+        if any(attrs.astuple(options)):
             what = "bytes" if isinstance(file, bytes | bytearray | memoryview) else os.fsdecode(file)
-            raise FileError(f"Cannot share {what}: it is not a folder, and exclude and watch apply only to folders.")
+            given = " and ".join(option for option, value in attrs.asdict(options).items() if value)
+            raise FileError(f"Cannot share {what}: it is not a folder, and you can apply {given} only to folders.")
         return await self._files.share(file, name)
 
     async def _resolve(self, path: AnyPath, verb: str) -> str:
@@ -124,7 +140,7 @@ class FolderManager:
             matches = [held for held in self._offers.current.values() if _is_referred_to(held, wanted)]
         for held in matches:
             if held.source is not None:
-                self._publisher.stop_watching(held.root)
+                self._publisher.forget(held.root)
             self._offers.remove(held.key)
         return bool(matches)
 
@@ -172,6 +188,36 @@ class FolderManager:
         root = await self._resolve(path, "fetch")
         await self.when_restored()
         return await FolderFetch(self._files, self._offers, self._names, root, options, report).run(wanted)
+
+
+def read_share_options(
+    exclude: Iterable[str] | None,
+    exclude_from: AnyPath | Iterable[AnyPath] | None,
+    gitignore: bool | None,
+    watch: bool | None,
+    dry_run: bool,
+) -> ShareOptions:
+    """Validate the arguments of `share` for folders. Raises TypeError or ValueError."""
+    patterns = None if exclude is None else [exclude] if isinstance(exclude, str) else [*exclude]
+    if not all(isinstance(pattern, str) for pattern in patterns or ()):
+        raise TypeError(f"exclude must be a list of patterns such as '*.tmp', not {exclude!r}.")
+    if not all(pattern.strip("/") and pattern.isprintable() for pattern in patterns or ()):
+        raise ValueError(f"Invalid exclude patterns {patterns!r}: each must be printable, and not empty.")
+    PatternList(map(normalise_pattern, patterns or ()))
+    paths: Any = [exclude_from] if isinstance(exclude_from, str | bytes | os.PathLike) else exclude_from
+    try:
+        files = None if paths is None else [full_path(path) for path in paths]
+    except BadPath as error:
+        raise ValueError(f"Invalid exclude_from: {error}") from None
+    if not all(path.isprintable() for path in files or ()):
+        raise ValueError(f"Invalid exclude_from {files!r}: each path must be printable.")
+    return ShareOptions(
+        patterns,
+        files,
+        None if gitignore is None else read_flag("gitignore", gitignore),
+        None if watch is None else read_flag("watch", watch),
+        read_flag("dry_run", dry_run),
+    )
 
 
 def _is_referred_to(held: HeldFolder, wanted: FolderReference) -> bool:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import attrs
@@ -12,14 +13,15 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from twisted.logger import Logger
 
 from twisted_p2p.core.folders.manifest import FolderManifest
-from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion, is_folder_name
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, MAX_VERSION, FolderVersion, is_folder_name
 from twisted_p2p.core.queries import signer_of
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import FileError
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.timedwaits import pause
+from twisted_p2p.store.folders.exclusions import ExcludePatterns
 from twisted_p2p.store.folders.filehashing import Steps
-from twisted_p2p.store.folders.scanning import ExcludePatterns, FolderScan
+from twisted_p2p.store.folders.scanning import FolderScan
 from twisted_p2p.store.folders.servedfolders import HeldFolder, SourceSettings
 from twisted_p2p.store.sharedfiles import BytesInMemory
 
@@ -29,6 +31,38 @@ WATCH_PAUSE_FACTOR = 20
 """A pause lasts this many times as long as the scan before it, which limits the CPU use to 5% of a core."""
 MAX_WATCH_INTERVAL = 300.0
 """The longest pause, in seconds."""
+MAX_LOGGED_WARNINGS = 20
+MAX_PAUSE_PER_ENTRY = 0.001
+"""Limits the pause, in seconds, after a scan that was slow because of hashing or other load. Examining an unchanged
+file takes about a fiftieth of this.
+"""
+
+
+@attrs.frozen
+class ShareOptions:
+    """The arguments of `Network.share` that apply to a folder. None keeps the earlier setting."""
+
+    exclude: list[str] | None = None
+    exclude_from: list[str] | None = None
+    gitignore: bool | None = None
+    watch: bool | None = None
+    dry_run: bool = False
+
+    def apply_to(self, old: SourceSettings | None) -> SourceSettings:
+        """Return the settings that result from these options."""
+        old = old or SourceSettings([], False, [])
+        given = {name: value for name, value in attrs.asdict(self).items() if value is not None and name != "dry_run"}
+        new = msgspec.structs.replace(old, **given)
+        legacy = old.exclude if old.legacy is None else old.legacy
+        return msgspec.structs.replace(new, legacy=[pattern for pattern in legacy if pattern in new.exclude])
+
+
+@attrs.frozen
+class ScanStatus:
+    """When a published folder was last scanned successfully, as Unix time, and why later scans have failed."""
+
+    scanned: float | None = None
+    error: str = ""
 
 
 @attrs.define(eq=False, repr=False)
@@ -37,27 +71,52 @@ class FolderPublisher:
 
     Attributes:
         date: Returns the Unix time.
+        statuses: The outcome of the scans since the start, by root.
     """
 
     log = Logger()
     shell: IPeerShell
     offers: FolderOffers
     date: Callable[[], float]
+    statuses: dict[str, ScanStatus] = attrs.field(factory=dict)
     _locks: dict[str, DeferredLock] = attrs.field(factory=dict)
     """Serialises the scans of each root."""
     _watchers: dict[str, Deferred[None]] = attrs.field(factory=dict)
+    _superseded: dict[str, int] = attrs.field(factory=dict)
+    """For each root, the highest version number of the local peer that another peer has shown."""
 
-    async def share(self, root: str, name: str | None, exclude: list[str], watch: bool) -> dict[str, Any]:
+    async def share(self, root: str, name: str | None, options: ShareOptions) -> dict[str, Any]:
         """Publish the current content of a folder, and return its descriptor. Raises FileError."""
-        held, skipped = await self._publish(root, name, exclude, watch)
+        async with self._locked(root):
+            if options.dry_run:
+                return await self._preview(root, name, options)
+            held, warnings = await self._publish(root, name, options)
         self.stop_watching(root)
         self.start_watching(held)
-        return describe_folder(held) | ({"skipped": skipped} if skipped else {})
+        for warning in warnings[:MAX_LOGGED_WARNINGS]:
+            self.log.warn("Sharing {root}: {warning}", root=root, warning=warning)
+        return describe_folder(held) | _remarks(held.manifest, warnings)
+
+    def note_own_version(self, version: FolderVersion) -> str | None:
+        """Record an authentic version that another peer holds. Return the root that now needs `overtake`, if any."""
+        for held in self.offers.current.values():
+            own = None if held.source is None else held.version
+            is_same_name = own is not None and (own.name, own.publisher) == (version.name, version.publisher)
+            if own and is_same_name and max(own.version, self._superseded.get(held.root, 0)) < version.version:
+                self._superseded[held.root] = version.version
+                return held.root
+        return None
+
+    async def overtake(self, root: str) -> None:
+        """Sign a version above the one that other peers hold, because the local state was restored from a backup."""
+        async with self._locked(root):
+            if (root, True) in self.offers.current:
+                await self._rescan(root)
 
     def start_watching(self, held: HeldFolder) -> None:
         """Scan a published folder periodically, if it was shared with `watch`."""
         if held.source is not None and held.source.watch:
-            watcher = self._watchers[held.root] = Deferred.fromCoroutine(self._watch(held))
+            watcher = self._watchers[held.root] = Deferred.fromCoroutine(self._watch(held.root))
             watcher.addErrback(lambda failure: failure.trap(CancelledError))
 
     def stop_watching(self, root: str) -> None:
@@ -65,52 +124,97 @@ class FolderPublisher:
         if root in self._watchers:
             self._watchers.pop(root).cancel()
 
+    def forget(self, root: str) -> None:
+        """Stop scanning a folder that is no longer shared, and drop its status."""
+        self.stop_watching(root)
+        self.statuses.pop(root, None)
+        self._superseded.pop(root, None)
+
     def stop(self) -> None:
         """Stop scanning all folders."""
         for root in [*self._watchers]:
             self.stop_watching(root)
 
-    async def _watch(self, held: HeldFolder) -> None:
-        clock, root, exclude, delay, reported = self.shell.clock, held.root, held.exclude, WATCH_INTERVAL, ""
-        del held  # The manifest may be large, and will be replaced.
+    async def _watch(self, root: str) -> None:
+        clock, delay = self.shell.clock, WATCH_INTERVAL
         while True:
             await pause(clock, delay)
-            began = clock.seconds()
-            try:
-                await self._publish(root, None, exclude, watch=True)
-                reported = ""
-            except FileError as error:
-                if str(error) != reported:
-                    self.log.warn("{error} The previous version stays current.", error=error)
-                reported = str(error)
-            delay = min(max(WATCH_INTERVAL, WATCH_PAUSE_FACTOR * (clock.seconds() - began)), MAX_WATCH_INTERVAL)
+            async with self._locked(root):
+                began = clock.seconds()
+                await self._rescan(root)
+            delay = watch_pause(clock.seconds() - began, len(self.offers.current[root, True].manifest.entries))
 
-    async def _publish(
-        self, root: str, name: str | None, exclude: list[str], watch: bool
-    ) -> tuple[HeldFolder, dict[str, str]]:
+    async def _rescan(self, root: str) -> None:
+        """Scan a published folder in the background."""
+        reported = self.statuses.get(root, ScanStatus()).error
+        try:
+            await self._publish(root, None, None)
+        except FileError as error:
+            if str(error) != reported:
+                self.log.warn("{error} The previous version stays current.", error=error)
+
+    @contextlib.asynccontextmanager
+    async def _locked(self, root: str) -> AsyncIterator[None]:
         lock = self._locks.setdefault(root, DeferredLock())
         await lock.acquire()
         try:
-            old = self.offers.current.get((root, True))
-            name = name or (old.version.name if old and old.version else os.path.basename(root))
-            self._check_name(root, name)
-            scan = FolderScan(root, ExcludePatterns(exclude), published_as=(name, self.shell.peer))
-            if old is not None and old.source is not None:
-                scan.cache, scan.previous_mounts = old.files, old.source.mounts
-            manifest, offer = await self.offers.disks.submit_steps(f"\0scan {root}", _scan(scan, old))
-            # Another folder may have taken the name during the scan.
-            self._check_name(root, name)
-            version = self._next_version(name, offer.manifest.id, None if old is None else old.version)
-            source = SourceSettings(exclude, watch, scan.mounts)
-            if old is not None and (old.version, old.source, old.files) == (version, source, scan.files):
-                return old, scan.skipped
-            held = HeldFolder(root, manifest, offer, scan.files, version, source)
-            await self.offers.add(held)
-            return held, scan.skipped
+            yield
         finally:
             if not lock.waiting:
                 del self._locks[root]
             lock.release()
+
+    def _prepare(self, root: str, name: str | None, options: ShareOptions) -> tuple[str, SourceSettings, FolderScan]:
+        old = self.offers.current.get((root, True))
+        name = name or (old.version.name if old and old.version else os.path.basename(root))
+        self._check_name(root, name)
+        source = options.apply_to(None if old is None else old.source)
+        added = [pattern for pattern in source.exclude if old is None or pattern not in old.exclude]
+        exclude = ExcludePatterns(source.exclude, source.exclude_from, source.gitignore, source.legacy or (), added)
+        scan = FolderScan(root, exclude, published_as=(name, self.shell.peer), is_dry_run=options.dry_run)
+        if old is not None:
+            scan.cache, scan.previous_mounts, scan.previous = old.files, source.mounts, old.manifest.entries
+        return name, source, scan
+
+    async def _preview(self, root: str, name: str | None, options: ShareOptions) -> dict[str, Any]:
+        name, source, scan = self._prepare(root, name, options)
+        warnings = _dropped_exclusions(self.offers.current.get((root, True)), source)
+        manifest = await self.offers.disks.submit_steps(f"\0scan {root}", scan.run())
+        paths = sorted([*(entry.path + "/" * (not entry.file) for entry in manifest.entries), *manifest.links])
+        return {"name": name, **_count(manifest), "paths": paths} | _remarks(manifest, warnings + scan.warnings)
+
+    async def _publish(self, root: str, name: str | None, options: ShareOptions | None) -> tuple[HeldFolder, list[str]]:
+        """Scan and publish a folder, and return it with the warnings. `options` is None unless the user has asked."""
+        old = self.offers.current.get((root, True))
+        name, source, scan = self._prepare(root, name, options or ShareOptions())
+        try:
+            manifest, offer = await self.offers.disks.submit_steps(f"\0scan {root}", _scan(scan, old))
+            if options is None and (root, True) not in self.offers.current:
+                raise CancelledError  # unshared during the scan
+            if options is None and not source.watch and old is not None and manifest is not old.manifest:
+                raise FileError(
+                    f"Other peers have a later version of {root} than this peer, which was probably restored from a "
+                    "backup. Check the folder, and share it again."
+                )
+        except FileError as error:
+            # The failure of rejected options says nothing about the folder as it is shared.
+            if (
+                old is not None
+                and (root, True) in self.offers.current
+                and source == ShareOptions().apply_to(old.source)
+            ):
+                self.statuses[root] = attrs.evolve(self.statuses.get(root, ScanStatus()), error=str(error))
+            raise
+        # Another folder may have taken the name during the scan.
+        self._check_name(root, name)
+        version = self._next_version(root, name, offer.manifest.id, None if old is None else old.version)
+        source = msgspec.structs.replace(source, mounts=scan.mounts)
+        self.statuses[root] = ScanStatus(self.date())
+        if old is not None and (old.version, old.source, old.files) == (version, source, scan.files):
+            return old, scan.warnings
+        held = HeldFolder(root, manifest, offer, scan.files, version, source, withdraws=scan.has_withdrawn)
+        await self.offers.add(held)
+        return held, _dropped_exclusions(old, source) + scan.warnings
 
     def _check_name(self, root: str, name: str) -> None:
         if not is_folder_name(name):
@@ -122,12 +226,36 @@ class FolderPublisher:
                     "or unshare that folder."
                 )
 
-    def _next_version(self, name: str, file: str, old: FolderVersion | None) -> FolderVersion:
-        if old is not None and (old.name, old.file) == (name, file):
+    def _next_version(self, root: str, name: str, file: str, old: FolderVersion | None) -> FolderVersion:
+        # A version from before the start may come from a backup, and be lower than those that other peers hold.
+        is_fresh, superseded = self.statuses.get(root, ScanStatus()).scanned is not None, self._superseded.get(root, 0)
+        if old is not None and (old.name, old.file) == (name, file) and is_fresh and old.version > superseded:
             return old
         # Based on the time, the numbers keep increasing after the folder was unshared, or its state was lost.
-        number = max(int(self.date() * 1000), 1 if old is None else old.version + 1)
+        number = min(max(int(self.date() * 1000), superseded + 1, 1 if old is None else old.version + 1), MAX_VERSION)
         return FolderVersion.sign(self.shell.core.network, signer_of(self.shell.core), name, file, number)
+
+
+def watch_pause(scan_seconds: float, entries: int) -> float:
+    """Return the seconds between a scan of a watched folder and the next one."""
+    return max(
+        WATCH_INTERVAL, min(WATCH_PAUSE_FACTOR * scan_seconds, MAX_PAUSE_PER_ENTRY * entries, MAX_WATCH_INTERVAL)
+    )
+
+
+def _dropped_exclusions(old: HeldFolder | None, new: SourceSettings) -> list[str]:
+    before = [] if old is None or old.source is None else [*old.source.exclude, *old.source.exclude_from]
+    dropped = [each for each in before if each not in (*new.exclude, *new.exclude_from)]
+    return [f"The earlier exclusion {each!r} no longer applies." for each in dropped]
+
+
+def _remarks(manifest: FolderManifest, warnings: list[str]) -> dict[str, Any]:
+    return {name: value for name, value in (("skipped", {**manifest.skipped}), ("warnings", warnings)) if value}
+
+
+def _count(manifest: FolderManifest) -> dict[str, int]:
+    sizes = [entry.size for entry in manifest.entries if entry.file]
+    return {"files": len(sizes), "size": sum(sizes)}
 
 
 def _scan(scan: FolderScan, old: HeldFolder | None) -> Steps[tuple[FolderManifest, BytesInMemory]]:
@@ -139,6 +267,5 @@ def _scan(scan: FolderScan, old: HeldFolder | None) -> Steps[tuple[FolderManifes
 
 def describe_folder(held: HeldFolder) -> dict[str, Any]:
     """Return the descriptor of a folder: its id, its signed version if it has one, and its size."""
-    sizes = [entry.size for entry in held.manifest.entries if entry.file]
     version = {} if held.version is None else msgspec.structs.asdict(held.version)
-    return {"folder": FOLDER_PREFIX + held.offer.manifest.id, **version, "files": len(sizes), "size": sum(sizes)}
+    return {"folder": FOLDER_PREFIX + held.offer.manifest.id, **version, **_count(held.manifest)}

@@ -45,6 +45,33 @@ class FolderNames:
     shell: IPeerShell
     puller: Puller
     offers: FolderOffers
+    _confirmed: dict[tuple[str, str], int] = attrs.field(factory=dict)
+    """By name and publisher, the version number that the publisher itself gave in the last look-up."""
+
+    def doubt(self, version: FolderVersion) -> str:
+        """Return why a version from `resolve` may not be the publisher's current one, or ""."""
+        if version.publisher == self.shell.peer:
+            return ""
+        confirmed = self._confirmed.get((version.name, version.publisher))
+        publisher = f"The publisher {version.publisher[:8]} of {version.name!r}"
+        if confirmed is None:
+            return (
+                f"{publisher} is offline or no longer shares it, so this version may be outdated. If it has a new id, "
+                "fetch NAME@NEW_ID."
+            )
+        if confirmed < version.version:
+            return f"{publisher} has an older version than this copy. It may have been restored from a backup."
+        return ""
+
+    def shown_version(self, direct: Direct) -> FolderVersion | None:
+        """Return the version in a look-up, if the local peer has signed it and holds only an older one."""
+        try:
+            shown = msgspec.convert(direct.message["held"], FolderVersion)
+        except (LookupError, TypeError, msgspec.ValidationError, UnicodeError):
+            return None
+        own = _newest(self._local(FolderReference(name=shown.name, publisher=self.shell.peer)))
+        is_ahead = own and shown.publisher == self.shell.peer and shown.version > own[0].version
+        return shown if is_ahead and self.is_authentic(shown) else None
 
     def is_authentic(self, version: FolderVersion) -> bool:
         """Return whether a version was signed by its publisher, for this network."""
@@ -84,7 +111,7 @@ class FolderNames:
         clock, delay = self.shell.clock, CHECK_INTERVAL
         began = clock.seconds()
         while True:
-            found, state = await self._look_up(wanted)
+            found, state = await self._look_up(wanted, known)
             current = _only(wanted, _newest([*found, *self._local(wanted), *([known] if known else [])]))
             # If no other peer has replied, a local version may be outdated.
             is_confirmed = bool(found) or state in (None, PollState.FINISHED)
@@ -103,7 +130,9 @@ class FolderNames:
             delay = min(2 * delay, MAX_POLL_INTERVAL) if is_polled else CHECK_INTERVAL
             await pause(clock, delay / 2 if is_polled else delay)
 
-    async def _look_up(self, wanted: FolderReference) -> tuple[list[FolderVersion], PollState | None]:
+    async def _look_up(
+        self, wanted: FolderReference, known: FolderVersion | None
+    ) -> tuple[list[FolderVersion], PollState | None]:
         """Ask the publisher if it is live, and otherwise all peers. The state is None if the publisher has replied."""
         request, members = {"name": wanted.name, "publisher": wanted.publisher}, self.puller.members()
         own = [version for version in self._local(wanted) if version.publisher == self.shell.peer]
@@ -111,14 +140,15 @@ class FolderNames:
             return own, None
         publishers = [peer for peer in members if wanted.publisher and peer.startswith(wanted.publisher)]
         if len(publishers) == 1:
+            held: dict[str, Any] = {} if known is None else {"held": msgspec.to_builtins(known)}
             try:
-                reply = await self.puller.source(NAME_LOOKUP, publishers[0]).ask(request, _Versions)
+                reply = await self.puller.source(NAME_LOOKUP, publishers[0]).ask(request | held, _Versions)
             except SourceError:
                 reply = []
             if found := self._accept(wanted, {publishers[0]: reply}):
                 return found, None
         if not members:
-            return [], PollState.NOT_SENT
+            return self._accept(wanted, {}), PollState.NOT_SENT
         polled = await self.puller.poll(NAME_LOOKUP, request, _Versions)
         return self._accept(wanted, polled.replies), polled.state
 
@@ -126,7 +156,12 @@ class FolderNames:
         """Return the authentic versions in replies, and let file look-ups try a sender of the newest ones first."""
         senders = {version: peer for peer, reply in replies.items() for version in reply if wanted.matches(version)}
         found = _newest(filter(self.is_authentic, senders))
+        for key in [key for key in self._confirmed if key[0] == wanted.name and key[1].startswith(wanted.publisher)]:
+            del self._confirmed[key]
         for version in found:
+            own = [each for each in replies.get(version.publisher, ()) if each.publisher == version.publisher]
+            if own:
+                self._confirmed[version.name, version.publisher] = own[0].version
             self.puller.sources.promote(FEATURE, senders[version])
         return found
 

@@ -30,7 +30,8 @@ from twisted_p2p.store.folders.filehashing import (
     join,
     manifest_of,
 )
-from twisted_p2p.store.folders.safefileupdates import TargetEditor, set_metadata
+from twisted_p2p.store.folders.patterns import ancestry
+from twisted_p2p.store.folders.safefileupdates import LINK_PREFIX, TargetEditor, make_private, set_metadata
 from twisted_p2p.store.folders.staging import StagingArea
 from twisted_p2p.store.folders.targetstate import TargetState, TrackedFile
 from twisted_p2p.store.partialdownloads import PartFile, file_errors
@@ -53,6 +54,11 @@ def open_target(
             state.lock()
         state.load()
         return state.bind(version, adopts)
+
+
+def entries_and_links(manifest: FolderManifest) -> list[FolderEntry]:
+    """Return the entries of a manifest, followed by one for each link."""
+    return [*manifest.entries, *(FolderEntry(path, LINK_PREFIX + target) for path, target in manifest.links.items())]
 
 
 def select_entries(entries: list[FolderEntry], selects: PathSelector | None) -> Container[str] | None:
@@ -102,6 +108,9 @@ class FolderUpdate:
     _listed: dict[str, FolderEntry] = attrs.field(factory=dict)
     """The entries by `PathRules.key`."""
     _new_directories: dict[str, FolderEntry] = attrs.field(factory=dict)
+    _new_links: list[FolderEntry] = attrs.field(factory=list)
+    _skipped: set[str] = attrs.field(factory=set)
+    """The keys of the paths that the publisher has skipped. Nothing at or below them is obsolete."""
     _needed_bytes: int = 0
     _placing: set[str] = attrs.field(factory=set)
     """The file ids that are being placed. Two holders may deliver the same batch."""
@@ -115,6 +124,7 @@ class FolderUpdate:
     def __attrs_post_init__(self) -> None:
         self.staging = StagingArea(self.state.staging)
         self._editor = TargetEditor(self.state, self.result, self._listed, self.is_dry_run)
+        self._skipped = {*map(self.state.rules.key, self.manifest.skipped)}
 
     def prepare(self) -> Steps[None]:
         """Compare the target with the manifest, and make all changes that need no download."""
@@ -122,8 +132,9 @@ class FolderUpdate:
 
     def _prepare(self) -> Steps[None]:
         with file_errors(self.state.root):
-            selected = select_entries(self.manifest.entries, self.selects)
-            for index, entry in enumerate(self.manifest.entries):
+            entries = entries_and_links(self.manifest)
+            selected = select_entries(entries, self.selects)
+            for index, entry in enumerate(entries):
                 if selected is None or entry.path in selected:
                     with self._reporting(entry.path):
                         yield from self._compare(index, entry)
@@ -146,9 +157,9 @@ class FolderUpdate:
             if self.deletes:
                 yield from self._delete_obsolete(only_obstacles=True)
             self.state.announce(self._new_directories.values())
-            for path in self._new_directories:
+            for path, entry in self._new_directories.items():
                 with self._reporting(path):
-                    self._editor.make_directory(path)
+                    self._editor.make_directory(path, entry.private)
                 yield
             for first in range(0, len(staged), _STAGED_PER_SYNC):
                 yield from self._place_all(
@@ -208,6 +219,7 @@ class FolderUpdate:
         for indexes in self.missing.values():
             self.result.failed.update({self.manifest.entries[index].path: reason for index in indexes})
         with file_errors(self.state.root):
+            yield from self._place_links()
             self._defer_deletions()
             if self.deletes:
                 self.state.sync_changes()  # A file that is deleted may be the only durable copy of a new one.
@@ -227,6 +239,16 @@ class FolderUpdate:
             if (tracked := self.state.files.get(key)) and tracked.hashed and tracked.hashed.file == entry.file
             if entry.path not in self.result.failed
         }
+
+    def _place_links(self) -> Steps[None]:
+        """Create the links. They come last, because a link often replaces a file that was moved to its target."""
+        if self._new_links:
+            self.state.sync_changes()
+            self.state.announce(self._new_links)
+        for entry in self._new_links:
+            with self._reporting(entry.path):
+                yield from self._editor.place_link(entry, self.staging.path("link"))
+            yield
 
     def _defer_deletions(self) -> None:
         """Keep the obsolete files that may have been renamed to a file that has not arrived.
@@ -281,6 +303,10 @@ class FolderUpdate:
         if not entry.file:
             if found is None or not is_real_directory(found):
                 self._new_directories[entry.path] = entry
+            elif entry.private and not self.is_dry_run:
+                make_private(self._editor.locate(entry.path), found, entry)
+        elif entry.file.startswith(LINK_PREFIX):
+            self._compare_link(entry, exists=found is not None)
         elif found is not None and (yield from self._adopt(entry, found)):
             self.result.unchanged += 1
         else:
@@ -288,6 +314,17 @@ class FolderUpdate:
             self._needed_bytes += max(0, entry.size - (0 if found is None else found.st_size))
             if found is None:
                 self._absent.add(entry.path)
+
+    def _compare_link(self, entry: FolderEntry, exists: bool) -> None:
+        if exists and self._editor.link_id(entry.path) == entry.file:
+            tracked = self.state.files.get(self.state.rules.key(entry.path))
+            self.state.note_change(entry.path)
+            self._editor.track_link(entry, is_written=tracked is not None and entry.file in tracked.written_ids)
+            self.result.unchanged += 1
+        elif self.state.rules.is_windows or self.state.rules.is_legal(entry.file):
+            self._new_links.append(entry)
+        else:
+            raise OSError(errno.EINVAL, "The link's target is not allowed on this system")
 
     def _match_spelling(self, entry: FolderEntry, found: os.stat_result) -> os.stat_result:
         """Apply a rename that changes only the case or normalisation, and return the entry's current metadata."""
@@ -326,6 +363,7 @@ class FolderUpdate:
             # The content and the name may exist only in memory, as after a copy or an interrupted fetch.
             self.state.note_change(entry.path, has_unsynced_content=True)
         has_metadata = (found.st_mtime_ns, bool(found.st_mode & stat.S_IXUSR)) == (entry.modified, entry.executable)
+        has_metadata = has_metadata and not found.st_mode & entry.private
         is_recorded = tracked is not None and tracked.hashed is hashed and tracked.ids == (entry.file,)
         if not (has_metadata or self.is_dry_run):
             set_metadata(self._editor.locate(entry.path), entry)
@@ -367,7 +405,7 @@ class FolderUpdate:
             yield from self._delete_obsolete(only_obstacles=False)
         deleted = {*self.result.deleted}
         needed = [self.manifest.entries[index] for indexes in self.missing.values() for index in indexes]
-        for entry in [*self._new_directories.values(), *needed]:
+        for entry in [*self._new_directories.values(), *needed, *self._new_links]:
             with self._reporting(entry.path), contextlib.suppress(FileNotFoundError, NotADirectoryError):
                 full = self._editor.locate(entry.path)
                 is_vacated = entry.path in deleted or entry.path in self.result.conflicts
@@ -375,7 +413,7 @@ class FolderUpdate:
                     continue
                 if not (entry.file and (yield from self._editor.is_unedited(entry.path))):
                     self._editor.keep_as_conflict(entry.path)
-        self.result.written += [entry.path for entry in needed]
+        self.result.written += [entry.path for entry in [*needed, *self._new_links]]
         self.result.transferred = sum({each.file: each.size for each in needed if each.file not in local}.values())
 
     def _would_be_pruned(self, path: str, full: str, deleted: set[str]) -> bool:
@@ -492,10 +530,12 @@ class FolderUpdate:
                 group, size = {}, 0
 
     def _is_obsolete(self, path: str, is_directory: bool) -> bool:
-        """Return whether the manifest has no entry of this type for a selected path."""
+        """Return whether the manifest has no entry of this type for a selected path, and has not skipped it."""
         entry = self._listed.get(self.state.rules.key(path))
         is_listed = entry is not None and bool(entry.file) != is_directory
-        return not is_listed and (self.selects is None or self.selects(path, is_directory))
+        if is_listed or (self._skipped and not self._skipped.isdisjoint(ancestry(self.state.rules.key(path)))):
+            return False
+        return self.selects is None or self.selects(path, is_directory)
 
     def _obsolete_files(self) -> list[tuple[str, TrackedFile]]:
         """Return the keys and records of the files that earlier fetches have written, and `deletes` removes."""

@@ -17,6 +17,7 @@ import msgspec
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, Manifest, piece_size
 from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES
 from twisted_p2p.store.sharedfiles import hash_range
+from twisted_p2p.store.userfiles import user_files
 from twisted_p2p.system import disk
 
 T = TypeVar("T")
@@ -120,14 +121,14 @@ def manifest_of(data: bytes | memoryview) -> Manifest:
 @contextmanager
 def opened_file(path: str) -> Iterator[tuple[int, os.stat_result]]:
     """Open a regular file that is not a link, and yield its descriptor and metadata. Raises OSError."""
-    opened = disk.open_file(path, os.O_RDONLY | disk.NO_LINK | disk.NO_WAIT)
+    opened = user_files.open(path, disk.NO_LINK)
     try:
         found = os.fstat(opened)
         if not stat.S_ISREG(found.st_mode):
             raise OSError(errno.EINVAL, "Not a regular file")
         yield opened, found
     finally:
-        os.close(opened)
+        user_files.close(opened)
 
 
 def hash_path(path: str) -> Steps[HashedFile | None]:

@@ -28,6 +28,10 @@ from twisted_p2p.store.folders.filehashing import (
 from twisted_p2p.store.folders.targetstate import TargetState, TrackedFile
 from twisted_p2p.system import disk
 
+LINK_PREFIX = "link:"
+"""Followed by its target, this takes the place of a file id in the entry and the record of a symbolic link."""
+_NO_LINKS = errno.EPERM, errno.ENOSYS, errno.ENOTSUP, errno.EOPNOTSUPP
+"""The errors of a file system without symbolic links."""
 _MAX_STEM_BYTES, _MAX_SUFFIX_LENGTH = 180, 12
 """Limits for the parts of the name of a conflict copy, which keep it within 255 bytes."""
 _ABSENT = errno.ENOENT, errno.ENOTDIR, errno.ENAMETOOLONG
@@ -102,6 +106,31 @@ class TargetEditor:
         self.track(entry, hashes, is_written=True)
         self.result.written.append(entry.path)
 
+    def place_link(self, entry: FolderEntry, staged: str) -> Steps[None]:
+        """Create a symbolic link, under the unused name `staged` at first. Skip it if the file system has no links."""
+        full = self.locate(entry.path)
+        if self.state.rules.is_windows or not _make_link(entry.file.removeprefix(LINK_PREFIX), staged):
+            self.result.skipped[entry.path] = "it is a symbolic link, which this system cannot create"
+            return
+        if os.path.lexists(full) and (yield from self.is_unedited(entry.path)):
+            disk.replace(staged, full)
+        else:
+            if os.path.lexists(full):
+                self.keep_as_conflict(entry.path)
+            disk.rename_new(staged, full)
+        self.state.note_change(entry.path)
+        self.track_link(entry, is_written=True)
+        self.result.written.append(entry.path)
+
+    def track_link(self, entry: FolderEntry, is_written: bool) -> None:
+        """Record that a link has the target of `entry`."""
+        self.state.files[self.state.rules.key(entry.path)] = TrackedFile(entry.path, (entry.file,), is_written)
+
+    def link_id(self, path: str) -> str | None:
+        """Return what stands for the file id of a link, or None if the path is something else."""
+        full = self.locate(path)
+        return LINK_PREFIX + os.readlink(full) if stat.S_ISLNK(os.lstat(full).st_mode) else None
+
     def _inherit_access(self, staged: str, directory: str) -> None:
         for each in (directory, self.state.staging):
             if each not in self._inherited:
@@ -130,16 +159,16 @@ class TargetEditor:
             os.rename(self.locate(detour), full)
             self.state.note_change(new)
 
-    def make_directory(self, path: str) -> None:
+    def make_directory(self, path: str, private: int = 0) -> None:
         """Create a directory. A file or link at its path becomes a conflict copy."""
         full = self.locate(path)
         self.state.note_change(path)
         try:
-            os.mkdir(full)
+            os.mkdir(full, 0o777 & ~private)
         except FileExistsError:
             if not is_real_directory(os.lstat(full)):
                 self.keep_as_conflict(path)
-                os.mkdir(full)
+                os.mkdir(full, 0o777 & ~private)
 
     def delete(self, path: str) -> Steps[None]:
         """Delete a tracked file if a fetch wrote it. If it was edited since, it becomes a conflict copy."""
@@ -177,7 +206,9 @@ class TargetEditor:
         return tracked is not None and (yield from self._has_content(path, tracked.ids))
 
     def _has_content(self, path: str, ids: Container[str]) -> Steps[bool]:
-        """Return whether a path is a regular file with one of these file ids."""
+        """Return whether a path is a regular file or a link with one of these file ids."""
+        if (link := self.link_id(path)) is not None:
+            return link in ids
         hashed = yield from self._hash(path)
         return hashed is not None and hashed.file in ids
 
@@ -215,11 +246,31 @@ class TargetEditor:
         self.result.conflicts[path] = copy
 
 
+def _make_link(target: str, path: str) -> bool:
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)
+    try:
+        os.symlink(target, path)
+    except OSError as error:
+        if error.errno not in _NO_LINKS:
+            raise
+        return False
+    return True
+
+
+def make_private(full: str, found: os.stat_result, entry: FolderEntry) -> None:
+    """Remove the permissions that `entry` denies, as far as the file system supports that."""
+    if found.st_mode & entry.private:
+        with contextlib.suppress(OSError):
+            os.chmod(full, stat.S_IMODE(found.st_mode) & ~entry.private)
+
+
 def set_metadata(full: str, entry: FolderEntry) -> None:
-    """Set the mtime and the executable bits of a regular file, as far as its file system supports them."""
+    """Set the mtime, privacy and executable bits of a regular file, as far as its file system supports them."""
     found = os.lstat(full)
+    make_private(full, found, entry)
     if bool(found.st_mode & stat.S_IXUSR) != entry.executable:
-        mode = stat.S_IMODE(found.st_mode)
+        mode = stat.S_IMODE(found.st_mode) & ~entry.private
         with contextlib.suppress(OSError):
             os.chmod(full, mode | (mode & 0o444) >> 2 if entry.executable else mode & ~0o111)
     if found.st_mtime_ns != entry.modified:

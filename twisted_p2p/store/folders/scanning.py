@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import fnmatch
 import os
-import re
 import stat
 import time
 from collections.abc import Mapping, Sequence
@@ -15,8 +13,16 @@ import msgspec
 
 from twisted_p2p.core.files.manifest import FILE_MAX
 from twisted_p2p.core.folders import manifest as limits
-from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, FolderManifest, path_problem
+from twisted_p2p.core.folders.manifest import (
+    STATE_DIRECTORY,
+    FolderEntry,
+    FolderManifest,
+    Privacy,
+    link_problem,
+    path_problem,
+)
 from twisted_p2p.errors import FileError
+from twisted_p2p.store.folders.exclusions import ExcludePatterns
 from twisted_p2p.store.folders.filehashing import (
     FileStamp,
     HashedFile,
@@ -26,42 +32,17 @@ from twisted_p2p.store.folders.filehashing import (
     is_data_directory,
     is_real_directory,
     join,
+    opened_file,
 )
+from twisted_p2p.store.folders.mounts import listed_mount_points
+from twisted_p2p.store.folders.patterns import ancestry
 from twisted_p2p.store.folders.targetstate import read_version
 from twisted_p2p.store.sharedfiles import CTIME_GRANULARITY_NS
 
 HASH_ATTEMPTS = 3
 """How often a file that changes while it is being read is hashed."""
+UNREADABLE = "the publisher has no permission to read it"
 _ENTRIES_PER_STEP = 100
-
-
-class ExcludePatterns:
-    """Shell patterns. One with a "/" matches the path from the root, and any other a name at any depth.
-
-    A trailing "/" restricts a pattern to directories.
-    """
-
-    def __init__(self, patterns: Sequence[str]) -> None:
-        self._rules = [
-            (
-                re.compile(fnmatch.translate(pattern.removeprefix("./").strip("/"))),
-                "/" in pattern.rstrip("/"),
-                pattern.endswith("/"),
-            )
-            for pattern in patterns
-        ]
-
-    def match(self, path: str, is_directory: bool) -> bool:
-        """Return whether a path is excluded."""
-        return any(
-            (is_directory or not needs_directory) and rule.match(path if is_anchored else path.rpartition("/")[2])
-            for rule, is_anchored, needs_directory in self._rules
-        )
-
-
-def _ancestry(path: str) -> list[str]:
-    """Return the directories that lead to a path, and the path itself, without the root."""
-    return [path[:at] for at, char in enumerate(f"{path}/") if char == "/" and at]
 
 
 @attrs.define(eq=False, repr=False)
@@ -72,9 +53,13 @@ class FolderScan:
         cache: The `files` of the previous scan.
         previous_mounts: The `mounts` of the previous scan.
         published_as: The folder's name and its publisher's id.
+        previous: The entries of the previous version. Equal ones are shared, to save memory.
+        is_dry_run: Hash nothing. The manifest then has no valid file ids.
         files: The hashed files by path.
         mounts: The directories that are mount points. The root is "".
         skipped: The reason for each path that was left out, except for excluded ones.
+        warnings: Likely mistakes in the exclude patterns.
+        has_withdrawn: Whether a path of the previous version is now excluded.
     """
 
     root: str
@@ -82,9 +67,16 @@ class FolderScan:
     cache: Mapping[str, HashedFile] = attrs.field(factory=dict)
     previous_mounts: Sequence[str] = ()
     published_as: tuple[str, str] | None = attrs.field(default=None, kw_only=True)
+    previous: Sequence[FolderEntry] = attrs.field(default=(), kw_only=True)
+    is_dry_run: bool = attrs.field(default=False, kw_only=True)
     files: dict[str, HashedFile] = attrs.field(factory=dict)
     mounts: list[str] = attrs.field(factory=list)
     skipped: dict[str, str] = attrs.field(factory=dict)
+    warnings: list[str] = attrs.field(factory=list)
+    has_withdrawn: bool = False
+    _links: dict[str, str] = attrs.field(factory=dict)
+    _previous_by_path: dict[str, FolderEntry] = attrs.field(factory=dict)
+    _mount_points: set[str] = attrs.field(factory=set)
     _entries: list[FolderEntry] = attrs.field(factory=list)
     _unread: list[tuple[str, int]] = attrs.field(factory=list)
     """The directories that remain to be listed, each with its device."""
@@ -95,36 +87,55 @@ class FolderScan:
         Raises:
             FileError: The manifest would be incomplete, which would make receivers delete files.
         """
+        try:
+            return (yield from self._run())
+        except FileError as error:
+            raise FileError(f"Cannot share {self.root}: {error}.".encode(errors="replace").decode()) from None
+
+    def _run(self) -> Steps[FolderManifest]:
         if (data_dir := enclosing_data_directory(self.root)) is not None:
-            raise self._error(f"{data_dir} is the data directory of a peer, and holds its private key")
+            raise FileError(f"{data_dir} is the data directory of a peer, and holds its private key")
+        self._mount_points, self._previous_by_path = (
+            listed_mount_points(),
+            {entry.path: entry for entry in self.previous},
+        )
         try:
             device = os.stat(self.root).st_dev
             self._add_directory("", device, os.stat(os.path.dirname(self.root)).st_dev)
         except OSError as error:
-            raise self._error(f"{error.strerror}. Check that its disk is mounted") from None
+            raise FileError(f"{error.strerror}. Check that its disk is mounted") from None
+        self.exclude.begin(self.root)
         while self._unread:
             yield from self._scan_directory(*self._unread.pop())
+        self.warnings = self.exclude.review()
+        self._check_mounts(device)
+        if not (self._entries or self._links) or (self.cache and not self.files):
+            raise FileError("it contains no files. Check that its disk is mounted")
+        manifest = FolderManifest.of(self._entries, self._links, self.skipped)
+        if len(manifest.data) > limits.MAX_MANIFEST_BYTES:
+            raise FileError(f"its manifest exceeds {limits.MAX_MANIFEST_BYTES >> 20} MiB. Share it in parts")
+        return manifest
+
+    def _check_mounts(self, device: int) -> None:
         for path in {*self.previous_mounts} - {*self.mounts}:
             # Automounters remove the mount point together with the disk.
-            if not any(self.exclude.match(each, is_directory=True) for each in _ancestry(path)):
+            if not any(self.exclude.match(each, is_directory=True) for each in ancestry(path)):
                 raise self._unmounted(path)
-        if not self._entries or (self.cache and not self.files):
-            raise self._error("it contains no files. Check that its disk is mounted")
+        # A disk that is unmounted during the scan looks as if its remaining files had been deleted.
+        self._mount_points = listed_mount_points()
         try:
-            # A disk that is unmounted during the scan looks as if its remaining files had been deleted.
-            is_present = all(os.path.ismount(join(self.root, path)) for path in self.mounts)
+            is_present = all(self._is_listed(path) or os.path.ismount(join(self.root, path)) for path in self.mounts)
             is_present = is_present and os.stat(self.root).st_dev == device
         except OSError:
             is_present = False
         if not is_present:
-            raise self._error("it was moved or unmounted during the scan")
-        manifest = FolderManifest.of(self._entries)
-        if len(manifest.data) > limits.MAX_MANIFEST_BYTES:
-            raise self._error(f"its manifest exceeds {limits.MAX_MANIFEST_BYTES >> 20} MiB. Share it in parts")
-        return manifest
+            raise FileError("it was moved or unmounted during the scan")
+
+    def _is_listed(self, path: str) -> bool:
+        return (join(self.root, path) if path else self.root) in self._mount_points
 
     def _add_directory(self, path: str, device: int, parent_device: int) -> None:
-        if device != parent_device:
+        if device != parent_device or self._is_listed(path):
             self.mounts.append(path)
         elif path in self.previous_mounts:
             raise self._unmounted(path)
@@ -137,7 +148,9 @@ class FolderScan:
         except FileNotFoundError:
             return
         except OSError as error:
-            raise self._unreadable(directory, error) from None
+            self._skip_unreadable(directory, error)
+            return
+        self.exclude.enter(self.root, directory)
         for number, name in enumerate(names):
             path = f"{directory}/{name}" if directory else name
             try:
@@ -147,48 +160,70 @@ class FolderScan:
                 pass  # deleted since the listing
             except OSError as error:
                 if not self.exclude.match(path, is_directory=True):
-                    raise self._unreadable(path, error) from None
-            if len(self._entries) > limits.MAX_ENTRIES:
-                raise self._error(f"it has more than {limits.MAX_ENTRIES:,} files and directories. Share it in parts")
+                    self._skip_unreadable(path, error)
+            if len(self._entries) + len(self._links) + len(self.skipped) > limits.MAX_ENTRIES:
+                raise FileError(f"it has more than {limits.MAX_ENTRIES:,} files and directories. Share it in parts")
             if number % _ENTRIES_PER_STEP == 0:
                 yield
         self._check_not_linked(directory)
 
     def _check_not_linked(self, directory: str) -> None:
         """Refuse a directory whose path leads through a link by now, because its entries may be outside the folder."""
-        for path in _ancestry(directory):
+        for path in ancestry(directory):
             with contextlib.suppress(OSError):
                 if not is_real_directory(os.lstat(join(self.root, path))):
-                    raise self._error(f"{path} was replaced by a link or a file during the scan. Share it again")
+                    raise FileError(f"{path} was replaced by a link or a file during the scan. Share it again")
 
     def _scan_entry(self, path: str, parent_device: int) -> Steps[None]:
         full = join(self.root, path)
         found = os.lstat(full)
         is_directory = is_real_directory(found)
         if self.exclude.match(path, is_directory):
-            return
-        sendable = path.encode(errors="replace").decode()
-        if problem := "its name is not valid UTF-8" if sendable != path else path_problem(path):
-            self.skipped[sendable] = problem
+            self.has_withdrawn |= path in self._previous_by_path
+        elif problem := "its name is not valid UTF-8" if _sendable(path) != path else path_problem(path):
+            self._skip(path, problem)
         elif is_directory and is_data_directory(full):
-            self.skipped[path] = "it is the data directory of a peer"
+            self._skip(path, "it is the data directory of a peer")
         elif is_directory and self._is_own_copy(full):
-            self.skipped[path] = "it is a fetched copy of this folder"
+            self._skip(path, "it is a fetched copy of this folder")
         elif is_directory:
-            self._entries.append(FolderEntry(path))
+            self._add(FolderEntry(path, private=_privacy(found.st_mode, 0o055)))
             self._add_directory(path, found.st_dev, parent_device)
+        elif stat.S_ISLNK(found.st_mode):
+            self._add_link(path, os.readlink(full).replace(os.sep, "/"))
         elif not stat.S_ISREG(found.st_mode):
-            is_link = stat.S_ISLNK(found.st_mode) or stat.S_ISDIR(found.st_mode)
-            self.skipped[path] = "it is a symbolic link" if is_link else "it is not a regular file"
+            self._skip(path, "it is a junction" if stat.S_ISDIR(found.st_mode) else "it is not a regular file")
         elif found.st_size > FILE_MAX:
-            self.skipped[path] = f"it is larger than {FILE_MAX >> 40} TiB"
+            self._skip(path, f"it is larger than {FILE_MAX >> 40} TiB")
         elif (hashed := (yield from self._hash(path, full, found))) is None:
-            self.skipped[path] = "it kept changing while it was being read"
+            self._skip(path, "it kept changing while it was being read")
         else:
-            self.files[path] = hashed
             modified = max(-(2**63), min(hashed.stamp.modified, 2**63 - 1))
-            is_executable = bool(found.st_mode & stat.S_IXUSR)
-            self._entries.append(FolderEntry(path, hashed.file, hashed.stamp.size, modified, is_executable))
+            is_executable, private = bool(found.st_mode & stat.S_IXUSR), _privacy(found.st_mode, 0o044)
+            entry = self._add(FolderEntry(path, hashed.file, hashed.stamp.size, modified, is_executable, private))
+            self.files[entry.path] = hashed
+
+    def _add(self, entry: FolderEntry) -> FolderEntry:
+        previous = self._previous_by_path.get(entry.path)
+        self._entries.append(previous if previous is not None and previous == entry else entry)
+        return self._entries[-1]
+
+    def _add_link(self, path: str, target: str) -> None:
+        if _sendable(target) != target or os.path.splitdrive(target)[0]:
+            self._skip(path, "it is a symbolic link whose target has a drive, or is not valid UTF-8")
+        elif problem := link_problem(path, target):
+            self._skip(path, problem)
+        else:
+            self._links[path] = target
+
+    def _skip(self, path: str, reason: str) -> None:
+        self.skipped[_sendable(path)[: limits.MAX_PATH_LENGTH]] = reason
+
+    def _skip_unreadable(self, path: str, error: OSError) -> None:
+        """Skip a path without permission. Any other error suggests a failing disk, and raises FileError."""
+        if not (path and isinstance(error, PermissionError)):
+            raise FileError(f"cannot read {join(self.root, path)}: {error.strerror}. Make it readable, or exclude it")
+        self._skip(path, UNREADABLE)
 
     def _is_own_copy(self, directory: str) -> bool:
         """Return whether `directory` is a copy of this folder. If published, it would nest again with each fetch."""
@@ -199,6 +234,9 @@ class FolderScan:
         cached = self.cache.get(path)
         if cached is not None and cached.stamp.changed and cached.stamp == FileStamp.of(full, found):
             return cached
+        if self.is_dry_run:
+            with opened_file(full):
+                return HashedFile("0" * 64, FileStamp.of(full, found))
         for _ in range(HASH_ATTEMPTS):
             began = time.time_ns()
             hashed = yield from hash_path(full)
@@ -211,13 +249,16 @@ class FolderScan:
         return cached
 
     def _unmounted(self, path: str) -> FileError:
-        return self._error(
+        return FileError(
             f"the disk at {join(self.root, path)} is no longer mounted. Mount it, or unshare the folder and "
             "share it again"
         )
 
-    def _unreadable(self, path: str, error: OSError) -> FileError:
-        return self._error(f"cannot read {join(self.root, path)}: {error.strerror}. Make it readable, or exclude it")
 
-    def _error(self, cause: str) -> FileError:
-        return FileError(f"Cannot share {self.root}: {cause}.".encode(errors="replace").decode())
+def _sendable(text: str) -> str:
+    return text.encode(errors="replace").decode()
+
+
+def _privacy(mode: int, access: int) -> Privacy:
+    """Return the bits that a copy must not have, given the bits of `access` that let the group or others read."""
+    return 0 if mode & access & 0o007 else 0o007 if mode & access & 0o070 else 0o077

@@ -22,11 +22,18 @@ from twisted_p2p.system import disk
 
 
 class SourceSettings(msgspec.Struct, frozen=True):
-    """How a published folder is scanned. `mounts` is as in `FolderScan`."""
+    """How a published folder is scanned. `mounts` is as in `FolderScan`, and the rest as for `Node.share`.
+
+    Attributes:
+        legacy: The patterns in `exclude` that release 1.2 has stored. None, as in its files, means all of them.
+    """
 
     exclude: list[str]
     watch: bool
     mounts: list[str]
+    exclude_from: list[str] = []
+    gitignore: bool = False
+    legacy: list[str] | None = None
 
 
 @attrs.frozen(eq=False, repr=False)
@@ -38,6 +45,7 @@ class HeldFolder:
         files: The files that had the content of the manifest when they were last examined, by path.
         version: The signed version, or None if the folder was fetched by id.
         source: None unless the local peer publishes the folder.
+        withdraws: Whether the previous version must no longer be served, because some of it is now excluded.
         large_files: The files that are too large for a batch.
     """
 
@@ -47,6 +55,7 @@ class HeldFolder:
     files: dict[str, HashedFile]
     version: FolderVersion | None = None
     source: SourceSettings | None = None
+    withdraws: bool = attrs.field(default=False, kw_only=True)
     large_files: list[LargeFolderFile] = attrs.field(init=False)
 
     @large_files.default

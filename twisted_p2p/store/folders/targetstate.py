@@ -13,7 +13,8 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from typing import Any
 
 import attrs
 import msgspec
@@ -56,13 +57,19 @@ class _FolderRecords(msgspec.Struct):
     directories: list[str]
 
 
-class _TargetSnapshot(_FolderRecords):
+class _TargetSnapshot(msgspec.Struct):
     """The fields are those of `TargetState`. Release 1.2.0 wrote no `owner`, and did not sync what it recorded."""
 
+    files: list[msgspec.Raw]
+    """Each is a `TrackedFile`. Decoding them all at once would double the memory of a large folder."""
+    directories: list[str]
     owner: str = ""
     others: dict[str, _FolderRecords] = {}
     absent: list[str] = []
     deferred: list[str] = []
+
+
+_decode_tracked = msgspec.json.Decoder(TrackedFile).decode
 
 
 def _owner_of(version: FolderVersion | None) -> str:
@@ -88,6 +95,7 @@ class TargetState:
         owner: The folder to which `files` and `directories` belong, or "" if the target is new.
         absent: The keys of the files that the last fetch could not create.
         deferred: The keys of the obsolete files that were kept, because they may have been renamed to one of those.
+        known: Records by path that are in memory already. Equal ones are shared.
     """
 
     root: str
@@ -98,6 +106,7 @@ class TargetState:
     owner: str = ""
     absent: set[str] = attrs.field(factory=set)
     deferred: set[str] = attrs.field(factory=set)
+    known: Mapping[str, HashedFile] = attrs.field(factory=dict, kw_only=True)
     _others: dict[str, _FolderRecords] = attrs.field(factory=dict)
     """The records of the other folders by owner, with the most recent last."""
     _unsynced_files: list[str] = attrs.field(factory=list)
@@ -135,11 +144,12 @@ class TargetState:
         """Read the snapshot, and replay the journal."""
         with contextlib.suppress(*_DAMAGE):
             snapshot = msgspec.json.decode(self._read("state"), type=_TargetSnapshot)
+            files = [self._shared(_decode_tracked(each)) for each in snapshot.files]
             if not snapshot.owner:
                 # After a power failure, a file may have the recorded stamp and contain zeros.
-                snapshot.files = [_without_stamp(each) for each in snapshot.files]
+                files = [_without_stamp(each) for each in files]
             self.files, self.directories = {}, {}
-            self._add_records(snapshot)
+            self._add_records(_FolderRecords(files, snapshot.directories))
             self.owner, self._others = snapshot.owner, snapshot.others
             self.absent, self.deferred = {*snapshot.absent}, {*snapshot.deferred}
         for line in self._read("journal").splitlines():
@@ -152,6 +162,12 @@ class TargetState:
         version = read_version(self.root)
         if not self.owner and (version or self.files or self.directories):
             self.owner = _owner_of(version)
+
+    def _shared(self, tracked: TrackedFile) -> TrackedFile:
+        known = self.known.get(tracked.path)
+        if known is None or (known, (known.file,)) != (tracked.hashed, tracked.ids):
+            return tracked
+        return TrackedFile(tracked.path, (known.file,), tracked.is_written, known)
 
     def _add_records(self, records: _FolderRecords) -> None:
         for each in records.files:
@@ -245,7 +261,7 @@ class TargetState:
     def save(self) -> None:
         """Sync the changes, write the snapshot, and empty the journal."""
         self.sync_changes()
-        records = [*self.files.values()], [*self.directories.values()]
+        records: tuple[list[Any], list[str]] = [*self.files.values()], [*self.directories.values()]
         snapshot = _TargetSnapshot(*records, self.owner, self._others, sorted(self.absent), sorted(self.deferred))
         replace_file(self._path("state"), msgspec.json.encode(snapshot), is_durable=True)
         sync_directories([self._path("")])

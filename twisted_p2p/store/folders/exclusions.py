@@ -1,0 +1,164 @@
+"""Decides which paths of a source folder are not published."""
+
+from __future__ import annotations
+
+import fnmatch
+import os
+import re
+from collections.abc import Sequence
+
+from twisted_p2p.errors import FileError
+from twisted_p2p.store.folders.filehashing import join, opened_file
+from twisted_p2p.store.folders.patterns import PatternList, ancestry, parse_patterns
+from twisted_p2p.system import disk
+
+MAX_PATTERN_FILE_BYTES = 2**20
+
+
+class ShellPatterns:
+    """Patterns with the meaning that release 1.2 gave them: `fnmatch`, in which "*" also matches "/"."""
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self._rules = [
+            (
+                re.compile(fnmatch.translate(pattern.removeprefix("./").strip("/"))),
+                "/" in pattern.rstrip("/"),
+                pattern.endswith("/"),
+            )
+            for pattern in patterns
+        ]
+
+    def match(self, path: str, is_directory: bool) -> bool:
+        """Return whether a pattern matches a path."""
+        return any(
+            (is_directory or not needs_directory) and rule.match(path if is_anchored else path.rpartition("/")[2])
+            for rule, is_anchored, needs_directory in self._rules
+        )
+
+
+class ExcludePatterns:
+    """The exclusions during one scan. `patterns` take precedence over `files`, and both over .gitignore files.
+
+    Args:
+        files: The absolute paths of files with further patterns.
+        gitignore: Also exclude what Git ignores.
+        legacy: Patterns that also exclude what they match as `ShellPatterns`.
+        reviewed: The patterns that the user has just given, and for which `review` reports likely mistakes.
+    """
+
+    def __init__(
+        self,
+        patterns: Sequence[str],
+        files: Sequence[str] = (),
+        gitignore: bool = False,
+        legacy: Sequence[str] = (),
+        reviewed: Sequence[str] = (),
+    ) -> None:
+        self._own = PatternList(map(normalise_pattern, patterns), is_lenient=True)
+        self._files, self._uses_gitignore, self._legacy = files, gitignore, ShellPatterns(legacy)
+        self._from_files = PatternList(())
+        self._gitignores = dict[str, PatternList]()
+        """By directory, relative to the repository."""
+        self._prefix = ""
+        """The path from the repository to the folder, with a trailing "/" unless it is empty."""
+        self._reviewed, self._narrowed = ShellPatterns(reviewed), list[str]()
+        self._unmatched = {normalise_pattern(each): each for each in reviewed}
+        self._corrections, self._mistakes = dict[str, PatternList](), dict[str, str]()
+
+    def begin(self, root: str) -> None:
+        """Read the patterns that are not in the folder's directories. Raises FileError."""
+        self._from_files = _read_patterns(self._files)
+        for key, pattern in self._unmatched.items():
+            for own_path in (f"{root.replace(os.sep, '/')}/", f"/{os.path.basename(root)}/"):
+                if own_path in f"/{pattern}":
+                    self._corrections[key] = PatternList([f"/{f'/{pattern}'.partition(own_path)[2]}"], is_lenient=True)
+                    break
+        if not self._uses_gitignore:
+            return
+        top = root
+        while not os.path.lexists(os.path.join(top, ".git")):
+            if top == os.path.dirname(top):
+                return
+            top = os.path.dirname(top)
+        self._prefix = "" if top == root else os.path.relpath(root, top).replace(os.sep, "/") + "/"
+        for directory in ["", *ancestry(self._prefix[:-1])]:
+            self._read_gitignore(directory, join(top, directory))
+
+    def enter(self, root: str, directory: str) -> None:
+        """Read the .gitignore file of a directory, before its entries are matched. Raises FileError."""
+        if self._uses_gitignore:
+            self._read_gitignore((self._prefix + directory).rstrip("/"), join(root, directory))
+
+    def _read_gitignore(self, key: str, directory: str) -> None:
+        paths = [os.path.join(directory, ".git", "info", "exclude"), os.path.join(directory, ".gitignore")]
+        if found := [*filter(os.path.isfile, paths)]:
+            self._gitignores[key] = _read_patterns(found)
+
+    def match(self, path: str, is_directory: bool) -> bool:
+        """Return whether a path is excluded, given that its parent is not."""
+        matching = self._own.matching(path, is_directory)
+        for pattern in matching:
+            self._unmatched.pop(pattern, None)
+        if self._legacy.match(path, is_directory):
+            return True
+        decision = not matching[0].startswith("!") if matching else self._from_files.decide(path, is_directory)
+        if decision is not None:
+            return decision
+        if self._is_ignored_by_git(path, is_directory):
+            return True
+        if self._reviewed.match(path, is_directory):
+            self._narrowed.append(path)
+        for key, correction in self._corrections.items():
+            if corrected := correction.matching(path, is_directory):
+                self._mistakes[key] = corrected[0]
+        return False
+
+    def _is_ignored_by_git(self, path: str, is_directory: bool) -> bool:
+        # A pattern such as "logs" or "*.idx" must not damage the repository itself.
+        if not self._gitignores or ".git" in path.split("/"):
+            return False
+        path = self._prefix + path
+        for directory in reversed(["", *ancestry(path)[:-1]]):
+            patterns = self._gitignores.get(directory)
+            decision = patterns and patterns.decide(path[len(directory) :].lstrip("/"), is_directory)
+            if decision is not None:
+                return decision
+        return False
+
+    def review(self) -> list[str]:
+        """Return the warnings about the reviewed patterns, after the scan.
+
+        Raises:
+            FileError: A pattern misses only because it starts with the folder's own path. A warning would be too late.
+        """
+        for key, pattern in self._unmatched.items():
+            if key in self._mistakes:
+                raise FileError(f"the pattern {pattern!r} must be relative to the folder. Use {self._mistakes[key]!r}")
+        return [
+            *(f"The pattern {pattern!r} matches nothing." for pattern in self._unmatched.values()),
+            *(
+                f"{path!r} is not excluded, as it was in release 1.2: patterns now follow the rules of .gitignore."
+                for path in sorted(self._narrowed)
+            ),
+        ]
+
+
+def normalise_pattern(pattern: str) -> str:
+    """Accept the "./" of a shell's completion, which would match nothing in Git."""
+    return re.sub(r"\A(!?)\./", r"\1/", pattern)
+
+
+def _read_patterns(paths: Sequence[str]) -> PatternList:
+    patterns = list[str]()
+    for path in paths:
+        try:
+            with opened_file(os.path.realpath(path)) as (opened, found):
+                if found.st_size > MAX_PATTERN_FILE_BYTES:
+                    raise FileError(f"the pattern file {path} is larger than {MAX_PATTERN_FILE_BYTES >> 20} MiB")
+                content = disk.read_at(opened, found.st_size, 0)
+        except OSError as error:
+            raise FileError(f"cannot read the patterns in {path}: {error.strerror}") from None
+        if b"\0" in content:
+            raise FileError(f"the pattern file {path} is not UTF-8 text")
+        patterns += parse_patterns(content)
+    return PatternList(map(normalise_pattern, patterns), is_lenient=True)
