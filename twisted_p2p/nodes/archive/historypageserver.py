@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import hashlib
 import zlib
 from collections.abc import Callable, Sequence
 from typing import Annotated, Any
@@ -13,6 +14,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.archive.bundleranges import BundlePosition, BundleRange
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, WrongDatabase
@@ -148,6 +150,8 @@ class PageServer:
     call: BlockingCall
     is_filling: Callable[[], bool] = lambda: False
     _active_peers: set[str] = attrs.field(factory=set)
+    _long_pages: dict[bytes, bytes] = attrs.field(factory=dict)
+    """The compressed pages of long lines that are being transferred, by the line's SHA-256."""
 
     def answer(self, direct: Direct) -> Deferred[dict[str, Any]]:
         """Respond with a block of a page, or with an inventory. Raises AskError."""
@@ -186,6 +190,16 @@ class PageServer:
             total = len(ranges)
         else:
             lines, last, total = self.database.page(request.after, PAGE_BYTES, request.until)
-        packed = pack(lines)
+        packed = self._pack(lines, request.begin)
         data = base64.b64encode(packed[request.begin : request.begin + BLOCK]).decode()
         return {"last": last, "total": total, "size": len(packed), "data": data}
+
+    def _pack(self, lines: Sequence[bytes], begin: int) -> bytes:
+        """Compress a page. A long line takes dozens of blocks, so its page is cached until the last one."""
+        if len(lines) != 1 or len(lines[0]) <= PAGE_BYTES:
+            return pack(lines)
+        key = hashlib.sha256(lines[0]).digest()
+        packed = self._long_pages.pop(key, None) or pack(lines)
+        if begin + BLOCK < len(packed):
+            put_bounded(self._long_pages, key, packed, MAX_CONCURRENT_PEERS)
+        return packed
