@@ -48,18 +48,18 @@ class FolderEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     private: Privacy = 0
 
 
-class _Link(msgspec.Struct, tag="link", forbid_unknown_fields=True, gc=False):
+class _LinkLine(msgspec.Struct, tag="link", forbid_unknown_fields=True, gc=False):
     path: _Path
     target: _Path
 
 
-class _Skipped(msgspec.Struct, tag="skipped", forbid_unknown_fields=True, gc=False):
+class _SkippedLine(msgspec.Struct, tag="skipped", forbid_unknown_fields=True, gc=False):
     path: _Path
     reason: Annotated[str, msgspec.Meta(max_length=200)]
 
 
 _decode_entry = msgspec.json.Decoder(FolderEntry).decode
-_decode_extra = msgspec.json.Decoder(_Link | _Skipped).decode
+_decode_extra = msgspec.json.Decoder(_LinkLine | _SkippedLine).decode
 _encode = msgspec.json.Encoder().encode
 
 
@@ -92,8 +92,8 @@ class FolderManifest:
         for entry in ordered:
             fields = msgspec.structs.astuple(entry)
             data.write(_encode(fields if entry.private else fields[:5] if entry.file else fields[:1]) + b"\n")
-        data.writelines(_encode(_Link(*each)) + b"\n" for each in links.items())
-        data.writelines(_encode(_Skipped(*each)) + b"\n" for each in skipped.items())
+        data.writelines(_encode(_LinkLine(*each)) + b"\n" for each in links.items())
+        data.writelines(_encode(_SkippedLine(*each)) + b"\n" for each in skipped.items())
         return cls(ordered, data.getvalue(), links, skipped)
 
     @classmethod
@@ -108,7 +108,7 @@ class FolderManifest:
         if len(data) > MAX_MANIFEST_BYTES or data.count(b"\n") > MAX_ENTRIES + 1:
             raise _invalid(f"it exceeds {MAX_ENTRIES:,} entries or {MAX_MANIFEST_BYTES >> 20} MiB")
         known = {entry: entry for entry in previous.entries} if previous else {}
-        entries, extras, lines = list[FolderEntry](), list[_Link | _Skipped](), io.BytesIO(data)
+        entries, extras, lines = list[FolderEntry](), list[_LinkLine | _SkippedLine](), io.BytesIO(data)
         is_extended = lines.readline() == EXTENDED_HEADER
         try:
             for line in lines:
@@ -119,9 +119,9 @@ class FolderManifest:
                     entries.append(known.get(entry, entry) if known else entry)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise _invalid(str(error)[:200]) from None
-        links = {each.path: each.target for each in extras if isinstance(each, _Link)}
+        links = {each.path: each.target for each in extras if isinstance(each, _LinkLine)}
         _check_links(links, entries, _check_tree(entries))
-        return cls(entries, data, links, {each.path: each.reason for each in extras if isinstance(each, _Skipped)})
+        return cls(entries, data, links, {each.path: each.reason for each in extras if isinstance(each, _SkippedLine)})
 
 
 def link_problem(path: str, target: str) -> str:

@@ -23,7 +23,7 @@ _CHARACTER_CLASSES = {
 """The POSIX classes, such as [[:digit:]], which pathspec lacks."""
 
 
-class _Rule(NamedTuple):
+class _CompiledPattern(NamedTuple):
     pattern: str
     regex: re.Pattern[str]
     is_anchored: bool
@@ -38,7 +38,7 @@ class PatternList:
     """
 
     def __init__(self, patterns: Iterable[str], is_lenient: bool = False) -> None:
-        self._rules = list[_Rule]()
+        self._rules = list[_CompiledPattern]()
         for pattern in reversed([*patterns]):
             try:
                 self._rules.append(_compile(pattern))
@@ -81,7 +81,7 @@ def parse_patterns(content: bytes) -> list[str]:
     return [line for line in lines if line.strip(" ") and not line.startswith("#")]
 
 
-def _compile(pattern: str) -> _Rule:
+def _compile(pattern: str) -> _CompiledPattern:
     # Most peers never match a pattern, and need not pay for the import.
     from pathspec import GitIgnoreSpec
 
@@ -97,4 +97,4 @@ def _compile(pattern: str) -> _Rule:
     if regex is None:
         raise ValueError(pattern)
     # Names may contain line feeds.
-    return _Rule(pattern, re.compile(regex.pattern, re.DOTALL), is_anchored, needs_directory)
+    return _CompiledPattern(pattern, re.compile(regex.pattern, re.DOTALL), is_anchored, needs_directory)
