@@ -182,3 +182,12 @@ class RestoredLogTests(SynchronousTestCase):
         self.broadcast(*NEW)
         self.assertEqual(self.stream("", Last_Event_ID=last)[0], NEW)
         self.assertEqual(self.stream("last=10")[0], ["old", *NEW])
+
+    def test_reader_of_own_messages_gets_a_gap_for_entries_that_a_repair_has_lost(self) -> None:
+        self.stop()
+        segment = self.folder / "messages.sqlite-00000001"
+        segment.write_bytes(segment.read_bytes().replace(b"lost 1", b"LOST 1"))
+        (self.folder / "messages.sqlite").unlink()
+        self.start()
+        items = self.read(self.node.messages(self.old, own=True))
+        self.assertEqual([getattr(item, "value", "gap") for item in items], ["lost 0", "gap", "lost 2"])

@@ -104,7 +104,7 @@ class MessageReader:
             as_lines: return each bundle as one message, whose value is its signed line.
         """
         self._waiters = waiters
-        self._skipped = "" if own else peer
+        self._skipped = None if own else peer  # not "", which is the origin of a gap in several streams
         self._topic = topic
         self._as_lines = as_lines
         self._after = after
