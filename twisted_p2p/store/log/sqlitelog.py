@@ -40,6 +40,7 @@ from twisted_p2p.store.log.metadatatables import (
     read_totals,
     read_values,
 )
+from twisted_p2p.store.log.mixedfiles import check_not_mixed
 from twisted_p2p.store.log.reading import LogReader
 from twisted_p2p.store.log.segmentformat import StoredPeer
 from twisted_p2p.store.log.segments import SegmentFiles
@@ -151,6 +152,8 @@ class SqliteLog:
         If the disk is full and the log exceeds its limits, this applies the limits first, with the reserved space.
         """
         was_open = self._is_open
+        if self.marker is not None and not was_open:
+            check_not_mixed(self.path)
         try:
             saved = self._load_or_repair()
             if not (self._expiry.is_full(self.config) and self._reserve.is_space_low):
