@@ -103,6 +103,14 @@ class ReaderTests(ReaderCase):
             lambda behind: [[*stream, behind[2] + 1, behind[2] + MAX_INVENTORY_BUNDLES]], 3 * TIMEOUT
         )
 
+    def test_archive_that_lists_invented_bundles_and_goes_silent_is_soon_skipped(self) -> None:
+        faulty = self.mock(lambda request: {"held": [["0" * 64, 1, 1, 3]]} if "behind" in request else Deferred())
+        _, node = self.mock(), self.network.node()
+        node.puller.sources.penalise("archive", faulty.peer, 5)
+        reading = self.read(node)
+        self.wait_for(lambda: reading.reader.is_live, 3 * TIMEOUT)
+        self.assertEqual((reading.numbers, reading.lost, [*reading.reader.skipped]), (ALL, [], [faulty.peer]))
+
     def test_unused_numbers_do_not_end_the_history(self) -> None:
         """A small page that covers only unused numbers looks like the last page."""
         self.history._execute("UPDATE p2p_archive SET last = 5000")

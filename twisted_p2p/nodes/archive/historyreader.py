@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -329,9 +330,22 @@ class HistoryReader:
         elif outcome.value is None:
             self._archives.choose(outcome.peer)
         else:
-            async for part in self._merger.fetch(outcome.value):
+            async for part in self._fetch_listed(outcome.peer, outcome.value):
                 yield part
             self._finished.add(outcome.peer)
+
+    async def _fetch_listed(self, archive: str, ranges: list[BundleRange]) -> AsyncIterator[list[SignedBundle]]:
+        """Yield the bundles that an archive has listed. A list proves nothing, so a silent archive is soon skipped."""
+        while ranges:
+            others = {*self._archives.candidates()} - {archive}
+            outcome = await self._archives.first(partial(self._merger.part, ranges), others, self._skip_timeout)
+            if not isinstance(outcome, Obtained):
+                if isinstance(outcome, Unknown):
+                    self._archives.skip(outcome, is_away=False)
+                return
+            found, ranges = outcome.value
+            async for part in self._merger.complete(found, self._have):
+                yield part
 
     async def _inventory(self, source: Source) -> list[BundleRange] | None:
         """Return the source's undelivered ranges, or None if the source has to be read page by page."""

@@ -65,7 +65,7 @@ class ArchiveMerger:
         left = list(ranges)
         while left:
             asked = left
-            obtained = await self._archives.first_or_none(partial(self._part, asked), denied)
+            obtained = await self._archives.first_or_none(partial(self.part, asked), denied)
             if obtained is None:
                 return
             found, left = obtained.value
@@ -75,9 +75,8 @@ class ArchiveMerger:
             async for part in self._merged(found, self.fetch(_before(lacking, end), denied | {obtained.peer})):
                 yield part
 
-    async def _part(
-        self, ranges: Sequence[BundleRange], source: Source
-    ) -> tuple[list[SignedBundle], list[BundleRange]]:
+    async def part(self, ranges: Sequence[BundleRange], source: Source) -> tuple[list[SignedBundle], list[BundleRange]]:
+        """Fetch a page of `ranges` from one archive. Return its bundles, and the ranges that remain."""
         clock = self._archives.asker.node.shell.clock
         began = clock.seconds()
         found, left = await self._archives.asker.part(source, ranges)
