@@ -226,3 +226,23 @@ def test_events_file_that_lost_more_than_the_log_is_completed(
     deliver(ann, 4)
     machine.process.wait_for(lambda: 4 in messages_in(events), "the last message")
     assert [*dict.fromkeys(messages_in(old, events))] == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("is_durable", [True, False])
+def test_confirmed_direct_messages_are_in_the_events_file(
+    machine: Machine, ann: Network, name: str, is_durable: bool
+) -> None:
+    events = machine.disk / "events"
+    options = ["--network", name, "--join", f"127.0.0.1:{ann.port}", "--events", str(events)]
+    state = ["--data-dir", str(machine.data_dir)] if is_durable else ["--ephemeral"]
+    machine.run(*twisted_command("twistd", "-n"), "p2p", *options, *state)
+    machine.process.wait_for(lambda: events.exists() and b'"ready"' in events.read_bytes(), "the join")
+
+    def written(kind: str) -> list[Any]:
+        lines = events.read_bytes().split(b"\n")[:-1]
+        return [event for event in map(json.loads, lines) if event["event"] == kind]
+
+    for number in range(5):
+        ann.send(written("ready")[0]["peer"], number)
+    machine.lose_power()
+    assert [event["message"] for event in written("direct")] == [*range(5)]

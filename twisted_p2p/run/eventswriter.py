@@ -22,6 +22,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Gap, Kind
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.net.clocks import wall_clock_of
+from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.eventjson import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint, EventBacklog
@@ -140,6 +141,9 @@ class EventsWriter:
         """The last cursor written to the file."""
         self._sync_due = -math.inf
         """When to sync the file next, in monotonic seconds. Without its first cursor, a restart would skip messages."""
+        self._is_name_synced = False
+        """Whether the folder has been synced since the file was opened."""
+        self._limited_log = RateLimitedLog(self.log)
         self._following: defer.Deferred[None] | None = None
         self._reader: MessageReader | None = None
         self._queued = 0
@@ -210,6 +214,7 @@ class EventsWriter:
             )
             return
         os.close(old)
+        self._is_name_synced = False
         self._output = output = self._make_output()
         if self._written and self._is_file:
             output.write(encode_lines(events_of(at, CursorCheckpoint(self._written))))
@@ -268,7 +273,7 @@ class EventsWriter:
             self.log.failure("Messages are no longer written to {path}", failure, path=self._path)
 
     def direct(self, direct: Direct, call_from_thread: Callable[..., object]) -> defer.Deferred[bool]:
-        """Write a direct message. The result is False if the file cannot be written."""
+        """Write and sync a direct message. The result is False if either fails."""
         return self._backlog.put_direct(direct, call_from_thread)
 
     def ready(self) -> None:
@@ -303,7 +308,27 @@ class EventsWriter:
         is_written = output.write(encode_lines(lines))
         if is_written and self._is_file:
             self._save_cursor(lines)
+        if is_written and any(isinstance(item, Direct) for _, item in entries):
+            return self._sync_directs()
         return is_written
+
+    def _sync_directs(self) -> bool:
+        """Sync a regular file, because the log cannot repair a lost direct message. Return whether that succeeded."""
+        try:
+            if self._path != STDOUT and stat.S_ISREG(os.fstat(self._fd).st_mode):
+                self._sync_file()
+        except OSError as error:
+            self._limited_log.warn("Cannot sync {path}: {error}.", path=self._path, error=error.strerror)
+            return False
+        return True
+
+    def _sync_file(self) -> None:
+        """Sync the file and, the first time, its folder. Raises OSError."""
+        disk.sync(self._fd)
+        if not self._is_name_synced:
+            with contextlib.suppress(PermissionError):  # The folder need not be readable.
+                disk.sync_folder(Path(self._path).resolve().parent)
+            self._is_name_synced = True
 
     def _save_cursor(self, lines: list[dict[str, Any]]) -> None:
         """Save the last cursor of the lines that were just written."""
@@ -322,9 +347,7 @@ class EventsWriter:
         self._sync_due = time.monotonic() + _SYNC_INTERVAL
         # After an error, the previous sync remains the last one. A failing disk is reported by the next write.
         with contextlib.suppress(OSError):
-            disk.sync(self._fd)
-            with contextlib.suppress(PermissionError):  # The folder need not be readable.
-                disk.sync_folder(Path(self._path).resolve().parent)
+            self._sync_file()
             if self._bookmark is not None:
                 self._bookmark.save_synced(self._written)
 
