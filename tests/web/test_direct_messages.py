@@ -11,6 +11,7 @@ from tests.web.client import HttpTestConnection
 from tests.web.test_routingtable import StreamCase
 from twisted_p2p import AskError, Node
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
+from twisted_p2p.web.eventstream import DISMISSED
 from twisted_p2p.web.monitor import directmessagefanout
 from twisted_p2p.web.monitor.directmessagefanout import READER_BUSY, READER_FAILED, READER_LATE, WRITE_TIMEOUT
 
@@ -85,15 +86,41 @@ class DirectMessageTests(StreamCase):
         self.network.result(sent)
         self.assertEqual((self.received(fast), self.received(slow)), ([1, 2], [2]))
 
-    def test_stalled_client_causes_errors_until_it_resumes(self) -> None:
-        events, fast, (slow, producer) = logged(self), self.follow(), self.paused_client()
+    def test_stalled_client_blocks_other_readers_only_once_and_misses_nothing(self) -> None:
+        fast, (slow, producer) = self.follow(), self.paused_client()
+        first = self.send(1)
+        self.network.advance(WRITE_TIMEOUT)
+        self.assertEqual([self.successResultOf(sent) for sent in (first, self.send(2))], [None, None])
+        producer.resumeProducing()
+        self.assertEqual((self.received(fast), self.received(slow)), ([1, 2], [1, 2]))
+
+    def test_stalled_client_with_a_full_queue_gets_that_queue_and_then_an_error(self) -> None:
+        self.patch(directmessagefanout, "MAX_PENDING_BYTES", 5_000)
+        fast, (slow, producer) = self.follow(), self.paused_client()
+        self.send(1)
+        self.network.advance(WRITE_TIMEOUT)
+        for number in (2, 3, 4):
+            self.successResultOf(self.send(number))
+        producer.resumeProducing()
+        self.assertEqual([event.get("message") or event["error"] for event in self.events(slow)], [1, 2, DISMISSED])
+        self.assertEqual(self.received(fast), [1, 2, 3, 4])
+
+    def test_stalled_events_file_causes_errors_although_a_client_reads(self) -> None:
+        self.follow()
+        self.overview.inbox.add(lambda direct: Deferred())
+        late = self.send(1)
+        self.network.advance(WRITE_TIMEOUT)
+        self.assertEqual((self.error_of(late), self.error_of(self.send(2))), (READER_LATE, READER_BUSY))
+
+    def test_only_reader_causes_errors_while_it_is_stalled(self) -> None:
+        events, (slow, producer) = logged(self), self.paused_client()
         late = self.send(1)
         self.network.advance(WRITE_TIMEOUT)
         self.assertEqual((self.error_of(late), self.error_of(self.send(2))), (READER_LATE, READER_BUSY))
         self.assertIn("does not keep up", texts(events)[-1])
         producer.resumeProducing()
         self.successResultOf(self.send(3))
-        self.assertEqual((self.received(fast), self.received(slow)), ([1, 3], [1, 3]))
+        self.assertEqual(self.received(slow), [1, 3])
 
     def test_messages_that_wait_for_a_client_are_limited(self) -> None:
         self.patch(directmessagefanout, "MAX_PENDING_BYTES", 10_000)

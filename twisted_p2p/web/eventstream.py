@@ -30,6 +30,7 @@ from twisted_p2p.web.recentmessages import find_newest
 MAX_QUEUED_CHANGES = 1_000
 """The maximum number of changes, such as `joined`, queued for a slow client. Further changes are only counted."""
 
+DISMISSED = "This client stopped reading for too long, so later direct messages went only to other readers. Reconnect."
 _UNKNOWN_LOG_MESSAGE = (
     "Messages may be missing: this peer does not have the log that the client was reading. It has restarted without "
     "a data directory, or it is a different peer. Use --data-dir DIR to keep messages across restarts."
@@ -119,6 +120,8 @@ class EventStream:
         """The direct messages that have not left the transport's buffer yet. The inbox limits their number."""
         self._is_direct_buffered = False
         """Whether the first of them has been written to the transport."""
+        self._is_dismissed = False
+        """Whether the stream ends after them, because the client has missed a later one."""
         self._writer = EventWriter(overview.node.shell.clock, request)
         self._writer.on_resumed = self._flush
         self._reading: Deferred[None] | None = None
@@ -162,7 +165,7 @@ class EventStream:
             # Send a comment, so that the client sees at once that it is connected.
             self._writer.send_comment()
         self._node.directory.subscribe(self._on_change)
-        self._inbox.add(self._on_direct, self._topic)
+        self._inbox.add(self._on_direct, self._topic, dismiss=self._dismiss)
         self._reading = Deferred.fromCoroutine(self._read())
         self._reading.addErrback(self._on_failure)
 
@@ -251,6 +254,9 @@ class EventStream:
         self._flush()
         return sent
 
+    def _dismiss(self) -> None:
+        self._is_dismissed = True
+
     def _flush_directs(self) -> None:
         while self._directs and not (self._writer.is_paused or self._writer.is_closed):
             if self._is_direct_buffered:
@@ -259,6 +265,10 @@ class EventStream:
             else:
                 self._is_direct_buffered = True
                 self._write(self._directs[0][0])
+        if self._is_dismissed and not (self._directs or self._writer.is_closed):
+            self._writer.send({"event": "error", "error": DISMISSED})
+            self._writer.finish()
+            self._on_disconnect()
 
     def _flush(self) -> None:
         self._flush_directs()

@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 import msgspec
-from twisted.internet.defer import Deferred, gatherResults
+from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from twisted_p2p.errors import AskError
@@ -44,8 +44,18 @@ class _InboxReader:
     consume: DirectConsumer
     topic: TopicFilter
     may_fail: bool
+    dismiss: Callable[[], object] | None
     pending_bytes: int = 0
     is_stalled: bool = False
+
+    @property
+    def is_bypassed(self) -> bool:
+        """Whether its messages are only queued, so that it does not block the other consumers."""
+        return self.is_stalled and self.dismiss is not None
+
+    @property
+    def is_full(self) -> bool:
+        return self.pending_bytes >= MAX_PENDING_BYTES
 
     def wants(self, direct: Direct) -> bool:
         return not direct.is_question and (self.topic is None or matches_topic(self.topic, direct.topic))
@@ -65,21 +75,29 @@ class DirectInbox:
     """Handles the direct messages for which the application has no handler. It does not respond to requests.
 
     A message is confirmed only when every consumer that wants it has written it, so a slow consumer slows down the
-    senders.
+    senders. A client that has stalled is not waited for if another consumer writes the message. Its messages stay
+    queued, and if the queue fills up, it is dismissed.
     """
 
     _clock: Any
     _readers: list[_InboxReader] = attrs.field(factory=list, init=False)
     _warnings: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log), init=False)
 
-    def add(self, consumer: DirectConsumer, topic: TopicFilter = None, may_fail: bool = False) -> None:
+    def add(
+        self,
+        consumer: DirectConsumer,
+        topic: TopicFilter = None,
+        may_fail: bool = False,
+        dismiss: Callable[[], object] | None = None,
+    ) -> None:
         """Register a consumer for future messages.
 
         Args:
             topic: the topics that it wants; None means all.
             may_fail: if it cannot write a message, it counts as absent instead of causing an error.
+            dismiss: tells a stalled client that it gets no further messages. Without it, a stall causes errors.
         """
-        self._readers.append(_InboxReader(consumer, topic, may_fail))
+        self._readers.append(_InboxReader(consumer, topic, may_fail, dismiss))
 
     def remove(self, consumer: DirectConsumer) -> None:
         """Unregister a consumer, if it is registered."""
@@ -90,31 +108,47 @@ class DirectInbox:
         wanting = [each for each in self._readers if each.wants(direct)]
         if not wanting:
             raise AskError(NO_HANDLER)
-        if any(each.is_stalled or each.pending_bytes >= MAX_PENDING_BYTES for each in wanting):
+        awaited = [each for each in wanting if not each.is_bypassed]
+        if not awaited or any(each.is_stalled or each.is_full for each in awaited):
             self._warnings.warn(
                 "Direct messages are refused, because the console, the events file or a client of /api/events, such as "
                 "p2p follow, does not keep up. Resume or close that reader."
             )
             raise AskError(READER_BUSY)
-        size, delivery = len(msgspec.json.encode(direct.message)) + _MESSAGE_OVERHEAD, PendingDelivery()
-        writes = [each.write(direct, size) for each in wanting]
+        size = len(msgspec.json.encode(direct.message)) + _MESSAGE_OVERHEAD
+        for each in [each for each in wanting if each.is_bypassed]:
+            if each.is_full and each.dismiss is not None:
+                self._warnings.warn("A client of /api/events, such as p2p follow, has stopped reading, and is dropped.")
+                self.remove(each.consume)
+                each.dismiss()
+            else:
+                each.write(direct, size)
+        return self._write(direct, size, awaited)
 
-        def on_timeout() -> None:
-            for each, write in zip(wanting, writes, strict=True):
-                each.is_stalled |= not write.called
-            delivery.errback(AskError(READER_LATE))
+    def _write(self, direct: Direct, size: int, readers: list[_InboxReader]) -> PendingDelivery:
+        """Pass a message to the readers, and wait for them."""
+        delivery, written = PendingDelivery(), dict[_InboxReader, bool]()
 
-        def on_done(written: list[bool]) -> None:
-            if not timer.active():
-                return
-            timer.cancel()
-            if not all(is_written or each.may_fail for each, is_written in zip(wanting, written, strict=True)):
+        def finish() -> None:
+            late = [each for each in readers if each not in written]
+            for each in late:
+                each.is_stalled = True
+            if late and not (any(written.values()) and all(each.is_bypassed for each in late)):
+                delivery.errback(AskError(READER_LATE))
+            elif not all(is_written or each.may_fail for each, is_written in written.items()):
                 delivery.errback(AskError(READER_FAILED))
-            elif any(written):
+            elif any(written.values()):
                 delivery.callback(None)
             else:
                 delivery.errback(AskError(NO_HANDLER))
 
-        timer = self._clock.callLater(WRITE_TIMEOUT, on_timeout)
-        gatherResults(writes).addCallback(on_done)
+        def on_done(is_written: bool, reader: _InboxReader) -> None:
+            written[reader] = is_written
+            if len(written) == len(readers) and timer.active():
+                timer.cancel()
+                finish()
+
+        timer = self._clock.callLater(WRITE_TIMEOUT, finish)
+        for each in readers:
+            each.write(direct, size).addCallback(on_done, each)
         return delivery
