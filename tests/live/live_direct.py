@@ -168,3 +168,32 @@ def test_confirmed_message_is_already_in_the_events_file_and_on_the_console(peer
         peer.send(recipient.peer, text)
         assert recipient.find("direct", message=text)
         assert text in recipient.stdout
+
+
+def test_blocking_send_returns_although_it_blocks_the_event_loop_of_the_recipient(peer: Network) -> None:
+    async def main() -> None:
+        received: asyncio.Queue[Any] = asyncio.Queue()
+        async with AsyncNetwork(config=TEST) as recipient:
+            recipient.on_direct(lambda direct: received.put_nowait(direct.value))
+            await recipient.join_network("127.0.0.1", peer.port)
+            for number in range(3):
+                peer.send(recipient.peer, number)
+                assert await received.get() == number
+                await asyncio.sleep(0)  # the next message waits until this handler has ended
+
+    stopper = threading.Timer(TIMEOUT, peer.stop)  # ends a send that hangs
+    stopper.start()
+    try:
+        asyncio.run(main())
+    finally:
+        stopper.cancel()
+
+
+def test_handler_can_send_to_a_peer_whose_handler_is_waiting_for_it(peer: Network) -> None:
+    received: list[Any] = []
+    with Network(config=TEST) as other:
+        other.on_direct(lambda d: other.ask(d.origin, "details?") if d.is_question else received.append(d.value))
+        peer.on_direct(lambda direct: peer.send(direct.origin, "progress") or "details")
+        other.join_network("127.0.0.1", peer.port)
+        assert peer.ask(other.peer, "work", timeout=TIMEOUT) == "details"
+    assert received == ["progress"]

@@ -18,6 +18,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
+from twisted_p2p.networks.confirmation import Confirmation
 from twisted_p2p.networks.streamedreplyrunners import produce_in_loop
 from twisted_p2p.nodes.callbackregistry import Callback
 from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
@@ -47,6 +48,7 @@ class _LoopRequest:
         done: fires with the response, in the reactor thread.
         task: runs the handler; None until it has been started.
         is_wanted: whether the sender is still waiting.
+        confirmation: None for a request, and once the handler has been called.
     """
 
     callback: Callback
@@ -54,6 +56,12 @@ class _LoopRequest:
     done: PendingDelivery
     task: asyncio.Task[Any] | None = None
     is_wanted: bool = True
+    confirmation: Confirmation | None = None
+
+    def try_refuse(self) -> bool:
+        """Return whether the handler need not be called, which holds unless the message was confirmed in the queue."""
+        confirmation = self.confirmation
+        return confirmation is None or confirmation.try_refuse()
 
 
 class LoopCaller:
@@ -88,7 +96,7 @@ class LoopCaller:
         self._requests: deque[_LoopRequest] = deque()
         """Requests that have not reached the loop yet."""
         self._open: set[_LoopRequest] = set()
-        """All requests that have no response yet. Only the reactor thread uses this set."""
+        """All requests that have no response yet. Only the reactor thread changes this set."""
 
     # --- the event loop
 
@@ -251,15 +259,25 @@ class LoopCaller:
             AskError: the event loop is closed.
         """
         request = _LoopRequest(callback, direct, PendingDelivery(lambda _: self._withdraw(request)))
+        if not direct.is_question:
+            request.confirmation = Confirmation(self._reactor, request.done)
         self._requests.append(request)
         if not self._in_loop(self._answer_all):
             with contextlib.suppress(ValueError):  # the program has just taken the request to another loop
                 self._requests.remove(request)
+                request.try_refuse()
                 raise AskError("The peer's application has stopped: its event loop is closed.")
         if not self._open:
             self._reactor.callLater(LOOP_CHECK_INTERVAL, self._fail_orphaned_requests)
         self._open.add(request)
         return request.done
+
+    def wait_for_confirmed(self, timeout: float) -> int:
+        """Return how many confirmed messages have not reached their handler.
+
+        This does not wait: `stop` runs in another thread, so a working loop has started the handlers by now.
+        """
+        return sum(each.confirmation is not None and each.confirmation.is_confirmed for each in [*self._open])
 
     def _answer_all(self) -> None:
         """Start a task for each queued request, if the current loop is the callbacks' loop."""
@@ -275,20 +293,30 @@ class LoopCaller:
     async def _answer(self, request: _LoopRequest) -> Any:
         if not request.is_wanted:
             return None
-        if request.callback.is_removed:
+        if request.callback.is_removed and request.try_refuse():
             raise AskError(NO_HANDLER)
-        if not request.direct.is_question:
-            self._reactor.callFromThread(request.done.on_started)
+        confirmation, request.confirmation = request.confirmation, None
+        if confirmation is not None:
+            confirmation.on_started()
         answer = request.callback.function(request.direct)
         return produce_in_loop(await answer if inspect.isawaitable(answer) else answer)
 
     def _on_handler_done(self, request: _LoopRequest, task: asyncio.Task[Any]) -> None:
+        if task.cancelled() and request.is_wanted and not request.try_refuse():
+            self._requeue(request)  # a loop that shuts down cancels tasks that have not started yet
+            return
         result: Any
         try:
             result = task.result()
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
         self._reactor.callFromThread(self._settle, request, result)
+
+    def _requeue(self, request: _LoopRequest) -> None:
+        """Queue a confirmed message again, for this loop or the next one."""
+        request.task = None
+        self._requests.append(request)
+        self._in_loop(self._answer_all)
 
     # --- direct messages and requests, in the reactor thread
 
@@ -312,8 +340,11 @@ class LoopCaller:
             if loop is not None and loop.is_closed():
                 if request.task is not None:
                     _drop(request.task)
-                request.is_wanted = False
-                self._settle(request, Failure(RuntimeError("The asyncio loop was closed while the callback ran.")))
+                if request.try_refuse():
+                    request.is_wanted = False
+                    self._settle(request, Failure(RuntimeError("The asyncio loop was closed while the callback ran.")))
+                elif request.task is not None:
+                    self._requeue(request)
         if self._open:
             self._reactor.callLater(LOOP_CHECK_INTERVAL, self._fail_orphaned_requests)
 

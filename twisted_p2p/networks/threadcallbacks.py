@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
+from twisted_p2p.networks.confirmation import Confirmation
 from twisted_p2p.networks.streamedreplyrunners import produce_in_thread
 from twisted_p2p.nodes.callbackregistry import Callback
 from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
@@ -36,6 +37,18 @@ class _HandlerJob:
     direct: Direct
     done: PendingDelivery
     is_wanted: bool = True
+    confirmation: Confirmation | None = None
+    """None for a request."""
+    has_started: bool = False
+
+    @property
+    def key(self) -> Key:
+        return self.direct.origin, self.direct.topic
+
+    @property
+    def is_owed(self) -> bool:
+        """Whether the message was confirmed, although its handler has not started."""
+        return self.confirmation is not None and self.confirmation.is_confirmed and not self.has_started
 
 
 class ThreadCaller:
@@ -59,8 +72,10 @@ class ThreadCaller:
         """The keys that have jobs, none of which is running."""
         self._running: Counter[str] = Counter()
         """The number of running jobs, by peer."""
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
+        """Notified when a job has ended."""
         self._threads = 0
+        self._local = threading.local()
 
     # --- event callbacks
 
@@ -87,7 +102,9 @@ class ThreadCaller:
         If the Deferred is cancelled before the handler starts, the handler is not called.
         """
         job = _HandlerJob(callback, direct, PendingDelivery(lambda _: self._drop(job)))
-        key = direct.origin, direct.topic
+        if not direct.is_question:
+            job.confirmation = Confirmation(self._reactor, job.done)
+        key = job.key
         with self._lock:
             if key in self._jobs:
                 self._jobs[key].append(job)
@@ -96,6 +113,17 @@ class ThreadCaller:
             self._ready.append(key)
         self._add_thread()
         return job.done
+
+    def wait_for_confirmed(self, timeout: float) -> int:
+        """Wait for the confirmed messages that are still queued, and return how many handlers have not started."""
+
+        if getattr(self._local, "is_handler", False):
+            return 0  # the messages may be waiting for the caller, and are handled when it returns
+        with self._lock:
+            queued = [job for jobs in self._jobs.values() for job in jobs if job.is_owed]
+            # The threads are daemons, so a handler that has only just started would not survive the program's exit.
+            self._lock.wait_for(lambda: not any(job in self._jobs.get(job.key, ()) for job in queued), timeout)
+            return sum(job.is_owed for job in queued)
 
     def _drop(self, job: _HandlerJob) -> None:
         job.is_wanted = False
@@ -113,6 +141,7 @@ class ThreadCaller:
             self._reactor.callLater(THREAD_RETRY_DELAY, self._add_thread)
 
     def _run(self) -> None:
+        self._local.is_handler = True
         while (key := self._next()) is not None:
             job = self._jobs[key][0]
             if job.is_wanted:
@@ -122,6 +151,7 @@ class ThreadCaller:
                 if not self._running[key[0]]:
                     del self._running[key[0]]
                 self._jobs[key].popleft()
+                self._lock.notify_all()
                 if self._jobs[key]:
                     self._ready.append(key)
                 else:
@@ -140,11 +170,12 @@ class ThreadCaller:
 
     def _answer(self, job: _HandlerJob) -> None:
         result: Any
+        confirmation, job.has_started = job.confirmation, True
         try:
-            if job.callback.is_removed:
+            if job.callback.is_removed and (confirmation is None or confirmation.try_refuse()):
                 raise AskError(NO_HANDLER)
-            if not job.direct.is_question:
-                self._reactor.callFromThread(job.done.on_started)
+            if confirmation is not None:
+                confirmation.on_started()
             result = produce_in_thread(job.callback.function(job.direct))
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()

@@ -1,0 +1,58 @@
+"""Decides when to confirm a direct message that waits for a handler thread or an event loop."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from twisted_p2p.nodes.directmessaging import PendingDelivery
+
+START_TIMEOUT = 0.05
+"""Seconds for which a confirmation waits for the handler to start. A free thread or loop needs far less."""
+
+
+class Confirmation:
+    """Confirms a direct message when its handler starts, or after `START_TIMEOUT` if it is still queued.
+
+    The wait must be bounded, because the sender may be the cause: it may block the recipient's event loop, or an
+    earlier handler may be waiting for the sender. A message that is confirmed in the queue must not be dropped.
+    """
+
+    def __init__(self, reactor: Any, delivery: PendingDelivery) -> None:
+        """Start the timeout. Called in the reactor thread; the methods may be called in any thread."""
+        self._reactor, self._delivery = reactor, delivery
+        self._lock = threading.Lock()
+        self._is_confirmed = self._is_refused = False
+        self._timer = reactor.callLater(START_TIMEOUT, self._on_timeout)
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether the sender gets a confirmation."""
+        return self._is_confirmed
+
+    def on_started(self) -> None:
+        """Confirm the message, because its handler is about to be called."""
+        if self._try_confirm():
+            self._reactor.callFromThread(self._send)
+
+    def try_refuse(self) -> bool:
+        """Prevent the confirmation. Return False if it is too late, in which case the handler must still be called."""
+        with self._lock:
+            self._is_refused = not self._is_confirmed
+            return self._is_refused
+
+    def _try_confirm(self) -> bool:
+        with self._lock:
+            if self._is_confirmed or self._is_refused:
+                return False
+            self._is_confirmed = True
+            return True
+
+    def _on_timeout(self) -> None:
+        if self._try_confirm():
+            self._send()
+
+    def _send(self) -> None:
+        if self._timer.active():
+            self._timer.cancel()
+        self._delivery.on_started()
