@@ -60,6 +60,7 @@ class FakeNode:
         self.directs = self.shell = self
         self.log = MemoryLog(LAN)
         self.core, self.clock = self, reactor
+        self.eager_push = self.order = self
         self.member_enforcer, self.expulsion = self, None
         self.waiters = LogWaiters(self)  # type: ignore[arg-type]  # has all the shell attributes that LogWaiters uses
 
@@ -75,6 +76,9 @@ class FakeNode:
         line = bundle_line("b" * 64, 7, seq, "0" * 128, b"[%b]" % b",".join(groups))
         self.log.append(("b" * 64, 7), seq, line, 0.0)
         self.waiters.wake()
+
+    def is_late(self, stream: Any, seq: int) -> bool:
+        return False
 
     def use_validators(self, validators: Any) -> None:
         self.validators = validators
