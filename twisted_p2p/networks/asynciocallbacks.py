@@ -265,7 +265,8 @@ class LoopCaller:
         if not self._in_loop(self._answer_all):
             with contextlib.suppress(ValueError):  # the program has just taken the request to another loop
                 self._requests.remove(request)
-                request.try_refuse()
+                if request.confirmation is not None:
+                    request.confirmation.cancel()
                 raise AskError("The peer's application has stopped: its event loop is closed.")
         if not self._open:
             self._reactor.callLater(LOOP_CHECK_INTERVAL, self._fail_orphaned_requests)

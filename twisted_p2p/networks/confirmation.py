@@ -19,7 +19,7 @@ class Confirmation:
     """
 
     def __init__(self, reactor: Any, delivery: PendingDelivery) -> None:
-        """Start the timeout. Called in the reactor thread; the methods may be called in any thread."""
+        """Start the timeout. Called in the reactor thread; unless noted, the methods may be called in any thread."""
         self._reactor, self._delivery = reactor, delivery
         self._lock = threading.Lock()
         self._is_confirmed = self._is_refused = False
@@ -40,6 +40,10 @@ class Confirmation:
         with self._lock:
             self._is_refused = not self._is_confirmed
             return self._is_refused
+
+    def cancel(self) -> None:
+        """Stop the timeout of a message that was never queued. Called in the reactor thread."""
+        self._timer.cancel()
 
     def _try_confirm(self) -> bool:
         with self._lock:
