@@ -66,9 +66,9 @@ def run_isolated(directory: RunDirectory) -> int:
         shutil.rmtree(directory.disks, ignore_errors=True)
 
 
-def print_verdict(directory: RunDirectory, strict_folders: bool) -> int:
+def print_verdict(directory: RunDirectory) -> int:
     """Check a run, print the result, and return the exit code."""
-    report = check_directory(directory, strict_folders)
+    report = check_directory(directory)
     nemesis = directory.history(NEMESIS).read_new()
     print("Faults:", format_counts(Counter(record["kind"] for record in select(nemesis, "fault"))))
     print("Operations:", format_counts(report.counts))
@@ -76,8 +76,6 @@ def print_verdict(directory: RunDirectory, strict_folders: bool) -> int:
         if times := [record["seconds"][op] for record in select(nemesis, "recovery") if op in record["seconds"]]:
             print(f"Recovery of {op}: median {statistics.median(times):.1f} s, worst {max(times):.1f} s")
     print("Messages marked as late after a power failure or restore of their sender:", report.counts["late"])
-    for finding in report.known_faults:
-        print("Known fault:", finding)
     for finding in report.violations:
         print("Violation:", finding)
     print("Violations:", len(report.violations))
@@ -96,7 +94,7 @@ def soak(options: argparse.Namespace) -> int:
     try:
         code = run_isolated(directory)
         if code == PASSED:
-            code = print_verdict(directory, options.strict_folders)
+            code = print_verdict(directory)
         elif code != SKIPPED:
             code = BROKEN
             print("The run could not be completed, so there is no verdict.")
@@ -114,7 +112,7 @@ def main() -> int:
         if not RunDirectory(options.check).snapshot.exists():
             print(f"{options.check} does not contain a completed run.", file=sys.stderr)
             return BROKEN
-        return print_verdict(RunDirectory(options.check), options.strict_folders)
+        return print_verdict(RunDirectory(options.check))
     if options.keep and options.keep.exists():
         print(f"{options.keep} already exists. Give --keep a new directory.", file=sys.stderr)
         return BROKEN

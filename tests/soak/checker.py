@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from tests.soak.history import NEMESIS, Record, RunDirectory, select
-from tests.soak.options import ARCHIVE, FOUNDER, PUBLISHER
+from tests.soak.options import ARCHIVE, FOUNDER
 
 Write = tuple[str, int]
 """A broadcast or a dictionary write: its sender's name, and its number, which increases across all restarts."""
@@ -56,20 +56,18 @@ class Report:
     """The result of a check.
 
     Attributes:
-        known_faults: Wrong folder contents after a rollback, which do not fail the run.
         counts: The number of operations of each kind that were checked.
     """
 
     violations: list[Finding] = attrs.Factory(list)
-    known_faults: list[Finding] = attrs.Factory(list)
     counts: Counter[str] = attrs.Factory(Counter)
 
 
-def check_directory(directory: RunDirectory, strict_folders: bool) -> Report:
+def check_directory(directory: RunDirectory) -> Report:
     """Check the files of a run."""
     snapshot = Snapshot(**json.loads(directory.snapshot.read_text()))
     logs = {path.name: path.read_text(errors="replace") for path in sorted(directory.logs.glob("*.std*"))}
-    return Checker(directory.read_histories(), snapshot, logs, strict_folders).check()
+    return Checker(directory.read_histories(), snapshot, logs).check()
 
 
 class Checker:
@@ -78,7 +76,6 @@ class Checker:
     Args:
         histories: The records of each peer and of the nemesis, by name.
         logs: The output of each process, by file name.
-        strict_folders: Whether wrong folder contents are a violation even after a rollback.
     """
 
     def __init__(
@@ -86,11 +83,10 @@ class Checker:
         histories: Mapping[str, Sequence[Record]],
         snapshot: Snapshot,
         logs: Mapping[str, str],
-        strict_folders: bool = False,
     ) -> None:
         self._nemesis = histories[NEMESIS]
         self._histories = {name: records for name, records in histories.items() if name != NEMESIS}
-        self._snapshot, self._logs, self._strict_folders = snapshot, logs, strict_folders
+        self._snapshot, self._logs = snapshot, logs
         self._report = Report()
         self._replaced = {record["name"] for record in select(self._nemesis, "replaced")}
         self._rollbacks: dict[str, list[Record]] = defaultdict(list)
@@ -130,10 +126,9 @@ class Checker:
     def _select_all(self, op: str) -> list[tuple[str, Record]]:
         return [(name, record) for name, history in self._histories.items() for record in select(history, op)]
 
-    def _add(self, kind: str, name: str, cases: Iterable[Any], is_known: bool = False) -> None:
+    def _add(self, kind: str, name: str, cases: Iterable[Any]) -> None:
         if found := sorted(cases):
-            findings = self._report.known_faults if is_known else self._report.violations
-            findings.append(Finding(kind, name, found))
+            self._report.violations.append(Finding(kind, name, found))
 
     def _may_be_unsynced(self, name: str, written: float) -> bool:
         """Return whether a power failure may have undone a commit of this time."""
@@ -244,12 +239,8 @@ class Checker:
 
     def _check_folder(self, name: str, history: Sequence[Record]) -> None:
         """A copy equals the source, and has no conflict copies, because the followers edit nothing."""
-        excuses = [] if self._strict_folders else [*self._rollbacks[name], *self._rollbacks[PUBLISHER]]
-        excused_after = min((record["t"] for record in excuses), default=math.inf)
-        self._add("folder differs", name, self._snapshot.folder_differences.get(name, ()), is_known=bool(excuses))
-        conflicts = [(fetch["t"], path) for fetch in select(history, "folder") for path in fetch["conflicts"]]
-        self._add("conflict copy", name, [path for when, path in conflicts if when <= excused_after])
-        self._add("conflict copy", name, [path for when, path in conflicts if when > excused_after], is_known=True)
+        self._add("folder differs", name, self._snapshot.folder_differences.get(name, ()))
+        self._add("conflict copy", name, [path for fetch in select(history, "folder") for path in fetch["conflicts"]])
 
     def _check_dictionaries(self) -> None:
         """All members end with the same dictionary, in which each key has one of its possible values."""

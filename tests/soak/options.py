@@ -110,7 +110,7 @@ def parse_options(arguments: Sequence[str]) -> argparse.Namespace:
         help="inject these faults briefly instead of random ones, as in restore:cat,kill:dan+power:ann",
     )
     add("--grace", type=float, default=10.0, help="seconds by which a call may exceed its timeout [default: 10]")
-    add("--strict-folders", action="store_true", help="also fail on folder contents after a power failure or restore")
+
     add("--plant", action="store_true", help="plant violations, to show that the checker can fail")
     add("--keep", type=Path, metavar="DIR", help="keep the histories, logs and data in this new directory")
     add("--check", type=Path, metavar="DIR", help="only check the histories of an earlier run")

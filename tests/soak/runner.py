@@ -92,7 +92,7 @@ def wait_for_convergence(cluster: Cluster, options: argparse.Namespace) -> None:
         cluster.directory.snapshot.write_text(json.dumps(attrs.asdict(take_snapshot(cluster, options.plant))))
         if not any(
             finding.kind in TRANSIENT_KINDS and len(finding.cases) > ((finding.kind, finding.name) in expected)
-            for finding in check_directory(cluster.directory, options.strict_folders).violations
+            for finding in check_directory(cluster.directory).violations
         ):
             return
 

@@ -44,15 +44,15 @@ class CheckerTestCase(SynchronousTestCase):
     def wait_for_write_back(self):
         self.clock = itertools.count(next(self.clock) + UNSYNCED)
 
-    def check(self, strict_folders=False):
+    def check(self):
         histories = {name: list(records) for name, records in self.histories.items()}
         for name, content in self.tables.items():
             histories[name].append({"t": next(self.clock), "op": "table", "content": content})
         snapshot = Snapshot(self.archived, self.archive_gaps, self.folders)
-        return Checker(histories, snapshot, self.logs, strict_folders).check()
+        return Checker(histories, snapshot, self.logs).check()
 
-    def assert_violations(self, *expected, strict_folders=False):
-        found = self.check(strict_folders).violations
+    def assert_violations(self, *expected):
+        found = self.check().violations
         self.assertEqual([(finding.kind, finding.name, *finding.cases) for finding in found], list(expected))
 
 
@@ -304,30 +304,9 @@ class DictionaryTests(CheckerTestCase):
 
 
 class FolderTests(CheckerTestCase):
-    def known_faults(self):
-        return [(finding.kind, finding.name, *finding.cases) for finding in self.check().known_faults]
-
-    def test_wrong_copy_is_a_known_fault_only_at_a_follower_with_a_rollback(self):
-        self.cut_power("cat")
-        self.folders = {"ann": ["a"], "cat": ["c"]}
-        self.assert_violations(("folder differs", "ann", "a"))
-        self.assertEqual(self.known_faults(), [("folder differs", "cat", "c")])
-
-    def test_wrong_copy_is_a_known_fault_after_a_rollback_of_the_publisher(self):
+    def test_wrong_copy_and_conflict_copy_are_violations_even_after_rollbacks(self):
         self.restore("bob")
-        self.folders = {"ann": ["a"]}
-        self.assert_violations()
-        self.assertEqual(self.known_faults(), [("folder differs", "ann", "a")])
-
-    def test_conflict_copy_is_a_known_fault_only_after_the_rollback(self):
-        self.record("cat", "folder", conflicts=["before"])
-        self.cut_power("cat")
-        self.record("cat", "folder", conflicts=["after"])
-        self.assert_violations(("conflict copy", "cat", "before"))
-        self.assertEqual(self.known_faults(), [("conflict copy", "cat", "after")])
-
-    def test_strict_folders_makes_the_known_faults_violations(self):
         self.cut_power("cat")
         self.record("cat", "folder", conflicts=["a"])
         self.folders = {"cat": ["b"]}
-        self.assert_violations(("folder differs", "cat", "b"), ("conflict copy", "cat", "a"), strict_folders=True)
+        self.assert_violations(("folder differs", "cat", "b"), ("conflict copy", "cat", "a"))
