@@ -1,6 +1,9 @@
 """Compares folder sharing with rsync over SSH on loopback: a first copy, an update, and ten times as many files.
 
-    python -m tests.bench.folders [--files 2000] [--rounds 3]
+    python -m tests.bench.folders [--files 2000] [--rounds 3] [--megabytes 1000]
+
+It also counts the bytes that cross the loopback interface after one byte of a large file has changed, so nothing else
+should use that interface. Like a fetch, "rsync --fsync" makes each file durable; plain rsync does not.
 
 It needs Linux, rsync, ssh and sshd. It starts its own sshd on a loopback port, with temporary keys. The two peers and
 the sshd are already running when a measurement starts. "commands" is `p2p share` plus `p2p fetch`, and includes two
@@ -33,6 +36,7 @@ from twisted_p2p.store.sharedfiles import CTIME_GRANULARITY_NS
 MEAN_SIZE = 22_000
 """The mean size of a file in bytes. Sizes are distributed exponentially."""
 UPDATED_FILES = 5
+SYNCED_RSYNC = "rsync --fsync"
 P2P = sys.executable, "-m", "twisted_p2p"
 Copy = Callable[[Path, Path], None]
 Timing = tuple[float, float]
@@ -112,9 +116,13 @@ class Servers:
         options = f"-oBatchMode=yes -oIdentitiesOnly=yes -oUserKnownHostsFile={root}/known"
         return f"ssh -F none -p {port} -i {root}/user {options}"
 
-    def rsync(self, source: Path, target: Path) -> None:
+    def rsync(self, source: Path, target: Path, *options: str) -> None:
         """Copy with rsync."""
-        run("rsync", "-a", "--delete", "-e", self._ssh, f"{getpass.getuser()}@127.0.0.1:{source}/", target)
+        run("rsync", "-a", "--delete", *options, "-e", self._ssh, f"{getpass.getuser()}@127.0.0.1:{source}/", target)
+
+    def synced_rsync(self, source: Path, target: Path) -> None:
+        """Copy with rsync, and sync each file. This needs rsync 3.2.4."""
+        self.rsync(source, target, "--fsync")
 
     def commands(self, source: Path, target: Path) -> None:
         """Copy with `p2p share` and `p2p fetch`."""
@@ -141,6 +149,7 @@ class Servers:
 
     def measure(self, copy: Copy, source: Path, target: Path) -> Timing:
         """Time one copy, and check its result."""
+        os.sync()  # Otherwise this copy would wait for the unsynced writes of the previous one.
         cpu, began = self.cpu_seconds(), time.perf_counter()
         copy(source, target)
         elapsed = time.perf_counter() - began
@@ -157,17 +166,48 @@ def measurements(root: Path, servers: Servers, files: int, rounds: int) -> Itera
     write_tree(large, 10 * files)
     # Files that changed within this time are hashed again by the next scan, which a real update rarely needs.
     time.sleep(CTIME_GRANULARITY_NS / 1e9)
-    tools = {"rsync": servers.rsync, "commands": servers.commands, "API": servers.api}
+    tools = {
+        "rsync": servers.rsync,
+        SYNCED_RSYNC: servers.synced_rsync,
+        "commands": servers.commands,
+        "API": servers.api,
+    }
     for number in range(rounds):
         for tool, copy in tools.items():
-            target = root / f"{tool}{number}"
+            target = root / f"{tool.replace(' ', '')}{number}"
             yield "first", tool, servers.measure(copy, small, target)
             for path in rng.sample(paths, UPDATED_FILES):
                 path.write_bytes(rng.randbytes(path.stat().st_size + 1))
             yield "update", tool, servers.measure(copy, small, target)
             servers.forget_folders()
-    for tool in ("rsync", "commands"):
-        yield "large", tool, servers.measure(tools[tool], large, root / tool)
+    for tool in ("rsync", SYNCED_RSYNC, "commands"):
+        yield "large", tool, servers.measure(tools[tool], large, root / tool.replace(" ", ""))
+
+
+def loopback_bytes() -> int:
+    """Return the bytes that have crossed the loopback interface, including TCP/IP headers."""
+    lines = (line.partition(":") for line in Path("/proc/net/dev").read_text().splitlines())
+    return next(int(counters.split()[0]) for name, _, counters in lines if name.strip() == "lo")
+
+
+def change_one_byte(root: Path, servers: Servers, megabytes: int) -> Iterator[tuple[str, int, Timing]]:
+    """Yield the tool, the transferred bytes and the timing of the update of a large file in which one byte differs."""
+    source, rng = root / "image", random.Random(0)
+    source.mkdir()
+    with (source / "disk.img").open("wb") as image:
+        for _ in range(megabytes):
+            image.write(rng.randbytes(10**6))
+    tools = {SYNCED_RSYNC: servers.synced_rsync, "commands": servers.commands}
+    for number, copy in enumerate(tools.values()):
+        copy(source, root / f"image{number}")
+    time.sleep(1.1)  # rsync compares mtimes in whole seconds.
+    with (source / "disk.img").open("r+b") as image:
+        offset = megabytes * 10**6 // 2
+        os.pwrite(image.fileno(), bytes([os.pread(image.fileno(), 1, offset)[0] ^ 1]), offset)
+    for number, (tool, copy) in enumerate(tools.items()):
+        before = loopback_bytes()
+        timing = servers.measure(copy, source, root / f"image{number}")
+        yield tool, loopback_bytes() - before, timing
 
 
 def main() -> None:
@@ -175,10 +215,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--files", type=int, default=2000, help="the number of files [default: %(default)d]")
     parser.add_argument("--rounds", type=int, default=3, help="repetitions of the small cases [default: %(default)d]")
+    parser.add_argument("--megabytes", type=int, default=1000, help="the size of the large file [default: %(default)d]")
     options, timings = parser.parse_args(), dict[tuple[str, str], list[Timing]]()
     with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as stack:
-        for case, tool, timing in measurements(Path(root), Servers(Path(root), stack), options.files, options.rounds):
+        servers = Servers(Path(root), stack)
+        for case, tool, timing in measurements(Path(root), servers, options.files, options.rounds):
             timings.setdefault((case, tool), []).append(timing)
+        one_byte = [*change_one_byte(Path(root), servers, options.megabytes)]
     medians = {key: [median(column) for column in zip(*rows, strict=True)] for key, rows in timings.items()}
     titles = {
         "first": f"{options.files:,} files ({options.files * MEAN_SIZE / 1e6:.0f} MB)",
@@ -187,9 +230,16 @@ def main() -> None:
     }
     print(machine(), "\n\n| case | tool | elapsed | CPU | ratio of elapsed times |\n| --- | --- | --- | --- | --- |")
     for (case, tool), (elapsed, cpu) in sorted(medians.items(), key=lambda item: [*titles].index(item[0][0])):
-        base, what = (("first", tool), f"{options.files:,} files") if case == "large" else ((case, "rsync"), "rsync")
+        base, what = (
+            (("first", tool), f"{options.files:,} files") if case == "large" else ((case, SYNCED_RSYNC), SYNCED_RSYNC)
+        )
         print(
             f"| {titles[case]} | {tool} | {elapsed:.2f} s | {cpu:.2f} s | {elapsed / medians[base][0]:.1f} x {what} |"
+        )
+    print("\n| case | tool | transferred | elapsed | CPU |\n| --- | --- | --- | --- | --- |")
+    for tool, size, (elapsed, cpu) in one_byte:
+        print(
+            f"| one byte of {options.megabytes:,} MB | {tool} | {size / 1e6:.2f} MB | {elapsed:.2f} s | {cpu:.2f} s |"
         )
 
 
