@@ -23,6 +23,7 @@ from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.file_access import copy_access
 from twisted_p2p.store.sharedfiles import FileOnDisk, hash_range
+from twisted_p2p.store.userfiles import user_files
 from twisted_p2p.system import disk
 
 PART_SUFFIX = ".part"
@@ -91,7 +92,7 @@ class PartFile:
     def copy_pieces_from(self, old: str) -> Generator[None, None, None]:
         """Copy the missing pieces that a local file has at the same offsets, if it is readable. Raises FileError."""
         with contextlib.suppress(OSError):
-            opened = disk.open_file(old, os.O_RDONLY | disk.NO_LINK | disk.NO_WAIT)
+            opened = user_files.open(old, disk.NO_LINK)
             try:
                 size = os.fstat(opened).st_size
                 for number in range(self.manifest.count):
@@ -101,7 +102,7 @@ class PartFile:
                             self.write(number, data)
                         yield
             finally:
-                os.close(opened)
+                user_files.close(opened)
 
     @property
     def held_bytes(self) -> int:

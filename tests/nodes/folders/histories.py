@@ -1,4 +1,7 @@
-"""Plays a seeded history of edits, renames and crashes against a publisher and a receiver, and checks the outcome."""
+"""Plays a seeded history against a publisher and a receiver, and checks the outcome.
+
+A history has edits, renames, crashes, power failures, files that change during a transfer, and new inode numbers.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ import contextlib
 import os
 import random
 import shutil
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from itertools import count
@@ -13,9 +17,11 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from tests.nodes.folders.power import VolatileTree
 from tests.nodes.folders.trees import metadata, read_files, read_tree
 from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES
 from twisted_p2p.errors import P2PError
+from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.testing import MemoryNetwork
 
 NAMES = "a", "b", "c.txt", ".hidden", "\u00e9 f"
@@ -65,8 +71,19 @@ class FolderHistory:
                 self._change(self.source, self._published_content)
             self.network.result(self.publisher.share(self.source))
             self._edit_locally()
+            for root in (self.source, self.target):
+                if self.rng.random() < 0.15:
+                    _renumber_inodes(root)
+            if self.rng.random() < 0.25:
+                self._fetch_while_the_source_changes()
+                self._check_no_edit_is_lost()
+                self.network.result(self.publisher.share(self.source))
             while self.rng.random() < 0.55:
-                self._fetch_and_crash()
+                # Windows cannot sync a directory.
+                if self.rng.random() < 0.5 and sys.platform != "win32":
+                    self._fetch_and_cut_power()
+                else:
+                    self._fetch_and_crash()
                 self._check_no_edit_is_lost()
                 self._edit_locally()
             if number == ROUNDS - 1 or self.rng.random() < 0.7:
@@ -76,6 +93,39 @@ class FolderHistory:
 
     def _fetch(self) -> Any:
         return self.receiver.fetch(f"source@{self.publisher.peer}", self.target, delete=True)
+
+    def _fetch_while_the_source_changes(self) -> None:
+        """Every file must arrive whose content the source still has at one of its published paths."""
+        published, fetching, failed = read_files(self.source), self._fetch(), dict[str, str]()
+        intact = dict(published)
+        for _ in range(self.rng.randint(1, 4)):
+            self.network.advance(self.rng.uniform(0.0, 0.02))
+            self._change(self.source, self._published_content)
+            now = read_files(self.source)
+            if self.rng.random() < 0.5 and (path := self.rng.choice(sorted(now))) != "anchor":
+                with (self.source / path).open("ab") as log:
+                    log.write(b"appended")
+            intact = {path: content for path, content in intact.items() if now.get(path, b"").startswith(content)}
+        try:
+            self.network.result(fetching, 30)
+        except FolderIncomplete as error:
+            failed = error.result.failed
+        arrived = read_files(self.target)
+        for path, content in published.items():
+            assert arrived.get(path) == content or path in failed, f"{path} is wrong, but was not reported"
+            assert path not in failed or content not in intact.values(), f"{path} was held up: {failed[path]}"
+
+    def _fetch_and_cut_power(self) -> None:
+        """Cut the power after one or two fetches. If the last one has succeeded, nothing may be lost."""
+        tree, has_succeeded = VolatileTree(self.target), False
+        for _ in range(self.rng.randint(1, 2)):
+            has_succeeded = False
+            with tree.recording(), crashing(self.rng.randrange(90)), contextlib.suppress(InjectedCrash):
+                self.network.result(self._fetch())
+                has_succeeded = True
+        tree.cut_power(self.rng, self.rng.choice([0.3, 0.6, 1.0]))
+        if has_succeeded:
+            self._check_trees_are_equal()
 
     def _fetch_and_crash(self) -> None:
         if self.rng.random() < 0.7:
@@ -91,7 +141,7 @@ class FolderHistory:
 
     def _published_content(self) -> bytes:
         kind = self.rng.random()
-        if kind < 0.03:
+        if kind < 0.05:
             return self.rng.randbytes(8) * (MAX_BATCH_BYTES // 8 + 1)
         return self.rng.choice([b"", b"equal content"]) if kind < 0.3 else self.rng.randbytes(16)
 
@@ -153,6 +203,13 @@ class FolderHistory:
                 target[path] is None and any(".conflict-" in each for each in target if each.startswith(path))
             )
             assert is_local_work or is_moved, f"{path} is left over"
+
+
+def _renumber_inodes(root: Path) -> None:
+    """Replace a tree with an equal one, as a restore or a remount of exFAT does."""
+    copy = shutil.copytree(root, root.with_name("restored"), symlinks=True)
+    shutil.rmtree(root)
+    os.rename(copy, root)
 
 
 def _remove(path: Path) -> None:

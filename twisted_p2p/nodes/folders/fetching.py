@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Container, Iterable
 from pathlib import PurePath
 from typing import Any
@@ -69,11 +68,15 @@ class FolderFetchOptions:
         return PatternList(self.only).covers if self.only else None
 
 
-def read_only_patterns(only: Iterable[str]) -> tuple[str, ...]:
-    """Check the type of the argument `only`. Raises TypeError."""
+def read_only_patterns(only: Iterable[str] | None) -> tuple[str, ...]:
+    """Check the argument `only`. Raises TypeError, ValueError."""
+    if only is None:
+        return ()
     patterns = (*only,) if isinstance(only, Iterable) and not isinstance(only, str) else (only,)
     if not all(isinstance(pattern, str) for pattern in patterns):
         raise TypeError(f"only must be a list of patterns such as '*.jpg', not {only!r}.")
+    if not patterns:
+        raise ValueError("only needs at least one pattern. Pass None to fetch all paths.")
     return patterns
 
 
@@ -87,7 +90,7 @@ class FolderFetch:
     root: str
     options: FolderFetchOptions
     progress: Callable[[Progress], object]
-    date: Callable[[], float] = time.time
+    date: Callable[[], float]
     """Returns the Unix time."""
 
     async def run(self, wanted: FolderReference) -> FolderResult:
@@ -227,6 +230,7 @@ def _describe_entries(manifest: FolderManifest, selected: Container[str] | None)
             "size": each.size,
             "modified": each.modified / 1e9,
         }
+        | ({"target": manifest.links[each.path]} if each.path in manifest.links else {})
         for each in sorted(entries_and_links(manifest), key=lambda each: each.path)
         if selected is None or each.path in selected
     ]

@@ -39,7 +39,7 @@ class FolderManager:
     """
 
     def __init__(self, files: FileManager, date: Callable[[], float], data_dir: AnyPath | None) -> None:
-        self._files, self._disks = files, files.serving.disks
+        self._files, self._disks, self._date = files, files.serving.disks, date
         store = None if data_dir is None else HeldFolderStore(Path(data_dir, "folders"))
         files.serving.folders = self._offers = FolderOffers(self._disks, store)
         self._names = FolderNames(files.shell, files.puller, self._offers)
@@ -162,9 +162,12 @@ class FolderManager:
         wanted = parse_folder_reference(file)
         if wanted is None:
             if options != FolderFetchOptions(options.timeout):
-                raise ValueError("delete, dry_run and newer_than apply only to folders. Give a folder name as 'NAME/'.")
+                raise ValueError(
+                    "delete, dry_run, newer_than, only, max_delete, adopt and list_only apply only to folders. Give a "
+                    "folder name as 'NAME/'."
+                )
             return self._files.fetch(file, path, options.timeout, progress, overwrite)
-        if path is None:
+        if path is None and not options.list_only:
             raise ValueError("A folder cannot be fetched into memory. Give the path of the target folder.")
         if overwrite:
             raise ValueError("overwrite does not apply to folders: local edits are always kept as conflict copies.")
@@ -177,7 +180,7 @@ class FolderManager:
     async def _fetch(
         self,
         wanted: FolderReference,
-        path: AnyPath,
+        path: AnyPath | None,
         progress: Callable[[Progress], object] | None,
         options: FolderFetchOptions,
     ) -> FolderResult:
@@ -185,9 +188,9 @@ class FolderManager:
             if progress is not None:
                 self._files.call(progress, current)
 
-        root = await self._resolve(path, "fetch")
+        root = "" if path is None else await self._resolve(path, "fetch")
         await self.when_restored()
-        return await FolderFetch(self._files, self._offers, self._names, root, options, report).run(wanted)
+        return await FolderFetch(self._files, self._offers, self._names, root, options, report, self._date).run(wanted)
 
 
 def read_share_options(

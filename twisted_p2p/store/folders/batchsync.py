@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from twisted_p2p.store.userfiles import user_files
 from twisted_p2p.system import disk
 
 SYNC_THREADS = 16
@@ -27,14 +28,14 @@ def sync_directories(paths: Sequence[str]) -> None:
 
 
 def _sync_file(path: str) -> None:
-    # Windows syncs only files that are open for writing. A user's file may be read-only, or deleted by now.
+    # A user's file may be read-only, or deleted by now.
     with contextlib.suppress(FileNotFoundError, PermissionError):
-        flags = os.O_RDWR if sys.platform == "win32" else os.O_RDONLY
-        opened = disk.open_file(path, flags | disk.NO_LINK | disk.NO_WAIT)
+        # Windows syncs only files that are open for writing.
+        opened = user_files.open(path, disk.NO_LINK | (os.O_RDWR if sys.platform == "win32" else 0))
         try:
             disk.sync(opened)
         finally:
-            os.close(opened)
+            user_files.close(opened)
 
 
 def _sync_directory(path: str) -> None:

@@ -24,7 +24,8 @@ class FolderResult(msgspec.Struct):
         unconfirmed: Whether a fetch by name got no confirmation from the publisher, which may have a newer version.
         skipped: The reason for each path that the publisher has left out.
         warnings: Sentences for the user about what the fetch could not confirm, or has left undone.
-        entries: With `list_only`, the `path`, `size`, `modified` (Unix time) and `type` of each entry.
+        entries: With `list_only`, the `path`, `size`, `modified` (Unix time) and `type` ("file", "directory" or "link")
+            of each entry, and the `target` of a link.
     """
 
     path: str

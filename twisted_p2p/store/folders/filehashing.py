@@ -44,10 +44,6 @@ class FileStamp(NamedTuple):
         """Return the stamp of a descriptor or path, given a fresh `stat` result for it."""
         return cls(found.st_size, found.st_mtime_ns, found.st_ino, disk.change_time(file, found))
 
-    def matches(self, found: os.stat_result) -> bool:
-        """Return whether `found` describes the same file, with the same size and mtime."""
-        return self[:3] == (found.st_size, found.st_mtime_ns, found.st_ino)
-
 
 class HashedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The id that a file had when it had `stamp`. `hashes` is its piece list, if it is too large for a batch."""
@@ -158,7 +154,8 @@ def read_small_file(path: str, known: HashedFile) -> bytes | None:
     with suppress(OSError), opened_file(path) as (opened, found):
         data = disk.read_at(opened, known.stamp.size, 0)
         # The hash keeps a peer from reading another file, after a directory in the path was replaced by a link.
-        if len(data) == known.stamp.size and (known.stamp.matches(found) or manifest_of(data).id == known.file):
+        is_unchanged = FileStamp.of(opened, found) == known.stamp
+        if len(data) == known.stamp.size and (is_unchanged or manifest_of(data).id == known.file):
             return data
     return None
 

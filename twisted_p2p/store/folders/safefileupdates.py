@@ -153,10 +153,10 @@ class TargetEditor:
         """Give an entry the spelling of `new`, on a file system where both paths name it."""
         if posixpath.basename(old) != posixpath.basename(new) and not self.is_dry_run:
             # Some file systems ignore a rename between two names of one file.
-            full, detour = self.locate(new), self._free_conflict_path(new)
+            detour = self._free_conflict_path(new)
             self.state.announce_conflict(new, detour)
-            os.rename(full, self.locate(detour))
-            os.rename(self.locate(detour), full)
+            os.rename(self.locate(new), self.locate(detour))
+            os.rename(self.locate(detour), self.locate(new))
             self.state.note_change(new)
 
     def make_directory(self, path: str, private: int = 0) -> None:

@@ -199,6 +199,8 @@ class TargetState:
             The previous owner if its records were set aside, and otherwise "".
         """
         previous, owner, is_locked = self.owner, _owner_of(version), self._journal >= 0
+        if is_locked and not previous:
+            sync_directories([self.root, os.path.dirname(self.root)])
         is_switch = previous not in ("", owner)
         if is_switch:
             if is_locked:
@@ -214,8 +216,6 @@ class TargetState:
         if is_locked and version is not None and version != read_version(self.root):
             replace_file(self._path("version"), msgspec.json.encode(version), is_durable=True)
             sync_directories([self._path("")])
-        if is_locked and not previous:
-            sync_directories([self.root, os.path.dirname(self.root)])
         return previous if is_switch and not adopts else ""
 
     def announce(self, entries: Iterable[FolderEntry]) -> None:
@@ -238,6 +238,7 @@ class TargetState:
     def _apply(self, intents: Iterable[tuple[str, str]]) -> None:
         for path, file in intents:
             key = self.rules.key(path)
+            self.note_change(path)
             if not file:
                 self.directories[key] = path
             elif (old := self.files.get(key)) is None:
@@ -248,9 +249,11 @@ class TargetState:
 
     def note_change(self, path: str, has_unsynced_content: bool = False) -> None:
         """Have the next `sync_changes` make the creation, renaming or deletion of a path durable."""
-        self._unsynced_directories.add(path.rpartition("/")[0])
         if has_unsynced_content:
             self._unsynced_files.append(path)
+        # The user or an interrupted fetch may have just created the directories that lead to it.
+        while (path := path.rpartition("/")[0]) not in self._unsynced_directories:
+            self._unsynced_directories.add(path)
 
     def sync_changes(self) -> None:
         """Make all noted changes survive a power failure."""
