@@ -87,6 +87,7 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
         "admission": st.just("") | hexadecimal(64),
         "seen": st.just("") | hosts,
     },
+    wire.BanNotice: {"ban": st.builds(wire.BanTerms, st.text(max_size=200), st.integers(0, 2**32))},
     wire.NotReached: {},
     wire.Punch: {
         "n": hexadecimal(32),

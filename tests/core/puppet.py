@@ -11,6 +11,7 @@ from twisted_p2p.core.actions import (
     Actions,
     AdmissionRefused,
     Banned,
+    BannedBy,
     Bundle,
     Changed,
     Deliver,
@@ -296,7 +297,7 @@ class Stage:
                 self.refused.append(action)
             elif isinstance(action, DirectEvent):
                 self.direct_events.append(action)
-            elif not isinstance(action, RosterChanged):
+            elif not isinstance(action, RosterChanged | BannedBy):
                 self.changes.append(action)
         for line in self.lines.values():
             self._answer_pings(line)

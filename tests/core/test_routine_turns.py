@@ -7,7 +7,6 @@ import attrs
 from tests.core.broadcast.test_validation import ValidationCase
 from tests.core.puppet import Puppet
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Reason
 from twisted_p2p.sim.validatorhelpers import INVALID_TEXT
 
 
@@ -55,15 +54,15 @@ class RoutineTurnTests(ValidationCase):
         self.assertEqual(len(self.to_bob.take_kind(wire.JoinedInNetwork)), 1)
         self.assert_no_work_left()
 
-    def test_invalid_bundle_in_the_same_read_closes_the_link_to_its_origin(self) -> None:
+    def test_invalid_bundle_in_the_same_read_bans_its_origin(self) -> None:
         self.to_alice.send_lines(self.bundle(2), self.bundle(3, INVALID_TEXT))
-        self.assertEqual(self.to_carol.ended and self.to_carol.ended.reason, Reason.BANNED)
+        self.assertEqual((len(self.to_carol.take_kind(wire.BanNotice)), self.stage.core.origin_bans.recent), (1, {}))
         self.assert_no_work_left()
 
-    def test_bundle_that_releases_an_invalid_one_closes_the_link_to_its_origin(self) -> None:
+    def test_bundle_that_releases_an_invalid_one_bans_its_origin(self) -> None:
         self.to_bob.send_lines(self.bundle(3, INVALID_TEXT))
         self.to_alice.send_lines(self.bundle(2))
-        self.assertEqual(self.to_carol.ended and self.to_carol.ended.reason, Reason.BANNED)
+        self.assertEqual((len(self.to_carol.take_kind(wire.BanNotice)), self.stage.core.origin_bans.recent), (1, {}))
         self.assert_no_work_left()
 
     def test_digest_does_not_depend_on_when_it_was_last_read(self) -> None:

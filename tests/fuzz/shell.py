@@ -15,6 +15,7 @@ from twisted_p2p.core.actions import (
     Actions,
     AdmissionRefused,
     Banned,
+    BannedBy,
     Bundle,
     Changed,
     Deliver,
@@ -311,7 +312,7 @@ class CheckingShell:
         for origin, streams in epochs.items():
             assert origin == OWN or len(streams) <= config.max_epochs
         assert len(self.core.membership.entries) <= (config.max_known + 1 if config.max_known else config.max_peers)
-        assert len(self.core.catchup.wants) <= config.max_wants
+        assert len(self.core.catchup.wants) <= 2 * config.max_wants  # the predecessors of held streams get extra room
         held = [*spread.reorder_buffer.streams.values()]
         assert sum(map(len, held)) == spread.reorder_buffer.count <= config.early_max
         assert spread.reorder_buffer.size <= config.early_bytes
@@ -342,6 +343,7 @@ _ORDER = {
     Fork: 2,
     Changed: 2,
     Banned: 2,
+    BannedBy: 2,
     AdmissionRefused: 2,
     SizeMismatch: 2,
     RequestOutcome: 2,

@@ -20,10 +20,10 @@ class BanListTests(SynchronousTestCase):
         self.folder.mkdir()
         self.file = BansFile(self.folder / "bans")
 
-    def test_list_without_a_file_keeps_the_bans_that_the_core_still_holds(self) -> None:
+    def test_list_without_a_file_keeps_the_longest_lasting_bans(self) -> None:
         bans = BanList(None, 2)
         for ban in (A, B, C):
-            bans.add(ban, (B.subject, ban.subject), 0.0, 0.0)
+            bans.add(ban, 0.0, 0.0)
         self.assertEqual(bans.expiry_times(), {B.subject: 20.0, C.subject: 30.0})
         self.assertEqual(bans.active_bans(25.0), [C])
         self.assertEqual(bans.read(), [B, C])
@@ -34,29 +34,29 @@ class BanListTests(SynchronousTestCase):
     def test_bans_survive_a_restart_unless_lifted(self) -> None:
         bans = BanList(self.file, 9)
         for ban in (A, B):
-            bans.add(ban, (A.subject, B.subject), 0.0, 0.0)
+            bans.add(ban, 0.0, 0.0)
         self.assertTrue(bans.lift(A.subject))
         self.assertEqual(BanList(self.file, 9).active_bans(0.0), [B])
 
     def test_full_file_keeps_the_longest_lasting_bans(self) -> None:
         bans = BanList(self.file, 2)
         for ban in (A, C, B):
-            bans.add(ban, (), 0.0, 0.0)
+            bans.add(ban, 0.0, 0.0)
         self.assertEqual({ban.subject for ban in self.file.read()}, {B.subject, C.subject})
 
     def test_ban_removed_from_the_file_ends_after_a_reload(self) -> None:
         bans = BanList(self.file, 9)
         for ban in (A, B):
-            bans.add(ban, (A.subject, B.subject), 0.0, 0.0)
+            bans.add(ban, 0.0, 0.0)
         self.file.write([B])
         self.assertEqual(bans.active_bans(0.0), [A, B])
         bans.replace_all(bans.read())
         self.assertEqual(bans.active_bans(0.0), [B])
 
     def test_clock_step_shifts_only_the_bans_of_the_current_run(self) -> None:
-        BanList(self.file, 9).add(A, (A.subject,), 0.0, 0.0)
+        BanList(self.file, 9).add(A, 0.0, 0.0)
         bans = BanList(self.file, 9)
-        bans.add(B, (A.subject, B.subject), 0.0, 0.0)
+        bans.add(B, 0.0, 0.0)
         bans.on_clock_step(100.0)
         self.assertEqual(bans.expiry_times(), {A.subject: 10.0, B.subject: 120.0})
         self.assertEqual(BanList(self.file, 9).expiry_times(), bans.expiry_times())
@@ -65,7 +65,7 @@ class BanListTests(SynchronousTestCase):
 
     def test_ban_applies_in_memory_if_the_file_cannot_be_written(self) -> None:
         bans = BanList(BansFile(self.folder / "gone" / "bans"), 9)
-        bans.add(A, (A.subject,), 0.0, 0.0)
+        bans.add(A, 0.0, 0.0)
         self.assertEqual(bans.active_bans(0.0), [A])
 
     def test_corrupt_file_raises_an_error_that_names_the_line(self) -> None:

@@ -98,6 +98,38 @@ class PersistentBanTests(DurableCase):
         self.assertTrue(link.hung_up)
         return stranger.peer
 
+    def test_crash_between_the_commit_and_the_bans_file_loses_no_ban(self) -> None:
+        other = self.offend()
+        self.one._action_handlers[Banned] = lambda ban: None  # the process dies before it writes the file
+        self.one.run(lambda core, now: core.ban(self.two.peer, "double spend", 600.0, now))
+        again = self.restart()
+        expected = {other: "bad-frame", self.two.peer: "double spend"}
+        for bans in (again.bans(), BansFile(DataDir.bans_path(self.folder)).read()):
+            self.assertEqual({ban.subject: ban.reason for ban in bans}, expected)
+        self.assertEqual(again.core.origin_bans.banned(), [self.two.peer])
+
+    def test_ban_that_is_lifted_while_the_peer_is_down_does_not_return(self) -> None:
+        self.one.run(lambda core, now: core.ban(self.two.peer, "double spend", 600.0, now))
+        self.assertTrue(BansFile(DataDir.bans_path(self.folder)).lift(self.two.peer))
+        again = self.restart()
+        self.assertEqual((again.bans(), again.core.origin_bans.banned()), ([], []))
+
+    def test_banned_peer_logs_by_whom_why_and_until_when_once(self) -> None:
+        with capturedLogs() as events:
+            self.one.run(lambda core, now: core.ban(self.two.peer, "double {spend}", 600.0, now))
+            self.net.run(60)
+        [line] = [line for line in map(formatEvent, events) if "has banned this peer" in line]
+        self.assertRegex(line, rf"{self.one.peer} .* until [-0-9]+ [:0-9]+ UTC\. Reason: 'double {{spend}}'")
+
+    def restart(self) -> PeerService:
+        """Kill the first peer, and start it again."""
+        self.crash(self.one)
+        self.net.reactor.tcpServers[:] = [s for s in self.net.reactor.tcpServers if s[0] != 5050]
+        again = self.net.service(5050, data_dir=self.folder)
+        again.start()
+        self.addCleanup(self.crash, again)
+        return again
+
     def test_ban_survives_a_restart_and_can_be_lifted(self) -> None:
         peer = self.offend()
         self.assertEqual([(ban.subject, ban.reason) for ban in self.one.bans()], [(peer, "bad-frame")])

@@ -135,10 +135,10 @@ class ReceivedMessageTests(PairCase):
         self.alice.validate(is_positive)
         for _ in range(MAX_LINES + 3):
             self.send("text")
-            self.alice.lift(self.bob.peer)
-            self.network.result(self.alice.when_caught_up())
+            self.assertTrue(self.alice.lift(self.bob.peer))
+            self.network.settle()
         self.assertEqual((self.received, len(self.flushLoggedErrors(TypeError))), ([], MAX_LINES))
-        self.assertEqual(self.alice.shell.core.validation.rejected, MAX_LINES + 3)
+        self.assertEqual(self.alice.shell.core.validation.rejected, 2 * (MAX_LINES + 3))  # again in each backlog
 
     def test_removed_validator_leaves_no_check_in_the_core(self) -> None:
         self.alice.validate(is_positive)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.invariants import UNDER_ATTACK, settles
 from twisted_p2p.sim.messageindex import delivered
 from twisted_p2p.sim.peer import SimPeer
@@ -54,10 +56,56 @@ class ContainmentTests(SynchronousTestCase):
             peer.validation.check = is_valid
         broadcast_from([sender])
         broadcast_from([sender], 50, INVALID_TEXT)
+        broadcast_from([sender])
         world.run(world.config.ban_time + 1)
         broadcast_from([sender])
         self.assertEqual(settles(world, 120), [])
         for peer in honest:
-            self.assertEqual([bundle.seq for bundle in peer.received], [1, 52])
+            self.assertEqual([bundle.seq for bundle in peer.received], [1, 52, 53])
             self.assertEqual([(gap.first, gap.last) for gap in peer.gaps], [(2, 51)])
             self.assertEqual(len(peer.banned), 1)
+
+
+class HoleTests(SynchronousTestCase):
+    """The sender is gone, and the only copy of its stream has a hole for each invalid bundle."""
+
+    def build(self, seed: int) -> tuple[World, SimPeer, SimPeer, list[SimPeer]]:
+        """Return a holder with the validator, a sender, and three stopped peers, of which one has the validator."""
+        world = World(seed, config=attrs.evolve(LAN, ban_time=30.0))
+        holder, sender, *absent = build(world, 5)
+        holder.validation.check = absent[0].validation.check = is_valid
+        for peer in absent:
+            peer.kill()
+        return world, holder, sender, absent
+
+    def test_1000_holes_cost_few_gap_timeouts_and_no_penalties(self) -> None:
+        world, holder, sender, absent = self.build(5)
+        for _ in range(1_000):
+            broadcast_from([sender], 1, INVALID_TEXT)
+            broadcast_from([sender])
+        world.run(50)
+        sender.kill()
+        for peer in absent:
+            peer.restart()
+        self.assertEqual(settles(world, 10 * LAN.gap_patience, step=5.0), [])
+        for peer in (holder, *absent):
+            self.assertEqual([bundle.seq for bundle in peer.received], [*range(2, 2_001, 2)])
+            self.assertEqual([(gap.first, gap.last) for gap in peer.gaps], [(n, n) for n in range(1, 2_000, 2)])
+            self.assertEqual(peer.core.turn.counts["link_end_flooding"], 0)
+        self.assertEqual([len(peer.banned) for peer in (holder, *absent)], [1, 0, 0, 0])
+
+    def test_streams_stay_in_order_if_the_bundle_that_names_the_predecessors_is_invalid(self) -> None:
+        world, holder, sender, absent = self.build(6)
+        for _ in range(3):
+            for text in (INVALID_TEXT, None, INVALID_TEXT, None):
+                broadcast_from([sender], 1, text)
+            sender.lose_power()
+            sender.restart()
+            world.run(3)
+        world.run(50)
+        sender.kill()
+        for peer in absent:
+            peer.restart()
+        self.assertEqual(settles(world, 10 * LAN.gap_patience, step=5.0), [])
+        for peer in (holder, *absent):
+            self.assertEqual([(bundle.seq, bundle.late) for bundle in peer.received], [(2, False), (4, False)] * 3)

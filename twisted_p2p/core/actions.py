@@ -223,7 +223,7 @@ class Deliver:
 class Gap:
     """The bundles `first` to `last` of a stream cannot be delivered.
 
-    Either no peer retains them any longer, or they were invalid, or their origin sent them before its ban ended.
+    Either no peer retains them any longer, or they were invalid, or their origin sent them during an explicit ban.
 
     If the stream is no longer known, `origin` is "", `epoch` is 0, and `first` and `last` are entry numbers in this
     peer's log. `number` is the entry number of the gap itself in this peer's log.
@@ -444,6 +444,22 @@ class Banned:
 
 
 @attrs.frozen
+class BannedBy:
+    """Another peer has banned the local peer. The shell logs this.
+
+    Attributes:
+        reason: Untrusted text from that peer; "" if it has sent none.
+        until: When the ban ends, in seconds since 1970 by the local clock; None if the peer has not sent that.
+        closes_links: Whether the peer refuses our links. Otherwise it only ignores our broadcasts.
+    """
+
+    peer: str
+    reason: str
+    until: float | None
+    closes_links: bool
+
+
+@attrs.frozen
 class AdmissionRefused:
     """Admission was refused by either end of a link. The shell logs this, and must expect frequent repeats.
 
@@ -504,6 +520,7 @@ Notification = (
     | PollUpdate
     | DirectEvent
     | Banned
+    | BannedBy
     | AdmissionRefused
     | SizeMismatch
     | RosterChanged

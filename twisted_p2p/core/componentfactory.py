@@ -42,6 +42,7 @@ from twisted_p2p.core.directory.ownmetadata import MetadataPublisher
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier
 from twisted_p2p.core.leaving import GracefulLeave
 from twisted_p2p.core.links.access import AccessRules
+from twisted_p2p.core.links.ban_notices import BanNotices
 from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.inboundlimits import InboundLimiter
 from twisted_p2p.core.links.linkmanager import LinkManager
@@ -100,6 +101,7 @@ class CoreComponents:
         membership = self.membership = Membership(turn, network, signer, verifier, events)
         self.own_metadata = MetadataPublisher(turn, membership)
         self.penalties = PenaltyTracker(turn, membership)
+        self.ban_notices = BanNotices(turn)
         inbound = InboundLimiter(turn, membership)
         links = self.links = LinkManager(
             turn, network, membership, signer, verifier, inbound, self.penalties, events, access, roster, screening
@@ -122,7 +124,7 @@ class CoreComponents:
 
         # --- broadcast
         positions = self.positions = StreamPositions()
-        self.origin_bans = OriginBans(turn, self.penalties, log)
+        self.origin_bans = OriginBans(turn, self.penalties, links, log)
         self.bundle_filter = BundleFilter(turn, log, validation, self.origin_bans)
         self.sender = BundleSender(turn, links, positions, log, events)
         push = self.eager_push = EagerPush(

@@ -65,6 +65,8 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.links.hang_up(link, Reason.DONE)
             return
         core.restart_state.confirm_clock()
+        core.ban_notices.on_link_opened(link)
+        core.origin_bans.notify_origin(link)
         core.member_enforcer.on_link_opened(link)
         record = core.membership.entries[link.peer].record if link.peer in core.membership.entries else None
         if record is not None and link.attempt.address == (record.ip_addr, record.port):
@@ -222,6 +224,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.turn.routine_bundles += stream[0] != core.peer and not core.eager_push.reorder_buffer.count
 
     def on_skipped(self, link: Link | None, stream: Stream, seq: int) -> None:
+        self._core.eager_push.order.on_progress(stream[0])
         self._core.catchup.on_progress(link, stream, seq + 1)
 
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:

@@ -26,6 +26,7 @@ class FrameDispatcher:
             wire.Hello: core.links.on_hello,
             wire.Proof: core.links.on_proof,
             wire.Bye: self._on_bye,
+            wire.BanNotice: core.ban_notices.on_notice,
             wire.Ping: core.links.pings.on_ping,
             wire.Pong: core.links.pings.on_pong,
             wire.NotReached: core.reach.on_not_reached,
@@ -103,6 +104,8 @@ class FrameDispatcher:
 
     def _on_bye(self, link: Link, frame: wire.Bye) -> None:
         """Close the link with the remote end's reason, if that reason is known."""
+        if frame.reason == Reason.BANNED.value:
+            self._core.ban_notices.on_refused(link, frame.ban)
         self._links.closed_by_peer(link, Reason.of(frame.reason), frame.detail, frame.proof)
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:

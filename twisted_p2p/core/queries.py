@@ -85,13 +85,14 @@ def neighbour_ids(core: PeerCore) -> list[str]:
 
 
 def ban_expiries(core: PeerCore) -> Mapping[str, float]:
-    """Return the monotonic time at which each ban ends, by peer id or address."""
-    return core.penalties.banned
+    """Return the monotonic time at which each ban of the ban list ends, by peer id or address."""
+    origins = {origin: ban.end for origin, ban in core.origin_bans.by_origin.items() if ban.is_listed}
+    return {**origins, **core.penalties.banned}
 
 
 def banned_origins(core: PeerCore) -> list[str]:
     """Return the peers whose broadcasts are currently ignored."""
-    return [*filter(core.origin_bans.is_banned, core.origin_bans.ends)]
+    return core.origin_bans.banned()
 
 
 def validation_of(core: PeerCore) -> ValidationRule:

@@ -7,6 +7,7 @@ from math import isfinite
 
 import attrs
 
+from twisted_p2p.core.actions import BannedBy
 from twisted_p2p.core.directory.peerentry import LEFT
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.links.linkstate import LinkPurpose
@@ -57,6 +58,8 @@ class PeerSnapshot:
         streams_refused: How often a new stream was rejected because too many are known.
         rejected: The number of bundles that a validator has rejected.
         banned_origins: The number of peers whose broadcasts are currently ignored.
+        banned_by: The bans that other peers have placed on this peer.
+        banned_peers: The number of known peers whose links are currently refused.
     """
 
     network: str
@@ -74,6 +77,8 @@ class PeerSnapshot:
     streams_refused: int
     rejected: int = 0
     banned_origins: int = 0
+    banned_by: tuple[BannedBy, ...] = ()
+    banned_peers: int = 0
 
 
 def state_of(core: PeerCore) -> PeerSnapshot:
@@ -99,7 +104,9 @@ def state_of(core: PeerCore) -> PeerSnapshot:
         },
         streams_refused=core.turn.counts["streams_full"],
         rejected=core.validation.rejected,
-        banned_origins=sum(map(core.origin_bans.is_banned, core.origin_bans.ends)),
+        banned_origins=len(core.origin_bans.banned()),
+        banned_by=tuple(core.ban_notices.current()),
+        banned_peers=sum(map(core.penalties.is_banned, core.penalties.banned.keys() & core.membership.entries.keys())),
     )
 
 

@@ -2,17 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from datetime import datetime, timezone
 
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import Banned
+from twisted_p2p.core.actions import Banned, BannedBy
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.net.logratelimit import BoundedLog
-from twisted_p2p.store.bans import BansFile, format_ban
+from twisted_p2p.store.bans import BansFile, format_ban, with_ban
 
 _log = Logger(namespace="p2p")
+
+
+def describe_notice(notice: BannedBy, name: str) -> str:
+    """Describe a ban on the local peer by the peer called `name`."""
+    effect = "refuses its connections" if notice.closes_links else "ignores its broadcasts"
+    until = (
+        ""
+        if notice.until is None
+        else f" until {datetime.fromtimestamp(notice.until, timezone.utc):%Y-%m-%d %H:%M:%S} UTC"
+    )
+    reason = f"Reason: {notice.reason!r}." if notice.reason else "It has given no reason."
+    return f"Peer {name} has banned this peer, and {effect}{until}. {reason}"
 
 
 class BanList:
@@ -32,6 +44,7 @@ class BanList:
         self._issued_this_run: dict[str, None] = {}
         """The subjects banned in this run. Their expiry times depend on a wall clock that may still be corrected."""
         self._ban_log = BoundedLog("Further bans", "more peers or addresses were banned.")
+        self._notice_log = BoundedLog("", "more peers have banned this peer.", is_warning=True)
         self.replace_all(self.read())
 
     def active_bans(self, date: float) -> list[Banned]:
@@ -41,6 +54,14 @@ class BanList:
     def expiry_times(self) -> dict[str, float]:
         """Return the expiry time of each ban, in seconds since 1970."""
         return {ban.subject: ban.until for ban in self._bans.values()}
+
+    def reasons(self) -> dict[str, str]:
+        """Return the reason for each ban."""
+        return {ban.subject: ban.reason for ban in self._bans.values()}
+
+    def log_notice(self, notice: BannedBy, now: float) -> None:
+        """Log that another peer has banned this peer. `now` is monotonic time in seconds."""
+        self._notice_log.emit(now, "{notice}", notice=describe_notice(notice, notice.peer))
 
     def read(self) -> list[Banned]:
         """Read the bans from the file, which the user may have edited. Raises DataDirError."""
@@ -73,11 +94,10 @@ class BanList:
         del self._bans[subject]
         return True
 
-    def add(self, ban: Banned, still_banned: Container[str], now: float, date: float) -> None:
-        """Add a ban, and drop those whose subject is not in `still_banned`. `now` is monotonic time in seconds."""
-        self._bans[ban.subject] = ban
+    def add(self, ban: Banned, now: float, date: float) -> None:
+        """Add a ban, and drop the expired and the surplus ones. `now` is monotonic time in seconds."""
+        self.replace_all(with_ban(self._bans.values(), ban, date, self._max_bans))
         self._issued_this_run[ban.subject] = None
-        self._bans = {subject: each for subject, each in self._bans.items() if subject in still_banned}
         self._issued_this_run = {subject: None for subject in self._issued_this_run if subject in self._bans}
         self._ban_log.emit(now, "Banned (subject, expiry, reason): {ban}", ban=format_ban(ban))
         if self._file is not None:

@@ -16,6 +16,7 @@ from twisted_p2p.core.actions import (
     Actions,
     AdmissionRefused,
     Banned,
+    BannedBy,
     Changed,
     Dial,
     Finished,
@@ -37,7 +38,7 @@ from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.samenetworkcheck import is_on_lan
 from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import ban_expiries, neighbour_ids
+from twisted_p2p.core.queries import neighbour_ids
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
 from twisted_p2p.net.accessrules import NetworkAdmission
@@ -164,6 +165,7 @@ class PeerService(MultiService):
             JoinCircuit: self.connections.relay,
             OpenTunnel: self.connections.open_tunnel,
             Banned: self._ban,
+            BannedBy: lambda notice: self._bans.log_notice(notice, self._time.seconds()),
             AdmissionRefused: self._refuse,
             RosterChanged: self._save_roster,
             ReplaceCore: self._renew,
@@ -454,7 +456,8 @@ class PeerService(MultiService):
             listener(event)
 
     def _ban(self, ban: Banned) -> None:
-        self._bans.add(ban, ban_expiries(self.core), self._time.seconds(), self._time.date())
+        self._bans.add(ban, self._time.seconds(), self._time.date())
+        self._update_core_bans()
 
     def _refuse(self, refused: AdmissionRefused) -> None:
         self.tally.refused[refused.why] += 1
@@ -571,7 +574,7 @@ class PeerService(MultiService):
 
     def _update_core_bans(self) -> None:
         # Read the bans inside the call, because a turn in progress may still add one.
-        self._turns.run(lambda core, now: core.set_bans(self._bans.expiry_times(), now))
+        self._turns.run(lambda core, now: core.set_bans(self._bans.expiry_times(), now, self._bans.reasons()))
 
     # --- shutdown
 

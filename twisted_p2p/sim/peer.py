@@ -19,6 +19,7 @@ from twisted_p2p.core.actions import (
     Actions,
     AdmissionRefused,
     Banned,
+    BannedBy,
     Bundle,
     Changed,
     Deliver,
@@ -52,6 +53,7 @@ from twisted_p2p.core.memberlist.enrolment import Enrolment
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import ban_expiries
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.connection import SimConnection
@@ -420,13 +422,15 @@ class SimPeer:
 
     def bans(self) -> list[Banned]:
         """Return the current bans of peers and addresses."""
-        return [*{ban.subject: ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)}.values()]
+        ends, now = ban_expiries(self.core), self.core.turn.now
+        return [*{ban.subject: ban for ban in self.banned if ends.get(ban.subject, now) > now}.values()]
 
     def lift(self, subject: str) -> bool:
         """Lift a ban, and return whether there was one."""
         bans = {ban.subject: ban.until for ban in self.bans()}
         is_banned = bans.pop(subject, None) is not None
-        self.do(lambda now: self.core.set_bans(bans, now))
+        reasons = {ban.subject: ban.reason for ban in self.banned}
+        self.do(lambda now: self.core.set_bans(bans, now, reasons))
         return is_banned
 
     # --- process faults
@@ -684,7 +688,7 @@ class SimPeer:
                 self.circuits |= {action.link: action.other, action.other: action.link}
             elif isinstance(action, OpenTunnel):
                 self.world.open_circuit(self, action)
-            elif not isinstance(action, RosterChanged):
+            elif not isinstance(action, RosterChanged | BannedBy):
                 self._record_event(action)
                 for listener in self.listeners:
                     listener(action)

@@ -111,7 +111,7 @@ class BanTests(PenaltyCase):
         self.offend(ALICE, 3)
         line = self.stage.connect(ALICE)
         self.stage.perform(self.stage.core.link_secured(line.number, ALICE.peer, self.stage.now))
-        self.assertEqual(line.take(), [wire.Bye("banned")])
+        self.assertEqual(line.take(), [wire.Bye("banned", ban=wire.BanTerms("bad-frame", 600))])
         self.assertEqual(line.ended and line.ended.reason, Reason.BANNED)
         self.assertEqual(len(self.stage.bans), 1)
         other = self.stage.connect(BOB)

@@ -50,6 +50,7 @@ TITLES = {
     wire.Hello: "#HELLO",
     wire.Proof: "#PROOF",
     wire.Bye: "#BYE",
+    wire.BanNotice: "#BAN_NOTICE",
     wire.Ping: "#PING",
     wire.Pong: "#PONG",
     wire.NotReached: "#NOT_REACHED",

@@ -91,8 +91,8 @@ class NaiveLog:
     """The reference model.
 
     Args:
-        is_durable: Model the durable log. It keeps bundles before a hole, reports no gaps for withdrawn or forgotten
-            bundles, undoes drops on rollback, and applies the count and size limits at commit.
+        is_durable: Model the durable log. It reports no gaps for withdrawn or forgotten bundles,
+            undoes drops on rollback, and applies the count and size limits at commit.
     """
 
     def __init__(self, config: Config, is_durable: bool) -> None:
@@ -106,7 +106,7 @@ class NaiveLog:
         mine = self.held(stream)
         if mine and (mine[-1].seq + 1 != seq or mine[-1].number < self.state.first):
             for row in mine:
-                if not self.is_durable or row.number < self.state.first:
+                if row.number < self.state.first:
                     row.is_held = False
                     self._lose(row)
         self._add(stream, seq, 0, line, now, replayed)

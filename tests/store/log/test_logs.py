@@ -69,16 +69,12 @@ class LogSuite:
         self.assertEqual(log.floor(B), 7)
 
     def test_read_stops_at_hole_and_resumes_after_it(self) -> None:
-        """Only the durable log keeps the bundles before the hole."""
         log = filled(self.make(), A, 1, 3)
         filled(log, A, 10, 12)
-        before = [1, 2, 3] if self.is_durable else []
-        self.assertEqual(
-            [log.floor(A, seq) for seq in (1, 3, 4, 11, 13)], [1, 3, 10, 11, 0] if before else [10, 10, 10, 11, 0]
-        )
-        self.assertEqual((seqs(log, A, 1), seqs(log, A, 3), seqs(log, A, 4)), (before, before[2:], []))
+        self.assertEqual([log.floor(A, seq) for seq in (1, 3, 4, 11, 13)], [1, 3, 10, 11, 0])
+        self.assertEqual((seqs(log, A, 1), seqs(log, A, 3), seqs(log, A, 4)), ([1, 2, 3], [3], []))
         self.assertEqual(seqs(log, A, 10), [10, 11, 12])
-        self.assertEqual((len(log), log.size), (6, 60) if self.is_durable else (3, 30))
+        self.assertEqual((len(log), log.size), (6, 60))
 
     def test_long_stream_serves_retained_bundles_after_repeated_expiry(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=100))
@@ -98,24 +94,23 @@ class LogSuite:
         log.skip(A, 2, 5, 2.0)
         log.append(A, 6, b"a6", 2.0)
         log.commit()
-        before = [LogEntry(1, A, 1, b"a1")] if self.is_durable else []
+        before = LogEntry(1, A, 1, b"a1")
         self.assertEqual(
             list(log.entries(0, NO_BYTE_LIMIT)),
-            [*before, LogEntry(2, B, 1, b"b1", 0, True), LogEntry(3, A, 2, None, 5), LogEntry(4, A, 6, b"a6")],
+            [before, LogEntry(2, B, 1, b"b1", 0, True), LogEntry(3, A, 2, None, 5), LogEntry(4, A, 6, b"a6")],
         )
-        self.assertEqual(log.first, 1 if self.is_durable else 2)
+        self.assertEqual(log.first, 1)
         self.assertEqual(
             (numbers_and_seqs(log, 2), numbers_and_seqs(log, 4), numbers_and_seqs(log, 99)), ([(3, 2), (4, 6)], [], [])
         )
         self.assertEqual((numbers_and_seqs(log, 1, 3), numbers_and_seqs(log, 1, 0)), ([(2, 1), (3, 2)], [(2, 1)]))
 
     def test_bundles_before_gap_are_still_served(self) -> None:
-        """The memory log drops them once the stream continues."""
         log = filled(self.make(), A, 1, 3)
         log.skip(A, 4, 9, 0.0)
         self.assertEqual((log.floor(A), seqs(log, A, 1)), (1, [1, 2, 3]))
         filled(log, A, 10, 10)
-        self.assertEqual((log.floor(A), seqs(log, A, 1)), (1, [1, 2, 3]) if self.is_durable else (10, []))
+        self.assertEqual((log.floor(A), seqs(log, A, 1)), (1, [1, 2, 3]))
 
     def test_withdrawn_bundles_disappear_and_their_numbers_are_not_reused(self) -> None:
         log = filled(filled(self.make(), A, 1, 3), B, 1, 1)
@@ -149,15 +144,14 @@ class LogSuite:
         log = self.make()
         for now, stream, seq in [(0, A, 1), (10, B, 1), (20, A, 2), (30, A, 4), (40, B, 2), (50, A, 5)]:
             filled(log, stream, seq, seq, float(now))
-        # The memory log keeps nothing before a hole.
-        self.assertEqual(log.history(50.0, None, None), {A: 1 if self.is_durable else 4, B: 1})
-        self.assertEqual(log.history(50.0, 40.0, None), {A: 2 if self.is_durable else 4, B: 1})
-        self.assertEqual(log.history(50.0, 39.0, None), {A: 2 if self.is_durable else 4, B: 2})
+        self.assertEqual(log.history(50.0, None, None), {A: 1, B: 1})
+        self.assertEqual(log.history(50.0, 40.0, None), {A: 2, B: 1})
+        self.assertEqual(log.history(50.0, 39.0, None), {A: 2, B: 2})
         self.assertEqual(log.history(50.0, 5.0, None), {A: 5})
         self.assertEqual(log.history(60.0, 5.0, None), {})
         self.assertEqual(log.history(50.0, None, 1), {A: 5})
         self.assertEqual(log.history(50.0, None, 3), {A: 4, B: 2})
-        self.assertEqual(log.history(50.0, None, 99), {A: 1 if self.is_durable else 4, B: 1})
+        self.assertEqual(log.history(50.0, None, 99), {A: 1, B: 1})
         self.assertEqual(log.history(50.0, 15.0, 99), {A: 5, B: 2})
         self.assertEqual(log.history(50.0, 99.0, 0), {})
 

@@ -147,7 +147,7 @@ class GossipAntiEntropy:
         elif self.baseline.is_ready:
             buckets = differing(self.positions.digest.hashes(), theirs)
             self.push.sender.mark_level_outside(link, set(buckets))
-            if link.is_neighbour or not self.push.refusals.bans.ends:
+            if link.is_neighbour or not self.push.refusals.bans.by_origin:
                 self._send_positions(link, buckets)
             else:
                 self._send_unbanned_positions(link, buckets)

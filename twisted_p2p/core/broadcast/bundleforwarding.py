@@ -293,7 +293,8 @@ class EagerPush:
             elif seq < position:
                 self.events.on_duplicate(flow, stream, seq)
             return
-        if (self.refusals.by_peer or self.refusals.bans.ends) and self.refusals.has(link.peer, stream, position):
+        if (self.refusals.by_peer or self.refusals.bans.by_origin) and self.refusals.has(link.peer, stream, position):
+            self.refusals.bans.on_position(stream, seq + 1)
             return
         if position == 1 and not self.may_begin(stream, link):
             return
@@ -439,7 +440,7 @@ class EagerPush:
         """
         is_own = frame is None or frame.origin == self.signer.peer
         filter_ = self.bundle_filter
-        may_drop = filter_.rule.check is not None or filter_.bans.ends or filter_.skipped
+        may_drop = filter_.rule.check is not None or filter_.bans.by_origin or filter_.skipped
         if may_drop and frame is not None and not is_own and self._is_filtered(source, frame):
             return
         is_late = self.order.newest.get(stream[0]) != stream[1] and self._switch_stream(source, stream, seq)

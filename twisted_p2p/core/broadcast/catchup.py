@@ -24,6 +24,7 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Broadcast, Floor, predecessors_of
 
@@ -31,6 +32,10 @@ _UNHELPFUL_FLOOR_PENALTY = 2.0
 """The penalty for a FLOOR that did not help. The FLOOR may still be true: if every log has dropped some bundles, every
 neighbour reports that.
 """
+_SEARCH_VALIDITY = 6.0
+"""How long a failed search also counts for the later holes of its stream, in gap timeouts."""
+_HOLE_SHARE = 1 / 3
+"""Each hole costs up to two GRAFTs per link, so holes are passed at this share of a neighbour's limit on requests."""
 _BUSY_LINK_TIMEOUTS = 4.0
 """The extra time allowed for a bundle while its link delivers other missing bundles, as a multiple of the timeout."""
 
@@ -50,6 +55,8 @@ class WantedStream:
             the value is the first seq that it holds.
         missing_since: When a full round first failed to find the next bundle.
         resume: The seq of the bundle that must prove that the stream continues after a gap.
+        search_end: How far the neighbours that lack the next bundle were when the search for it began.
+        searched: The `search_end` of the last search that ended in a gap, and the time until which its result counts.
         is_held: Whether the stream waits for an earlier stream of its origin.
         successor: The held stream whose first bundle has named this stream as a predecessor, if any.
     """
@@ -62,6 +69,8 @@ class WantedStream:
     asked: dict[int, int | None] = attrs.field(factory=dict)
     missing_since: float | None = None
     resume: int | None = None
+    search_end: int = 0
+    searched: tuple[int, float] = (0, 0.0)
     is_held: bool = False
     successor: Stream | None = None
     round_began: float = attrs.field(default=attrs.Factory(lambda want: want.since, takes_self=True))
@@ -99,6 +108,13 @@ class CatchUp:
     )
     grafts: GraftBatcher = attrs.field(default=attrs.Factory(lambda catchup: catchup._make_grafts(), takes_self=True))
 
+    _holes: OverdraftBucket = attrs.field(init=False)
+    """The rate limit on gaps that need no search of their own."""
+
+    def __attrs_post_init__(self) -> None:
+        config = self.turn.config
+        self._holes = OverdraftBucket(config.requests_burst * _HOLE_SHARE, config.requests_rate * _HOLE_SHARE)
+
     def _make_grafts(self) -> GraftBatcher:
         return GraftBatcher(self.turn, self.links, self.push, self.promises, self.graft_timeout)
 
@@ -116,6 +132,7 @@ class CatchUp:
         if position <= self.positions.of(stream):
             self.grafts.notify_level(link.id, stream)
             return
+        self.push.refusals.bans.on_position(stream, position)
         if self.push.refusals.has(link.peer, stream, self.positions.of(stream)):
             return
         want = self.wants.get(stream) or self._add_want(link, stream, delay_request)
@@ -185,7 +202,7 @@ class CatchUp:
         timeout = self.turn.config.graft_timeout
         want.since = want.round_began = self.turn.now
         want.deadline = self.turn.now + (max(timeout, self.graft_timeout.timeout) if want.source is None else timeout)
-        want.asked, want.missing_since, want.resume = {}, None, None
+        want.asked, want.missing_since, want.resume, want.search_end = {}, None, None, 0
         self._missing.pop(stream, None)
         for link_id in [link_id for link_id, there in want.ahead.items() if there <= position]:
             del want.ahead[link_id]
@@ -320,6 +337,9 @@ class CatchUp:
         if self._hold(stream, want):
             return
         fresh = [link_id for link_id in want.ahead if link_id not in want.asked]
+        if not fresh and self._was_searched(want):
+            self._pass_hole(stream, want)
+            return
         if not fresh:
             position, refusals = self.positions.of(stream), self.push.refusals
             # A link that opened during this round has just compared positions, and is in `ahead` if it has more.
@@ -346,6 +366,27 @@ class CatchUp:
         want.deadline = self.turn.now + self.turn.config.graft_timeout
         self.grafts.request(link_id, stream, self.positions.of(stream))
 
+    def _was_searched(self, want: WantedStream) -> bool:
+        """Return whether every neighbour that is ahead has a hole here, which an earlier search has covered.
+
+        A peer with a validator has a hole for each invalid bundle. A search looks for any peer that has more of the
+        stream, so repeating it for each hole would cost a gap timeout and find nothing new.
+        """
+        end, until = want.searched
+        if want.resume is not None or self.turn.now >= until or not want.ahead:
+            return False
+        floors = [want.asked.get(link_id) for link_id in want.ahead]
+        return all(floors) and any(
+            floor and floor < min(end, there) for floor, there in zip(floors, want.ahead.values(), strict=True)
+        )
+
+    def _pass_hole(self, stream: Stream, want: WantedStream) -> None:
+        """Continue after a hole that was searched, or wait for the rate limit."""
+        want.source, want.deadline = None, self.turn.now + self.turn.config.graft_timeout
+        if not self._holes.seconds_overdrawn(self.turn.now):
+            self._holes.spend(1, self.turn.now)
+            self._resume_after_gap(stream, want, _floors(want))
+
     def _live_flows(self) -> Iterable[LinkFlow]:
         return [flow for flow in self.push.flows.values() if flow.live]
 
@@ -362,7 +403,9 @@ class CatchUp:
         if want.resume is not None and want.source is not None:
             want.asked[want.source] = None
             self._penalise_floor(want.source)
-        floors = [(floor, link_id) for link_id, floor in want.asked.items() if floor is not None]
+        floors = _floors(want)
+        if floors and not want.search_end:
+            want.search_end = min(want.ahead.get(link_id, 0) for _, link_id in floors)
         want.source, want.resume, want.deadline = None, None, self.turn.now + self.turn.config.graft_timeout
         want.missing_since = self._missing_since(stream, is_continuous=want.missing_since is not None)
         end, timeout = self._declared_end(stream), self.turn.config.gap_patience
@@ -371,6 +414,7 @@ class CatchUp:
         if (floors or end) and self.turn.now < want.missing_since + timeout:
             want.asked, want.round_began = {}, self.turn.now
         elif floors:
+            want.searched = want.search_end, self.turn.now + _SEARCH_VALIDITY * self.turn.config.gap_patience
             self._resume_after_gap(stream, want, floors)
         elif end:
             self._skip(stream, min(end, self.push.reorder_buffer.earliest(stream) or end))
@@ -402,6 +446,8 @@ class CatchUp:
         held = self.push.reorder_buffer.earliest(stream)
         if held is not None and held <= first:
             self._skip(stream, held)
+            if stream in self.wants and self.positions.of(stream) < want.searched[0]:
+                self._ask_next(stream, want)
         elif first < want.ahead.get(link_id, 0):
             want.source, want.resume = link_id, first
             self.grafts.request(link_id, stream, first)
@@ -530,3 +576,8 @@ class CatchUp:
         self.promises.close_offenders()
         if self.grafts.requests or self.grafts.level:
             self.grafts.send()
+
+
+def _floors(want: WantedStream) -> list[tuple[int, int]]:
+    """Return the first seq that each link holds, with the link, for those that reported lacking the next bundle."""
+    return [(floor, link_id) for link_id, floor in want.asked.items() if floor is not None]

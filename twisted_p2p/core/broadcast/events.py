@@ -40,7 +40,7 @@ class BundleEvents(Protocol):
         """Handle the next bundle of a stream. `link` is None if the bundle is our own or was buffered."""
 
     def on_skipped(self, link: Link | None, stream: Stream, seq: int) -> None:
-        """Handle the next bundle of a stream, which was skipped because its origin sent it during a ban."""
+        """Handle the next bundle of a stream, which was skipped as part of the backlog of a ban."""
 
     def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
         """Handle a bundle that arrived out of order."""

@@ -44,7 +44,7 @@ class RefusedBundles:
 
     def has(self, peer: str, stream: Stream, position: int) -> bool:
         """Return whether `peer` cannot supply a stream, because it sent a refused bundle at or after `position`."""
-        if self.bans.ends and self.bans.is_banned(stream[0]):
+        if self.bans.by_origin and self.bans.is_banned(stream[0]):
             return True
         return bool(self.by_peer) and self.by_peer.get((peer, stream), 0) >= position
 

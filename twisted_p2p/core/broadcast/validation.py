@@ -1,4 +1,4 @@
-"""Validates bundles before they are stored and forwarded, and skips those that an origin sent during its ban."""
+"""Validates bundles before they are stored and forwarded, and decides about the backlog of an ended ban."""
 
 from __future__ import annotations
 
@@ -55,19 +55,20 @@ class BundleFilter:
     """The first and last seq of each gap that has yet to be reported. The bundles of one turn share a gap."""
 
     def decide(self, frame: Broadcast) -> FilterOutcome:
-        """Decide about another peer's bundle, whose signature has been verified. An invalid one bans its origin."""
+        """Decide about another peer's bundle, whose signature has been verified. An invalid one may cause a ban."""
         if self.bans.is_banned(frame.origin):
             return FilterOutcome.STALL
-        if self.bans.predates_end(frame):
-            self.turn.counts["bundles_skipped"] += 1
-            self.skipped[frame.stream] = self.skipped.get(frame.stream, (frame.seq,))[0], frame.seq
-            return FilterOutcome.SKIP
-        if frame.stream in self.skipped:
-            self.report_gaps()
-        if self.rule.accepts(Bundle(frame.origin, frame.epoch, frame.seq, frame.messages)):
-            return FilterOutcome.ACCEPT
-        self.bans.on_invalid_message(frame.origin)
-        return FilterOutcome.STALL
+        self.bans.resume(frame)
+        if not self.bans.predates_end(frame):
+            if self.rule.accepts(Bundle(frame.origin, frame.epoch, frame.seq, frame.messages)):
+                self.report_gaps()
+                return FilterOutcome.ACCEPT
+            if not self.bans.excuse(frame):
+                self.bans.on_invalid_message(frame.origin)
+                return FilterOutcome.STALL
+        self.turn.counts["bundles_skipped"] += 1
+        self.skipped[frame.stream] = self.skipped.get(frame.stream, (frame.seq,))[0], frame.seq
+        return FilterOutcome.SKIP
 
     def report_gaps(self) -> None:
         """Report the skipped bundles. Call this before the log gets a later entry of their streams."""

@@ -293,7 +293,8 @@ class LinkManager:
             self.long_lines.report(link, SizeProblem.REFUSED_BY_US)
         silent = reason in (Reason.PING_TIMEOUT, Reason.STUCK)
         if not silent:
-            self.send(link, Bye(reason.value, link.denial.value if link.denial else None, link.denial_proof))
+            ban = self.penalties.terms(link.peer or link.proven, link.host) if reason is Reason.BANNED else None
+            self.send(link, Bye(reason.value, link.denial.value if link.denial else None, link.denial_proof, ban))
         self.turn.connect(Hangup(link.id, reason, abort=silent))
         self._forget(link, reason)
 
@@ -355,6 +356,8 @@ class LinkManager:
             self._refuse(link, why, frame.record.peer)
             return
         if why is not None:
+            if why is Reason.BANNED:
+                link.peer = frame.record.peer  # selects the terms that the BYE gives
             self.hang_up(link, why)
             return
         link.credentials = frame.credentials or None

@@ -16,6 +16,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
 from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 from twisted_p2p.core.turncontext import TurnContext
+from twisted_p2p.core.wire import BanTerms
 
 PENALTY_POINTS = {
     Reason.BAD_FRAME: 40.0,
@@ -44,6 +45,7 @@ class PenaltyTracker:
     membership: Membership
     banned: dict[str, float] = attrs.field(factory=dict)
     """When each ban ends, in monotonic time, so that setting the wall clock does not affect it."""
+    _reasons: dict[str, str] = attrs.field(factory=dict)
     _points: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """Each subject's penalty points and when they were computed, oldest entry first."""
     _last_bans: dict[str, tuple[float, float]] = attrs.field(factory=dict)
@@ -52,6 +54,12 @@ class PenaltyTracker:
     def is_banned(self, subject: str) -> bool:
         """Return whether a peer or an address is currently banned."""
         return self.banned.get(subject, 0.0) > self.turn.now
+
+    def terms(self, *subjects: str) -> BanTerms | None:
+        """Return the terms of the ban on the first of `subjects` that is banned, or None."""
+        for subject in filter(self.is_banned, subjects):
+            return BanTerms.of(self._reasons.get(subject, ""), self.banned[subject] - self.turn.now)
+        return None
 
     def points(self, subject: str) -> float:
         """Return the current penalty points of a peer or an address, which halve every `penalty_half_life`."""
@@ -101,15 +109,15 @@ class PenaltyTracker:
             seconds: The duration. By default, it doubles with each ban, and never shortens a current ban.
         """
         now = self.turn.now
-        term = max(self._next_term(subject), self.banned.get(subject, now) - now) if seconds is None else seconds
+        term = max(self.next_term(subject), self.banned.get(subject, now) - now) if seconds is None else seconds
         if len(self.banned) >= self.turn.config.bans_max and subject not in self.banned:
             del self.banned[min(self.banned, key=self.banned.__getitem__)]
-        self.banned[subject] = now + term
+        self.banned[subject], self._reasons[subject] = now + term, reason
         self.turn.counts["bans"] += 1
         self.turn.notify(Banned(subject, self.turn.date + term, reason))
         return now + term
 
-    def _next_term(self, subject: str) -> float:
+    def next_term(self, subject: str) -> float:
         """Return the duration of a new ban, and record it."""
         now, config = self.turn.now, self.turn.config
         last, until = self._last_bans.pop(subject, (0.0, 0.0))
@@ -120,19 +128,25 @@ class PenaltyTracker:
         self._last_bans[subject] = term, now + term
         return term
 
-    def set_bans(self, bans: Mapping[str, float]) -> None:
+    def set_bans(self, bans: Mapping[str, float], reasons: Mapping[str, str]) -> None:
         """Replace all bans with `bans`, which gives the wall-clock end of each.
 
         Lifting a ban also clears the subject's penalty points and ban history.
         """
         for subject in [subject for subject in self.banned if subject not in bans]:
-            self._points.pop(subject, None)
-            self._last_bans.pop(subject, None)
+            self.pardon(subject)
         self.banned = {subject: until - self.turn.ahead for subject, until in bans.items()}
+        self._reasons = dict(reasons)
+
+    def pardon(self, subject: str) -> None:
+        """Clear the penalty points and the ban history of a peer or an address."""
+        self._points.pop(subject, None)
+        self._last_bans.pop(subject, None)
 
     def expire(self) -> None:
         """Drop decayed penalties and expired bans."""
         now, config = self.turn.now, self.turn.config
         self.banned = {subject: until for subject, until in self.banned.items() if until > now}
+        self._reasons = {subject: reason for subject, reason in self._reasons.items() if subject in self.banned}
         self._last_bans = {subject: term for subject, term in self._last_bans.items() if now < term[1] + config.ban_max}
         self._points = {subject: held for subject, held in self._points.items() if self.points(subject) >= 1.0}

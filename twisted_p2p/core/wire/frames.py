@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Annotated, Literal
 
 import msgspec
@@ -63,17 +64,40 @@ class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
     admission: AdmissionProof = ""
 
 
+_BAN_REASON_MAX, _BAN_SECONDS_MAX = 200, 2**32
+
+
+class BanTerms(Struct, frozen=True):
+    """Why the sender has banned the receiver, and the seconds until the ban ends."""
+
+    reason: Annotated[str, Meta(max_length=_BAN_REASON_MAX)]
+    seconds: Annotated[int, Meta(ge=0, le=_BAN_SECONDS_MAX)]
+
+    @classmethod
+    def of(cls, reason: str, seconds: float) -> BanTerms:
+        """Return the terms, cut to the limits of the fields."""
+        return cls(reason[:_BAN_REASON_MAX], min(max(0, math.ceil(seconds)), _BAN_SECONDS_MAX))
+
+
+class BanNotice(Struct, frozen=True, tag_field="title", tag="#BAN_NOTICE"):
+    """Reports that the sender ignores the receiver's broadcasts, but keeps its links. 0 seconds mean no ban."""
+
+    ban: BanTerms
+
+
 class Bye(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#BYE"):
     """Gives the reason why the sender is closing the link.
 
     Attributes:
         detail: Why a member list refuses the receiver.
         proof: The entry of that list which has removed the receiver.
+        ban: The terms of the ban, if the reason is `banned`.
     """
 
     reason: ReasonCode
     detail: ReasonCode | None = None
     proof: InclusionProof | None = None
+    ban: BanTerms | None = None
 
 
 class Ping(Struct, frozen=True, tag_field="title", tag="#PING"):
@@ -430,6 +454,7 @@ Frame = (
     | Hello
     | Proof
     | Bye
+    | BanNotice
     | AskRandomNode
     | ResponseRandomNode
     | AskNodesToConnect

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -21,23 +22,37 @@ _MIN_COMPACT_SLOTS = 1024
 
 @attrs.define(eq=False, repr=False)
 class _StreamBuffer:
-    """The stored lines of one stream. The first has seq `first`, and is at index `start`, after the freed slots."""
+    """The stored lines of one stream. The first is at index `start`, after the freed slots. The seqs may have holes."""
 
-    first: int
     usage: OriginUsage
     lines: list[bytes] = attrs.field(factory=list)
     numbers: list[int] = attrs.field(factory=list)
     """The entry number of each line."""
+    seqs: list[int] = attrs.field(factory=list)
+    """The seq of each line, in ascending order."""
     start: int = 0
+
+    def __len__(self) -> int:
+        return len(self.seqs) - self.start
+
+    @property
+    def first(self) -> int:
+        """The seq of the first line."""
+        return self.seqs[self.start]
 
     @property
     def end(self) -> int:
         """The seq after the last stored line."""
-        return self.first + len(self.lines) - self.start
+        return self.seqs[-1] + 1
+
+    def index(self, seq: int) -> int:
+        """Return the index of the first line with this seq or a higher one."""
+        return bisect_left(self.seqs, seq, self.start)
 
     def at(self, seq: int) -> bytes | None:
         """Return the line with this seq, or None if it is not stored."""
-        return self.lines[seq - self.first + self.start] if self.first <= seq < self.end else None
+        index = self.index(seq)
+        return self.lines[index] if seq < self.end and self.seqs[index] == seq else None
 
     @property
     def oldest_number(self) -> int:
@@ -48,10 +63,9 @@ class _StreamBuffer:
         """Drop the first line, and return its size."""
         size = len(self.lines[self.start])
         self.lines[self.start] = b""
-        self.first += 1
         self.start += 1
         if self.start >= _MIN_COMPACT_SLOTS and 2 * self.start >= len(self.lines):
-            del self.lines[: self.start], self.numbers[: self.start]
+            del self.lines[: self.start], self.numbers[: self.start], self.seqs[: self.start]
             self.start = 0
         return size
 
@@ -66,8 +80,7 @@ class MemoryLog:
     """Stores bundles by stream and seq in memory, with retention by age, count and size in order of arrival.
 
     When the log is full, origins that exceed their share lose bundles first. The age limit and the shares spare the
-    newest bundle of each stream, which proves how far the stream has advanced. A hole in a stream drops the bundles
-    before it, because this log can only serve one contiguous range.
+    newest bundle of each stream, which proves how far the stream has advanced.
     """
 
     config: Config
@@ -108,14 +121,15 @@ class MemoryLog:
         """Append a bundle, and return its entry number."""
         held = self._streams.get(stream)
         if held is None:
-            held = self._begin(stream, seq)
-        elif seq != held.end:
+            held = self._begin(stream)
+        elif seq <= held.seqs[-1]:
             self._drop(stream)
-            held = self._begin(stream, seq)
+            held = self._begin(stream)
         size, usage = len(line), held.usage
         number = self._add(stream, seq, 0, now, replayed)
         held.lines.append(line)
         held.numbers.append(number)
+        held.seqs.append(seq)
         self.size += size
         self._count += 1
         usage.count += 1
@@ -129,8 +143,8 @@ class MemoryLog:
             self.expire(now)
         return number
 
-    def _begin(self, stream: Stream, seq: int) -> _StreamBuffer:
-        held = self._streams[stream] = _StreamBuffer(seq, self._shares.add_stream(stream))
+    def _begin(self, stream: Stream) -> _StreamBuffer:
+        held = self._streams[stream] = _StreamBuffer(self._shares.add_stream(stream))
         return held
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
@@ -146,7 +160,7 @@ class MemoryLog:
     def withdraw(self, stream: Stream, seq: int) -> None:
         """Drop a stream's bundles from `seq` on, which were never sent."""
         held = self._streams.get(stream)
-        while held is not None and held.first < held.end and held.end > seq:
+        while held and held.end > seq:
             self._drop_last(stream, held)
         self._arrivals = {
             number: (arrival[0], NO_STREAM, 0, 0, False) if arrival[1] == stream and arrival[2] >= seq else arrival
@@ -154,13 +168,13 @@ class MemoryLog:
         }
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
-        """Return lines from `seq` on, or nothing if `seq` is not stored."""
+        """Return lines from `seq` up to the next hole, or nothing if `seq` is not stored."""
         held = self._streams.get(stream)
-        if held is None or not held.first <= seq < held.end:
+        if held is None:
             return []
-        begin = end = seq - held.first + held.start
+        begin = end = held.index(seq)
         size = 0
-        while end < len(held.lines):
+        while end < len(held.lines) and held.seqs[end] == seq + end - begin:
             size += len(held.lines[end])
             if end > begin and size > max_bytes:
                 break
@@ -170,7 +184,7 @@ class MemoryLog:
     def floor(self, stream: Stream, seq: int = 1) -> int:
         """Return the first stored seq at or after `seq`, or 0 if there is none."""
         held = self._streams.get(stream)
-        return max(held.first, seq) if held is not None and seq < held.end else 0
+        return held.seqs[held.index(seq)] if held is not None and seq < held.end else 0
 
     def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
         """Return the entries after number `after`."""
@@ -254,11 +268,7 @@ class MemoryLog:
 
     def _drop_oldest_of_origin(self, usage: OriginUsage) -> bool:
         """Drop an origin's oldest bundle, sparing the newest of each stream. Return whether one was dropped."""
-        found = [
-            (held.oldest_number, stream)
-            for stream in usage.streams
-            if len((held := self._streams[stream]).lines) - held.start > 1
-        ]
+        found = [(held.oldest_number, stream) for stream in usage.streams if len(held := self._streams[stream]) > 1]
         if found:
             _, stream = min(found)
             self._drop_first(stream, self._streams[stream])
@@ -268,7 +278,7 @@ class MemoryLog:
         """Drop all bundles of a stream."""
         self._spared.pop(stream, None)
         held = self._streams.get(stream)
-        while held is not None and held.first < held.end:
+        while held:
             self._drop_first(stream, held)
 
     def _drop_first(self, stream: Stream, held: _StreamBuffer) -> None:
@@ -283,6 +293,7 @@ class MemoryLog:
 
     def _drop_last(self, stream: Stream, held: _StreamBuffer) -> None:
         held.numbers.pop()
+        held.seqs.pop()
         self._dropped(stream, held, len(held.lines.pop()))
         if stream not in self._streams:
             self._spared.pop(stream, None)
@@ -292,7 +303,7 @@ class MemoryLog:
         self._count -= 1
         held.usage.count -= 1
         held.usage.size -= size
-        if held.first == held.end:
+        if not held:
             del self._streams[stream]
             self._shares.remove_stream(stream, held.usage)
 
