@@ -66,6 +66,7 @@ class FolderTransfer:
     _large_timeouts: dict[str, float] = attrs.field(factory=dict)
     _untried: set[str] = attrs.field(factory=set)
     """The large files that have not had a lane yet. The timeout is suspended for them while a holder is live."""
+    _has_searched: bool = False
     _last_data_at: float = 0.0
     _last_report_at: float = -inf
     _disk_tasks: int = 0
@@ -162,6 +163,7 @@ class FolderTransfer:
             self.holders[peer] = None
 
         await self.files.finder.find_all(self.file, on_holder)
+        self._has_searched = True
 
     async def _search_periodically(self) -> None:
         delay = INITIAL_SEARCH_DELAY
@@ -183,7 +185,10 @@ class FolderTransfer:
                 await self._pull_large_file(entry, timeout)
             except FileAbsent:
                 # The denials are final only if the peers that had the folder are among those that were asked.
-                if self._live_holders() != [*self.holders]:
+                if not self._has_searched:
+                    await self._search()
+                    queue.insert(0, entry)
+                elif self._live_holders() != [*self.holders]:
                     queue.insert(0, entry)
                     if not self._untried:
                         await pause(self._clock, INITIAL_SEARCH_DELAY)

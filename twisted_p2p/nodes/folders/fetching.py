@@ -189,7 +189,7 @@ class FolderFetch:
         """Check the target and its disk, and return the version that it has. Blocks on the disk. Raises FileError."""
         if not self.options.adopt:
             with file_errors(self.root):
-                self.offers.target_disks.check(self.root, is_following=self.options.newer_than is not None)
+                self.offers.target_disks.check(self.root, is_following=bool(self.options.newer_than))
         check_target(self.root)
         return read_version(self.root)
 

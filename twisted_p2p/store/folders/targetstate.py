@@ -28,6 +28,8 @@ from twisted_p2p.store.folders.filehashing import HashedFile, is_real_directory,
 from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.system import disk
 
+MAX_OTHER_FOLDERS = 8
+"""How many other folders a target keeps records of. A publisher without a data directory adds one at each start."""
 _DAMAGE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 _decode_journal_line = msgspec.json.Decoder(list[tuple[str, str]] | dict[str, str]).decode
 
@@ -210,7 +212,7 @@ class TargetState:
             self._add_records(self._others.pop(owner, _FolderRecords([], [])))
         if adopts and self._others:
             self._add_records(self._others.popitem()[1])
-        self.owner = owner
+        self.owner, self._others = owner, dict([*self._others.items()][-MAX_OTHER_FOLDERS:])
         if is_locked and (adopts or previous != owner):
             self.save()
         if is_locked and version is not None and version != read_version(self.root):
