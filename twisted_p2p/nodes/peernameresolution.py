@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from difflib import get_close_matches
 
-from twisted_p2p.core.wire.fields import MORE_MAX
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.usertext import normalise_name, sanitise_text
 
@@ -35,6 +34,8 @@ def find_peer(word: str, peers: Sequence[Mapping[str, str]]) -> str:
     Raises:
         PeerLookupError: `word` matches no peer, or several.
     """
+    from twisted_p2p.core.wire.fields import MORE_MAX  # imported lazily: the `p2p` command must start quickly
+
     if len(word) > MORE_MAX:
         raise PeerLookupError(f"The name has {len(word):,} characters. No peer's name has more than {MORE_MAX}.")
     word = normalise_name(word)

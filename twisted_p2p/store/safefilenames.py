@@ -7,7 +7,6 @@ import os
 import re
 import unicodedata
 
-from twisted_p2p.core.unicodeforms import normalise
 
 NAME_MAX = 200
 """Maximum length of a name in UTF-8 bytes. Most file systems allow 255, but a download adds a suffix."""
@@ -27,6 +26,8 @@ def safe_name(name: object, fallback: str) -> str:
         fallback: The name to use if nothing is left.
     """
     text = name if isinstance(name, str) else ""
+    from twisted_p2p.core.unicodeforms import normalise  # imported lazily: the `p2p` command must start quickly
+
     text = re.split(r"[/\\]", text.rstrip("/\\"))[-1]
     if len(text) > _MAX_EXAMINED:
         text = text[: _MAX_EXAMINED // 2] + text[-_MAX_EXAMINED // 2 :]

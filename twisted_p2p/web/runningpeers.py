@@ -14,8 +14,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from twisted_p2p.core.config import LAN
-from twisted_p2p.core.wire import LARGEST_MESSAGE
 from twisted_p2p.system import disk
 
 SOCKET = "control"
@@ -23,9 +21,10 @@ SOCKET = "control"
 HOST = "127.0.0.1"
 BODY_FACTOR = 8
 """A request body may be this many times `message_max`, which allows for every character to be escaped."""
-BODY_MAX = BODY_FACTOR * LAN.message_max
+# A test compares these message sizes with those of the core, which the `p2p` command does not import.
+BODY_MAX = BODY_FACTOR * 2**18
 """The maximum size of a request body in bytes, unless `message_max` is raised."""
-LARGEST_BODY = BODY_FACTOR * LARGEST_MESSAGE
+LARGEST_BODY = BODY_FACTOR * 2**23
 """The limit in bytes that a client applies, because it does not know the peer's `message_max`."""
 _STARTUP_GRACE = 5.0
 """Seconds that a peer may take to start listening after it creates its registry entry."""
