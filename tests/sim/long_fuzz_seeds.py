@@ -19,6 +19,10 @@ class SeedTests(SynchronousTestCase):
             list(fuzz.play(fuzz.generate_plan(seed, with_recovery=with_recovery)).violations), [], f"seed {seed}"
         )
 
+    def test_predecessors_take_the_wanted_streams_beyond_their_limit(self) -> None:
+        """Their gap timeouts still end."""
+        self.check(47000207, with_recovery=True)
+
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""
         self.check(1488438)

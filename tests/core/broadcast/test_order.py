@@ -133,6 +133,13 @@ class FullTableTests(OrderCase):
         self.bob.send_lines(*bundles(OLD, 2))
         self.assertEqual((self.delivered, self.requested(self.alice)), ([(OLD, 2), (NEW, 1)], {NEW}))
 
+    def test_gap_timeouts_of_streams_beyond_the_limit_do_not_displace_each_other(self) -> None:
+        catchup, began = self.stage.core.catchup, self.stage.core.turn.now
+        for _ in range(3):
+            found = [catchup._missing_since((CAROL.peer, epoch), is_continuous=True) for epoch in (OLD, NEW)]
+            self.stage.pass_time(5)
+        self.assertEqual(found, [began] * 2)
+
 
 class AnnouncedPredecessorTests(OrderCase):
     """Only a neighbour knows the end of the old stream: the sender has lost it, or runs an earlier release."""

@@ -118,6 +118,11 @@ class CatchUp:
     def _make_grafts(self) -> GraftBatcher:
         return GraftBatcher(self.turn, self.links, self.push, self.promises, self.graft_timeout)
 
+    @property
+    def _capacity(self) -> int:
+        """The most wanted streams, with the predecessors of held ones. The other tables must fit them all."""
+        return 2 * self.turn.config.max_wants
+
     # --- detecting missing bundles
 
     def on_remote_position(self, link: Link, stream: Stream, position: int, delay_request: bool = False) -> None:
@@ -153,7 +158,7 @@ class CatchUp:
         """
         # Held streams must not take the space that their predecessors need.
         is_awaited = is_awaited or self.push.order.next_wanted(stream) is not None
-        has_room = is_awaited and len(self.wants) < 2 * self.turn.config.max_wants
+        has_room = is_awaited and len(self.wants) < self._capacity
         if not self.push.may_begin(stream, link) or not (has_room or self._make_room(link.id)):
             self.turn.counts["wants_full"] += 1
             return None
@@ -432,7 +437,7 @@ class CatchUp:
         since, last = self._missing.get(stream, (now, now))
         if now - last > gap_timeout and not is_continuous:
             since = now
-        put_bounded(self._missing, stream, (since, now), self.turn.config.max_wants, refresh=False)
+        put_bounded(self._missing, stream, (since, now), self._capacity, refresh=False)
         return since
 
     def _resume_after_gap(self, stream: Stream, want: WantedStream, floors: list[tuple[int, int]]) -> None:
@@ -510,7 +515,7 @@ class CatchUp:
         if since is not None and later is not None and self.wants[later].is_held:
             # The search covered all streams of the origin, so a gap in the next one needs no timeout of its own.
             searched = max(since, self.wants[later].since), self.turn.now
-            put_bounded(self._missing, later, searched, self.turn.config.max_wants)
+            put_bounded(self._missing, later, searched, self._capacity)
         self.push.skip_to(stream, position)
         self.on_progress(None, stream, self.positions.of(stream))
 
@@ -551,7 +556,7 @@ class CatchUp:
             want.asked[link.id] = frame.first
             want.ahead[link.id] = frame.next
             if link.peer == frame.origin:
-                put_bounded(self._origin_floors, stream, frame.first, self.turn.config.max_wants)
+                put_bounded(self._origin_floors, stream, frame.first, self._capacity)
         self._ask_instead(link, stream, want)
 
     def _on_refused(self, link: Link, stream: Stream) -> None:

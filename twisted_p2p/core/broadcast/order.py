@@ -154,7 +154,7 @@ class SenderOrder:
         since, last = self._waits.get(origin, (now, now))
         if now - last > config.gap_patience:
             since = now
-        put_bounded(self._waits, origin, (since, now), config.max_wants)
+        put_bounded(self._waits, origin, (since, now), 2 * config.max_wants)
         return now - since > HOLD_TIMEOUT_FACTOR * config.gap_patience
 
 
