@@ -65,6 +65,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
+    from twisted_p2p.nodes.replies.cancellation import CloseSignal, StreamClosed
     from twisted_p2p.nodes.replies.client import ReplyStream
     from twisted_p2p.nodes.signatures import verify
     from twisted_p2p.store.folders.changereport import FolderResult
@@ -84,6 +85,7 @@ __all__ = [
     "CannotListen",
     "Change",
     "Changed",
+    "CloseSignal",
     "Config",
     "DataDirError",
     "Dictionary",
@@ -125,6 +127,7 @@ __all__ = [
     "Reason",
     "Receipt",
     "ReplyStream",
+    "StreamClosed",
     "UnknownMember",
     "UnknownMessage",
     "WrongThread",
@@ -164,6 +167,8 @@ _DEFINING_MODULES = {
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",
     "ReplyStream": "nodes.replies.client",
+    "CloseSignal": "nodes.replies.cancellation",
+    "StreamClosed": "nodes.replies.cancellation",
     "MonitoredNode": "web.monitorednode",
     "verify": "nodes.signatures",
 }

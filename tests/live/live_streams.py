@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import queue
 import re
 import sys
 import threading
+import urllib.request
 from collections.abc import AsyncIterator, Iterator
 from itertools import count
+from typing import Any
 
 import pytest
 
 from tests.live.processes import ROOT, TIMEOUT, Peers, wait_until
 from twisted_p2p import AskError, AsyncNetwork, Direct, Network, P2PError
+from twisted_p2p.cli.controlsocketclient import ControlClient
 
 
 @pytest.fixture
@@ -100,3 +105,93 @@ def test_program_in_the_guide_prints_the_documented_sum(peers: Peers) -> None:
     process = peers.process(sys.executable, "-c", program)
     assert process.wait_end() == 0, process.output
     assert process.stdout == program.rpartition("# ")[2]
+
+
+@pytest.mark.parametrize("wait", ["messages", "polling", "retrying", "relaying", "signal", "callback", "before"])
+def test_closing_ends_the_handlers_wait_and_lets_it_clean_up(pair: tuple[Network, Network], wait: str) -> None:
+    server, caller = pair
+    is_waiting, cleaned_up = threading.Event(), queue.SimpleQueue[Any]()
+
+    def silent(request: Direct) -> Iterator[None]:
+        request.closed.wait()
+        yield None
+
+    def block(request: Direct) -> None:
+        is_waiting.set()
+        try:
+            if wait in ("messages", "before"):
+                list(server.messages(topic="quiet"))
+            elif wait == "relaying":
+                list(server.ask_stream(caller.peer, None, topic="silent", timeout=None))
+            elif wait == "signal":
+                request.closed.wait()
+            elif wait == "callback":
+                own = threading.Event()
+                request.closed.add_callback(own.set)
+                own.wait()
+                assert request.closed.is_set()
+            while wait in ("polling", "retrying"):
+                with contextlib.suppress(Exception):
+                    list(server.messages(topic="quiet", timeout=0.01 if wait == "polling" else None))
+        finally:
+            cleaned_up.put(server.ask(caller.peer, "goodbye", topic="echo", timeout=TIMEOUT))
+
+    def generator(request: Direct) -> Iterator[None]:
+        block(request)
+        yield None
+
+    caller.on_direct(silent, topic="silent")
+    caller.on_direct(lambda request: request.value, topic="echo")
+    server.on_direct(block if wait == "before" else generator)
+    stream = caller.ask_stream(server.peer, None, timeout=None)
+    threading.Thread(target=list, args=[stream], daemon=True).start()
+    assert is_waiting.wait(TIMEOUT)
+    stream.close()
+    assert cleaned_up.get(timeout=TIMEOUT) == "goodbye"
+    wait_until(lambda: all(each.name != "p2p stream" for each in threading.enumerate()), "the threads to end")
+
+
+def test_status_and_metrics_count_open_and_abandoned_streams(peers: Peers) -> None:
+    released = threading.Event()
+
+    def stubborn(request: Direct) -> Iterator[int]:
+        yield 1
+        released.wait(TIMEOUT)
+
+    with Network(genesis=True, data_dir=peers.folder / "server") as server, Network() as caller:
+        server.on_direct(stubborn)
+        caller.join_network("127.0.0.1", server.port, timeout=TIMEOUT)
+        streams = [caller.ask_stream(server.peer, None, timeout=TIMEOUT) for _ in range(3)]
+        assert [next(stream) for stream in streams] == [1, 1, 1]
+        streams[0].close()
+        client = ControlClient(peers.folder / "server", TIMEOUT)
+        wait_until(lambda: client.request("GET", "/api/status")["reply_streams"]["abandoned"], "the stream to close")
+        status = peers.process(sys.executable, "-m", "twisted_p2p", "status", "--data-dir", "server")
+        assert status.wait_end() == 0
+        assert "streams     2 open, 1 abandoned" in status.stdout
+        with urllib.request.urlopen(server.open_page().rstrip("/") + "/metrics", timeout=TIMEOUT) as response:  # noqa: S310  # the test's own peer
+            assert b'p2p_reply_streams{state="abandoned"} 1.0' in response.read()
+        released.set()
+        wait_until(lambda: not any(client.request("GET", "/api/status")["reply_streams"].values()), "the end")
+
+
+def test_closing_cancels_an_async_handler_of_a_quiet_topic_and_sets_its_signal() -> None:
+    async def main() -> None:
+        ended: asyncio.Queue[bool] = asyncio.Queue()
+
+        async def alarms(request: Direct) -> AsyncIterator[Any]:
+            yield "subscribed"
+            try:
+                async for message in server.messages(topic="alarms"):
+                    yield message
+            finally:
+                ended.put_nowait(request.closed.is_set())
+
+        async with AsyncNetwork(genesis=True) as server, AsyncNetwork() as caller:
+            server.on_direct(alarms)
+            await caller.join_network("127.0.0.1", server.port, timeout=TIMEOUT)
+            async with caller.ask_stream(server.peer, None, timeout=TIMEOUT) as stream:
+                await anext(stream)
+            assert await ended.get()
+
+    asyncio.run(asyncio.wait_for(main(), TIMEOUT))

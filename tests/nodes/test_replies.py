@@ -1,6 +1,7 @@
 """Tests for streamed replies between nodes in virtual time."""
 
 import gc
+import pickle
 from collections.abc import AsyncIterator, Iterator
 from itertools import count
 from typing import Any
@@ -13,6 +14,13 @@ from tests.nodes import test_relayed
 from twisted_p2p import LAN, AskError, Direct, MessageTooBig, NoAnswer, NotJSON, NotRunning, P2PError
 from twisted_p2p.nodes.directmessaging import FAILURE_LOG_LIMIT
 from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD
+from twisted_p2p.nodes.replies.cancellation import (
+    CLEANUP_TIMEOUT,
+    CloseSignal,
+    StreamClosed,
+    raise_if_closed,
+    set_signal,
+)
 from twisted_p2p.nodes.replies.client import ReplyStream
 from twisted_p2p.nodes.replies.server import IDLE_TIMEOUT, MAX_STREAMS, MAX_STREAMS_PER_PEER
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
@@ -293,6 +301,44 @@ class StreamedReplyTests(SynchronousTestCase):
         self.assertRaises(MessageTooBig, self.open, LONGEST + "x")
         self.assertRaises(NotJSON, self.open, object())
         self.assertRaises(ValueError, self.bob.ask_stream, "alice", None)
+
+    def test_closing_frees_a_handler_that_waits_for_a_quiet_topic(self) -> None:
+        async def alarms(request: Direct) -> AsyncIterator[Any]:
+            yield "subscribed"
+            async for message in self.alice.messages(topic="alarms"):
+                yield message
+
+        self.alice.on_direct(alarms)
+        stream = self.open()
+        self.next(stream)
+        self.assertEqual(self.alice.directs.count_streams(), {"open": 1, "abandoned": 0})
+        stream.close()
+        self.network.settle()
+        self.assertEqual(self.alice.directs.count_streams(), {"open": 0, "abandoned": 0})
+
+    def test_close_signal_runs_every_callback_once_even_if_one_fails(self) -> None:
+        requests, calls = list[Direct](), list[str]()
+        self.alice.on_direct(lambda request: requests.append(request) or count())  # type: ignore[func-returns-value]  # None
+        stream = self.open()
+        self.next(stream)
+        closed = requests[0].closed
+        closed.add_callback(lambda: {}["cleanup"])  # type: ignore[index]  # fails on purpose
+        closed.add_callback(lambda: calls.append("early"))
+        self.assertEqual((closed.is_set(), calls), (False, []))
+        stream.close()
+        self.network.settle()
+        closed.add_callback(lambda: calls.append("late"))
+        self.assertEqual((closed.is_set(), calls), (True, ["early", "late"]))
+        self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
+        self.assertEqual(pickle.loads(pickle.dumps(requests[0])), requests[0])  # noqa: S301  # the test's own data
+
+    def test_handler_that_swallows_the_interruption_is_interrupted_again_after_its_cleanup_time(self) -> None:
+        closed = CloseSignal()
+        raise_if_closed(closed, lambda: 0.0)
+        set_signal(closed, self.fail)
+        self.assertRaises(StreamClosed, raise_if_closed, closed, lambda: 0.0)
+        raise_if_closed(closed, lambda: CLEANUP_TIMEOUT)
+        self.assertRaises(StreamClosed, raise_if_closed, closed, lambda: CLEANUP_TIMEOUT + 1)
 
     def test_plain_ask_is_told_to_use_ask_stream(self) -> None:
         error = self.assertRaises(AskError, self.network.result, self.bob.ask(self.alice.peer, None))

@@ -31,6 +31,8 @@ GROUPS = {
         "Message",
         "Receipt",
         "Direct",
+        "CloseSignal",
+        "StreamClosed",
         "Progress",
         "FolderResult",
         "HistoryProgress",
@@ -47,7 +49,7 @@ GROUPS = {
     "Errors": [],
 }
 """The public names by section. The errors are collected automatically."""
-NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary", "ReplyStream")
+NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary", "ReplyStream", "CloseSignal")
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
 SHARED_BASES = ("NetworkBase", "EventSubscriptions", "_ThreadedDictionary")
 """Base classes without a section of their own. Their members are listed under each class that inherits them."""

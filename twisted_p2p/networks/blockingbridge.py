@@ -38,7 +38,9 @@ def is_done_within(future: Future[Any], timeout: float | None) -> bool:
     """
     until = inf if timeout is None else machine.monotonic_time() + timeout
     try:
-        future.result(timeout)
+        # A stream's handler may stop the peer, which closes that stream.
+        with interruptiblewaits.interrupted_by(None):
+            future.result(timeout)
     except BaseException as error:
         is_result = future.done() and future.exception() is error
         is_timeout = isinstance(error, concurrent.futures.TimeoutError) and machine.monotonic_time() >= until

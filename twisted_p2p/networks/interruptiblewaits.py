@@ -3,6 +3,8 @@
 Python's own waits are not always interrupted. If a signal arrives just before a wait starts, or is delivered to another
 thread, its handler runs only after the wait. If a handler raises while a `concurrent.futures.Future` starts to wait, a
 lock may stay held, and the Future can then never be resolved. On Windows no wait is interrupted.
+
+The same waits end with StreamClosed in the handler of a streamed reply, once its stream is closed.
 """
 
 from __future__ import annotations
@@ -12,12 +14,33 @@ import contextlib
 import queue
 import threading
 import time
+from collections.abc import Iterator
+from contextvars import ContextVar
 from typing import TypeVar
+
+from twisted_p2p.nodes.replies.cancellation import CloseSignal, raise_if_closed
 
 T = TypeVar("T")
 
 SIGNAL_CHECK_INTERVAL = 0.2
 """Seconds between a waiting thread's checks for pending signals."""
+
+_close_signal: ContextVar[CloseSignal | None] = ContextVar("close_signal", default=None)
+
+
+@contextlib.contextmanager
+def interrupted_by(signal: CloseSignal | None) -> Iterator[None]:
+    """Make this thread's waits in the `with` block raise StreamClosed once `signal` is set, or with None never."""
+    token = _close_signal.set(signal)
+    try:
+        yield
+    finally:
+        _close_signal.reset(token)
+
+
+def _check_stream() -> None:
+    if (signal := _close_signal.get()) is not None:
+        raise_if_closed(signal)
 
 
 class Future(concurrent.futures.Future[T]):
@@ -74,6 +97,7 @@ def acquire(lock: threading.Lock, timeout: float | None = None) -> bool:
     """Wait at most `timeout` seconds for a lock, and return whether it was acquired."""
     end = None if timeout is None else time.monotonic() + timeout
     while True:
+        _check_stream()
         left = SIGNAL_CHECK_INTERVAL if end is None else min(SIGNAL_CHECK_INTERVAL, max(0.0, end - time.monotonic()))
         if lock.acquire(timeout=left):
             return True
@@ -84,6 +108,7 @@ def acquire(lock: threading.Lock, timeout: float | None = None) -> bool:
 def next_of(items: queue.SimpleQueue[T]) -> T:
     """Wait for the next item of a queue."""
     while True:
+        _check_stream()
         try:
             return items.get(timeout=SIGNAL_CHECK_INTERVAL)
         except queue.Empty:

@@ -10,7 +10,9 @@ from typing import Any
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
+from twisted_p2p.networks.interruptiblewaits import interrupted_by
 from twisted_p2p.nodes.replies.buffer import ReplyBuffer
+from twisted_p2p.nodes.replies.cancellation import StreamClosed
 from twisted_p2p.nodes.replies.producers import END, TIME_SLICE, AnyIterator, ItemProducer, close_iterator, next_item
 
 _LOOP_ENDED = "The peer's application has stopped: its event loop has ended."
@@ -34,7 +36,6 @@ class ThreadProducer(ItemProducer):
     def __init__(self, iterator: Iterator[Any]) -> None:
         self._iterator = iterator
         self._woken = threading.Event()
-        self._is_stopped = False
 
     def start(self, buffer: ReplyBuffer) -> None:
         """Start the thread. Raises RuntimeError if the system cannot start one."""
@@ -45,24 +46,29 @@ class ThreadProducer(ItemProducer):
         self._woken.set()
 
     def stop(self) -> None:
-        """Close the iterator once it has returned its current item."""
-        self._is_stopped = True
+        """Close the iterator once it has returned its current item, or `buffer.closed` has ended its wait."""
         self._woken.set()
 
     def _run(self, buffer: ReplyBuffer) -> None:
         try:
-            try:
-                while not self._is_stopped and (item := next(self._iterator, END)) is not END:
-                    buffer.put(item)
-                    while buffer.is_full and not self._is_stopped:
-                        self._woken.wait()
-                        self._woken.clear()
-            finally:
-                getattr(self._iterator, "close", bool)()
+            with interrupted_by(buffer.closed):
+                try:
+                    self._produce(buffer)
+                finally:
+                    getattr(self._iterator, "close", bool)()
+        except StreamClosed:
+            buffer.finish()
         except BaseException:  # noqa: BLE001  # logged later, or sent to the caller
             buffer.finish(Failure())
         else:
             buffer.finish()
+
+    def _produce(self, buffer: ReplyBuffer) -> None:
+        while not buffer.closed.is_set() and (item := next(self._iterator, END)) is not END:
+            buffer.put(item)
+            while buffer.is_full and not buffer.closed.is_set():
+                self._woken.wait()
+                self._woken.clear()
 
 
 class LoopProducer(ItemProducer):

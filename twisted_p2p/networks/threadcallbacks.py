@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.networks.confirmation import Confirmation
+from twisted_p2p.networks.interruptiblewaits import interrupted_by
 from twisted_p2p.networks.streamedreplyrunners import produce_in_thread
 from twisted_p2p.nodes.callbackregistry import Callback
 from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
@@ -176,7 +177,9 @@ class ThreadCaller:
                 raise AskError(NO_HANDLER)
             if confirmation is not None:
                 confirmation.on_started()
-            result = produce_in_thread(job.callback.function(job.direct))
+            # Only a streamed request has its signal already, and other requests need not pay for one.
+            with interrupted_by(vars(job.direct).get("closed")):
+                result = produce_in_thread(job.callback.function(job.direct))
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
         self._reactor.callFromThread(_settle, job.done, result)

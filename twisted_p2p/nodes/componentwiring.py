@@ -86,6 +86,7 @@ class NodeComponents:
             self.directs.log_failure,
         )
         self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
+        self.directs.count_streams = self.stream_server.counts
         self.async_handlers = AsyncHandlers(self.callbacks.call)
         self.files = FileManager(shell, self.puller, call, self.serving)
         self.folders = FolderManager(self.files, self.date, settings.data_dir)

@@ -6,6 +6,7 @@ import contextlib
 import re
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import cached_property
 from itertools import count
 from typing import Any
 
@@ -24,6 +25,7 @@ from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, MessageTooBig, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
 from twisted_p2p.nodes.messagecodec import MessageEncoder
+from twisted_p2p.nodes.replies.cancellation import CloseSignal
 from twisted_p2p.nodes.replies.producers import is_streamed
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
@@ -44,7 +46,7 @@ _ERRORS: dict[RequestFault, type[P2PError]] = {
 }
 
 
-class Direct(msgspec.Struct, frozen=True):
+class Direct(msgspec.Struct, frozen=True, dict=True):
     """A direct message or RPC request from another peer, as passed to an `on_direct` handler.
 
     Attributes:
@@ -53,6 +55,7 @@ class Direct(msgspec.Struct, frozen=True):
         topic: the topic, or "" if there is none.
         time: the Unix time of arrival, by this peer's clock.
         is_question: whether this is a request, whose sender waits for a response. To reject it, raise AskError.
+        closed: a `CloseSignal` that is set when the streamed reply has ended. Without `ask_stream`, it is never set.
     """
 
     message: Any
@@ -65,6 +68,11 @@ class Direct(msgspec.Struct, frozen=True):
     def value(self) -> Any:
         """The JSON value that was sent."""
         return self.message
+
+    @cached_property
+    def closed(self) -> CloseSignal:
+        """The signal that the streamed reply to this request has ended."""
+        return CloseSignal()
 
 
 @attrs.frozen
@@ -161,6 +169,8 @@ class DirectMessaging:
         """The incoming requests that are being handled, by peer id and request number."""
         self._queues: dict[str, _SenderQueue] = {}
         self._failures = TokenBuckets(*FAILURE_LOG_LIMIT)
+        self.count_streams: Callable[[], dict[str, int]] = dict
+        """Returns the numbers of streamed replies that this peer serves: see `StreamServer.counts`."""
 
     def _encode(self, value: Any, topic: str) -> bytes:
         """Encode a request or response. The protocol's own pages keep their size if `message_max` is lowered."""

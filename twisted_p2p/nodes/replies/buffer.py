@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, MessageTooBig
 from twisted_p2p.nodes.messagecodec import GROUP_OVERHEAD
+from twisted_p2p.nodes.replies.cancellation import CloseSignal
 from twisted_p2p.nodes.replies.wire import ReplyPage
 
 FIRST_PAGE_ITEMS, MAX_PAGE_ITEMS = 16, 8_192
@@ -30,6 +31,7 @@ class ReplyBuffer:
     Attributes:
         max_items: the number of items that fills a page.
         finished: set once the iterator has ended or failed, and no longer runs.
+        closed: set once the stream is closed.
     """
 
     def __init__(self, encode: Callable[[Any], bytes], message_max: int, notify: Callable[[], object]) -> None:
@@ -39,6 +41,7 @@ class ReplyBuffer:
         self._items: deque[bytes] = deque()
         self._bytes = 0
         self.finished = threading.Event()
+        self.closed = CloseSignal()
         self._is_awaited = False
         self._failure: Failure | None = None
         self._is_failure_taken = False

@@ -16,6 +16,7 @@ from twisted_p2p.core.wire import compact
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, EncodedValue
 from twisted_p2p.nodes.replies.buffer import MAX_PAGE_ITEMS, ReplyBuffer
+from twisted_p2p.nodes.replies.cancellation import set_signal
 from twisted_p2p.nodes.replies.producers import ItemProducer, ReactorProducer
 from twisted_p2p.nodes.replies.wire import CloseStream, OpenStream, PullStream, ReplyPage
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, STOPPING
@@ -23,7 +24,7 @@ from twisted_p2p.nodes.wireerrors import NO_HANDLER, STOPPING
 MAX_STREAMS_PER_PEER, MAX_STREAMS = 16, 128
 """The limits on open streams. Each holds at most two messages' worth of items, and with `Network` one thread."""
 MAX_RUNNING_PER_PEER = 2 * MAX_STREAMS_PER_PEER
-"""The limit on a caller's iterators, including those of closed streams: a blocked thread cannot be interrupted.
+"""The limit on a caller's iterators, including those of closed streams: a handler may ignore the closing.
 
 These count towards MAX_STREAMS too. The margin lets a caller open a stream directly after closing another.
 """
@@ -157,6 +158,10 @@ class StreamServer:
     def __len__(self) -> int:
         return len(self._streams)
 
+    def counts(self) -> dict[str, int]:
+        """Return the numbers of open streams, and of abandoned ones: closed streams whose iterators still run."""
+        return {"open": len(self), "abandoned": sum(not finished.is_set() for _, finished in self._closing)}
+
     def answer(self, direct: Direct) -> Deferred[EncodedValue] | None:
         """Handle a request on the stream topic. Raises AskError."""
         try:
@@ -190,15 +195,16 @@ class StreamServer:
         stream: _ServedStream = _ServedStream(self._clock, buffer, lambda: self._on_closed(key, buffer))
         self._streams[key] = stream
         response = stream.pull()
-        stream.start(
-            maybeDeferred(self._handle, Direct(request.value, direct.origin, request.topic, direct.time, True))
-        )
+        asked = Direct(request.value, direct.origin, request.topic, direct.time, True)
+        vars(asked)["closed"] = buffer.closed
+        stream.start(maybeDeferred(self._handle, asked))
         return response
 
     def _on_closed(self, key: tuple[str, str], buffer: ReplyBuffer) -> None:
         del self._streams[key]
         self._closing.append((key[0], buffer.finished))
         buffer.abandon(self._on_unread_failure)
+        set_signal(buffer.closed, self._on_unread_failure)
 
     def _on_unread_failure(self, failure: Failure) -> None:
         """Log a failure that no caller will receive, unless it is meant for the caller or results from the closing."""
