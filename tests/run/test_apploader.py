@@ -2,6 +2,7 @@
 
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.application.service import Service
@@ -10,9 +11,9 @@ from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.run.test_options import parsed
-from twisted_p2p.run.apploader import ApplicationError, EntryPoint, HostedApplication
+from twisted_p2p.run.apploader import ApplicationError, ApplicationExit, EntryPoint, HostedApplication
 
-NODE: Any = object()
+NODE: Any = SimpleNamespace(puller=SimpleNamespace(is_stopped=False))
 
 
 class EntryPointTests(SynchronousTestCase):
@@ -77,11 +78,38 @@ class HostedApplicationTests(SynchronousTestCase):
         for function in (generator, async_generator):
             self.assertIn("await", str(self.assertRaises(ApplicationError, HostedApplication(function).start, NODE)))
 
-    def test_later_failure_is_logged(self) -> None:
+    def test_later_failure_is_logged_and_reported(self) -> None:
         waited: Deferred[None] = Deferred()
-        HostedApplication(lambda node: waited).start(NODE)
-        waited.errback(KeyError())
+        application = HostedApplication(lambda node: waited)
+        application.start(NODE)
+        self.assertEqual(application.problem(), "")
+        waited.errback(KeyError("coin"))
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
+        self.assertEqual(application.problem(), "The application failed: KeyError: 'coin'")
+
+    def test_stopped_node_is_a_problem_unless_the_process_is_stopping(self) -> None:
+        node: Any = SimpleNamespace(puller=SimpleNamespace(is_stopped=False))
+        application = HostedApplication(lambda node: None)
+        application.start(node)
+        self.assertEqual(application.problem(), "")
+        node.puller.is_stopped = True
+        self.assertIn("stopped its node", application.problem())
+        self.successResultOf(application.stop())
+        self.assertEqual(application.problem(), "")
+        self.assertRaises(ApplicationError, HostedApplication(lambda node: None).start, node)
+
+    def test_exit_code_is_interpreted_as_by_python(self) -> None:
+        for argument, code in ((None, 0), (0, 0), (3, 3), ("no wallet", 1)):
+            waited: Deferred[Any] = Deferred()
+            codes: list[int] = []
+            application = HostedApplication(lambda node, waited=waited: waited.addCallback(sys.exit))  # type: ignore[misc]  # a default argument
+            application.on_exit = codes.append
+            application.start(NODE)
+            waited.callback(argument)
+            self.assertEqual((codes, application.problem()), ([code], ""))
+        self.assertEqual(
+            self.assertRaises(ApplicationExit, HostedApplication(lambda _: sys.exit(4)).start, NODE).code, 4
+        )
 
     def test_coroutine_is_cancelled_silently_at_the_stop(self) -> None:
         seen = []

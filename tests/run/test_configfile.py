@@ -139,3 +139,25 @@ class ConfigFileTests(SynchronousTestCase):
             with contextlib.redirect_stderr(io.StringIO()) as stderr:
                 self.read(f'join = "{invitation}"')
             self.assertEqual("Other users can read the invitation" in stderr.getvalue(), is_warned)
+
+    def test_command_line_switches_off_each_flag_of_the_file(self) -> None:
+        for flag, *_ in Options.optFlags:
+            negation = "--console" if flag == "no-console" else f"--no-{flag}"
+            self.assertTrue(self.read(f"{flag} = true")[flag])
+            self.assertEqual({**self.read(f"{flag} = true", negation), "config": None}, {**parsed()})
+
+    def test_flag_with_its_negation_is_an_error_and_a_misspelt_negation_gets_a_hint(self) -> None:
+        self.assertIn("mutually exclusive", self.error("port = 0", "-g", "--no-genesis"))
+        self.assertIn("Did you mean --no-plaintext?", self.error("port = 0", "--no-plaintxt"))
+
+    def test_negations_leave_abbreviations_unambiguous(self) -> None:
+        self.file.write_text("lan = true")
+        options = parsed("--con", str(self.file), "--no")
+        self.assertEqual((options["lan"], options["no-console"]), (1, 1))
+
+    def test_empty_file_causes_a_warning(self) -> None:
+        for text in ("", "\n# port = 7\n", "[protocol]"):
+            with contextlib.redirect_stderr(io.StringIO()) as printed:
+                self.read(text)
+            self.assertIn(f"warning: The configuration file {self.file} is empty", printed.getvalue())
+        self.assertEqual(self.read("port = 7", "--port", "0").warnings, [])

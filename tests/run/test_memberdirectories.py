@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import os
+import shlex
+import sys
 from pathlib import Path
+from typing import Any
 
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.run.test_options import parsed
+from tests.systems import posix_only
 from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind, read_invitation
+from twisted_p2p.run.options import Options
 from twisted_p2p.run.startupmessages import banner, greeting
 from twisted_p2p.store import datadir
 from twisted_p2p.store.datadir import DataDir
@@ -25,16 +31,32 @@ def line(secret: int, kind: TicketKind | None = TicketKind.SINGLE_USE, network: 
     return Invitation([ADDRESS], network, founder=bytes(16), list_version=1, ticket=ticket).line()
 
 
+EVERY_OPTION = (
+    "--lan --plaintext --map-port --no-console --genesis --app coin:setup --profile wan --port 0 --interface 192.0.2.9 "
+    "--advertise example.org:7 --network shop --max-known 100 --synchronous full --retention 16M --relay-rate 1M "
+    "--history all --network-key-file key --allow allow --deny deny --events=- --web 8080 --web-token-file token "
+    "--web-folder pages --web-origin http://localhost:3000 --about nick=bob --about room=1"
+)
+
+
+def settings(options: Options) -> dict[str, Any]:
+    """Return the parsed options, apart from the invitation and its addresses."""
+    return {**options, "join": None, "invitation": None}
+
+
 class MemberDirectoryTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.root = Path(self.mktemp()).absolute()
         self.patch(datadir, "user_state_path", lambda *_, **__: self.root)
         self.patch(os, "environ", {**os.environ, "P2P_DATA_DIR": ""})
+        self.patch(sys, "stderr", io.StringIO())
 
-    def join(self, invitation: str) -> str:
+    def join(self, invitation: str, *words: str) -> str:
         """Leave the directory of a peer that has joined, and return its path."""
-        folder: str = parsed("--join", invitation)["data-dir"]
+        options = parsed("--join", invitation, *words)
+        folder: str = options["data-dir"]
         DataDir.open(folder).close()
+        options.saved.save(Path(folder))
         InvitationStore(Path(folder)).save(read_invitation(invitation))
         return folder
 
@@ -67,7 +89,7 @@ class MemberDirectoryTests(SynchronousTestCase):
 
     def test_start_up_messages_give_the_restart_command_without_the_secret(self) -> None:
         options = parsed("--join", line(1), "--lan", "--about", "nick=bob")
-        command = f"p2p run --data-dir {machine.quoted(options['data-dir'])} --about nick=bob --network shop --lan\n"
+        command = f"p2p run --data-dir {machine.quoted(options['data-dir'])} --about nick=bob --lan --network shop\n"
         for messages in (greeting, banner):
             text = "\n".join(messages("a" * 64, ADDRESS, options))
             self.assertIn(command, text)
@@ -93,3 +115,58 @@ class MemberDirectoryTests(SynchronousTestCase):
         self.assertIn(second, str(error))
         with contextlib.closing(DataDir.open(first)):
             self.assertEqual(parsed()["data-dir"], second)
+
+    def test_invitation_without_a_ticket_resumes_the_member_of_its_network_and_founder(self) -> None:
+        self.join(line(2, network="other"))
+        folder = self.join(line(1))
+        rotated = Invitation([ADDRESS], "shop", key=bytes(32), founder=bytes(16), list_version=2).line()
+        options = parsed("--join", rotated, "--app", "a:b")
+        self.assertEqual((options["data-dir"], options["invitation"]), (folder, rotated))
+        for other in (Invitation([ADDRESS], "shop", founder=b"x" * 16).line(), line(3, TicketKind.MULTI_USE)):
+            self.assertIsNone(parsed("--join", other)["data-dir"])
+
+    def test_every_way_to_resume_keeps_every_option(self) -> None:
+        words = EVERY_OPTION.split()
+        untested = {*Options().known.names} - {word[2:].partition("=")[0] for word in words}
+        self.assertEqual(untested, {"config", "data-dir", "ephemeral", "join", "trust-lan", "begin", "help", "version"})
+        expected = settings(parsed("--join", line(1), *words))
+        folder = self.join(line(1), *words)
+        self.addCleanup(os.chdir, os.getcwd())
+        os.chdir(self.root)
+        for restart in ([], ["--data-dir", folder], ["--join", line(1)], ["--join", line(0, None)]):
+            options = parsed(*restart)
+            self.assertEqual(settings(options), expected, restart)
+            options.saved.save(Path(folder))
+
+    @posix_only("the command is split by the rules of a POSIX shell")
+    def test_printed_command_has_every_option(self) -> None:
+        first = parsed("--join", line(1), *EVERY_OPTION.split(), "--data-dir", "data", "--port", "6000")
+        words = shlex.split(greeting("a" * 64, ADDRESS, first)[1].partition("restart: ")[2])
+        self.assertEqual(words[:5], ["cd", os.getcwd(), "&&", "p2p", "run"])
+        self.assertEqual(settings(parsed(*words[5:])), settings(first))
+
+    def test_command_line_overrides_the_last_options_and_trust_lan_is_not_repeated(self) -> None:
+        folder = self.join(line(1), "--lan", "--trust-lan", "--about", "nick=bob", "--about", "room=1")
+        parsed("--no-lan", "--about", "room=2").saved.save(Path(folder))
+        options = parsed()
+        self.assertEqual((options["lan"], options["trust-lan"]), (0, 0))
+        self.assertEqual(options["about"], {"nick": "bob", "room": "2"})
+        self.assertTrue(parsed("--lan")["lan"])
+
+    def test_application_or_file_of_the_last_start_resumes_the_member(self) -> None:
+        self.root.mkdir()
+        file = self.root / "peer.toml"
+        file.write_text('lan = true\nretention = "16M"')
+        folder = self.join(line(1), "--config", str(file), "--no-lan", "--app", "a:b")
+        for words in ([], ["--app", "a:b"], ["--config", str(file), "--no-lan"]):
+            options = parsed(*words)
+            self.assertEqual((options["data-dir"], options["retention"], options["lan"]), (folder, 16 << 20, 0))
+        self.assertIsNone(parsed("--app", "another:b")["data-dir"])
+
+    def test_damaged_options_prevent_the_start_and_the_error_names_the_remedy(self) -> None:
+        file = Path(self.join(line(1))) / "options"
+        for text in ("", "[]", '{"options": {"web": 1}}'):
+            file.write_text(text)
+            self.assertRaisesRegex(UsageError, "options.*Delete the file", parsed)
+        file.unlink()
+        self.assertEqual(parsed()["data-dir"], str(file.parent))

@@ -1,6 +1,7 @@
 """Entry point of the `p2p` command: parses the command line and dispatches to a subcommand.
 
-Importing Twisted and the core takes half a second, so only `p2p run`, `p2p archive` and `p2p doctor --join` do so.
+Importing Twisted and the core takes half a second, so only `p2p run`, `p2p archive`, `p2p doctor --join` and
+`--config` do so.
 """
 
 # PYTHON_ARGCOMPLETE_OK
@@ -35,7 +36,7 @@ from twisted_p2p.cli.argumenttypes import (
     parse_text,
     require_value,
 )
-from twisted_p2p.cli.controlsocketclient import PeerUnavailable, RequestRejected, find_peer
+from twisted_p2p.cli.controlsocketclient import ControlClient, PeerUnavailable, RequestRejected, find_peer
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
@@ -43,7 +44,7 @@ from twisted_p2p.run.redaction import redact
 from twisted_p2p.run.startupsignals import exit_on_interrupt
 from twisted_p2p.system import machine
 
-_COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir")
+_COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir", "--config")
 """The options that take a value and are common to all subcommands."""
 SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 
@@ -69,7 +70,7 @@ _COMMAND_SYNONYMS = {
 """Names that other tools use for these commands. They are used only for suggestions."""
 _COMMAND_REQUIRED = f"Specify a command: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
 _EPILOG = (
-    "If several peers are running, select one with --port or --data-dir. Exit codes: 0 success; 1 failure or "
+    "If several peers are running, select one with --port, --data-dir or --config. Exit codes: 0 success; 1 failure or "
     "negative result; 2 usage error; 3 no peer available."
 )
 
@@ -205,6 +206,9 @@ def make_parser(with_run: bool = False) -> _CommandParser:
             type=require_value,
             metavar="DIR",
             help="select the peer by its data directory [default: $P2P_DATA_DIR]",
+        )
+        command.add_argument(
+            "--config", type=require_value, metavar="FILE", help="select the peer by its configuration file"
         )
         return command
 
@@ -388,11 +392,20 @@ def _without_payload(words: Sequence[str], options: argparse.Namespace) -> list[
     return rest
 
 
+def _select_peer(options: argparse.Namespace) -> ControlClient:
+    """Return a client for the peer that the common options select. Raises CommandLineError, PeerUnavailable."""
+    if getattr(options, "config", None) is None:
+        return find_peer(options.data_dir, options.port)
+    from twisted_p2p.cli.config_selection import find_configured_peer  # imported lazily: it needs the core
+
+    return find_configured_peer(options)
+
+
 def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
     """Return the names of the live peers, for tab completion."""
     try:
-        peers = find_peer(parsed_args.data_dir, parsed_args.port).request("GET", "/api/peers")
-    except (PeerUnavailable, RequestRejected):
+        peers = _select_peer(parsed_args).request("GET", "/api/peers")
+    except (CommandLineError, PeerUnavailable, RequestRejected):
         return []
     return [
         sanitise_text(peer["nick"]) or peer["peer"][:8]
@@ -404,8 +417,8 @@ def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
 def _member_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
     """Return the names on the member list, for tab completion."""
     try:
-        listed = find_peer(parsed_args.data_dir, parsed_args.port).request("GET", "/api/members")
-    except (PeerUnavailable, RequestRejected):
+        listed = _select_peer(parsed_args).request("GET", "/api/members")
+    except (CommandLineError, PeerUnavailable, RequestRejected):
         return []
     return sorted({sanitise_text(each["name"]) for each in listed})
 
@@ -460,8 +473,12 @@ def _dispatch(words: list[str]) -> int:
         parser.error(_COMMAND_REQUIRED)
     try:
         if options.command == "doctor" and options.join is not None:
+            if options.config is not None:
+                from twisted_p2p.cli.config_selection import apply_join_settings
+
+                apply_join_settings(options)
             return admincommands.try_join(screen, options)
-        return int(options.task(find_peer(options.data_dir, options.port), screen, options))
+        return int(options.task(_select_peer(options), screen, options))
     except PeerUnavailable as error:
         screen.print_error(str(error))
         return EXIT_NO_PEER

@@ -65,6 +65,9 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
         lines.append(f"rejected    {rejected}; {banned} banned (see p2p bans)")
     if status["reachable"] and not is_local(address) and "relays" in status:
         lines.append(f"relay       {relay_text(status)}")
+    if any((streams := status.get("reply_streams", {})).values()):
+        abandoned = f", {streams['abandoned']} abandoned (closed, but the handler still runs)"
+        lines.append(f"streams     {streams['open']} open{abandoned if streams['abandoned'] else ''}")
     if status["page"]:
         lines.append(f"page        {status['page']}")
     return [*lines, *(warning_line(warning, paint) for warning in status["warnings"])]
@@ -97,6 +100,8 @@ def headline(status: Mapping[str, Any], others: int) -> str:
     name, network = name_of(status), status["network"]
     if expulsion_warning(status):
         return f"{name} is no longer a member of the network {network}."
+    if any(warning["code"] == "app-failed" for warning in status["warnings"]):
+        return f"{name} is not ready, because its application no longer works."
     if not status["ready"]:
         return f"{name} has not joined the network {network} yet."
     if any(warning["code"] == "alone" for warning in status["warnings"]):

@@ -9,7 +9,7 @@ import os
 import sys
 import traceback
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from twisted.application.service import IService
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
@@ -18,13 +18,24 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import NotRunning, P2PError
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.usertext import sanitise_text, shortened
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.store.pathvalidation import full_path
 
 _log = Logger(namespace="p2p")
+_MAX_CAUSE_LENGTH = 300
 
 
 class ApplicationError(P2PError):
     __doc__ = "The application could not be loaded or started."
+
+
+class ApplicationExit(Exception):
+    """The application's function called `sys.exit` before it first waited."""
+
+    def __init__(self, code: int) -> None:
+        super().__init__(f"--app: the application exited with code {code}.")
+        self.code = code
 
 
 class EntryPoint(NamedTuple):
@@ -78,30 +89,51 @@ class EntryPoint(NamedTuple):
 
 
 class HostedApplication:
-    """Runs an application's function, and ends what it returns (a coroutine, Deferred or service) with the peer."""
+    """Runs an application's function, and ends what it returns (a coroutine, Deferred or service) with the peer.
+
+    Attributes:
+        on_exit: Called with the exit code if the function calls `sys.exit` after it has first waited.
+        on_failure: Called with the description of any other exception at that stage.
+    """
 
     def __init__(self, function: Callable[[Node], object]) -> None:
         self._function = function
         self._running: Deferred[Any] = succeed(None)
         self._service: IService | None = None
         self._is_stopping = False
+        self._node: Node | None = None
+        self._failure = ""
+        self.on_exit: Callable[[int], object] = bool
+        self.on_failure: Callable[[str], object] = bool
+
+    def problem(self) -> str:
+        """Return why the application no longer works, or "" if it does. A function that has returned still works."""
+        if not self._failure and not self._is_stopping and self._node is not None and self._node.puller.is_stopped:
+            return "The application has stopped its node."
+        return self._failure
 
     def start(self, node: Node) -> None:
         """Call the function. A coroutine runs until it first waits.
 
         Raises:
-            ApplicationError: The function has failed already. A later failure is only logged.
+            ApplicationError: The function has failed already, or has stopped the node.
+            ApplicationExit
         """
         failures: list[Failure] = []
+        self._node = node
         self._running = maybeDeferred(self._run, node)
         if self._running.called:
             self._running.addErrback(failures.append)
         else:
-            self._running.addErrback(self._log_failure)
+            self._running.addErrback(self._on_failure)
+        if failures and failures[0].check(SystemExit):
+            raise ApplicationExit(_exit_code(failures[0]))
         if failures:
             # The cause comes first, because twistd prints only the first 100 characters of a daemon's error.
-            cause = f"{type(failures[0].value).__name__}: {failures[0].getErrorMessage()}"
+            cause = _describe(failures[0])
             raise ApplicationError(f"--app: the application failed to start: {cause}\n{failures[0].getTraceback()}")
+        if node.puller.is_stopped:
+            raise ApplicationError("--app: the application stopped its node before the node had started.")
 
     async def _run(self, node: Node) -> None:
         result = self._function(node)
@@ -118,8 +150,25 @@ class HostedApplication:
         self._is_stopping = True
         self._running.cancel()
         if self._service is not None:
-            await maybeDeferred(self._service.stopService).addErrback(self._log_failure)
+            await maybeDeferred(self._service.stopService).addErrback(self._on_failure)
 
-    def _log_failure(self, failure: Failure) -> None:
-        if not (self._is_stopping and failure.check(CancelledError, NotRunning)):
+    def _on_failure(self, failure: Failure) -> None:
+        if failure.check(SystemExit):
+            self.on_exit(_exit_code(failure))
+        elif not (self._is_stopping and failure.check(CancelledError, NotRunning)):
             _log.failure("The application failed", failure)
+            self._failure = f"The application failed: {shortened(sanitise_text(_describe(failure)), _MAX_CAUSE_LENGTH)}"
+            self.on_failure(self._failure)
+
+
+def _describe(failure: Failure) -> str:
+    return f"{type(failure.value).__name__}: {failure.getErrorMessage()}".removesuffix(": ")
+
+
+def _exit_code(failure: Failure) -> int:
+    """Interpret the argument of `sys.exit` as Python does: anything but None or a number is an error message."""
+    request = cast(SystemExit, failure.value)
+    if request.code is None or isinstance(request.code, int):
+        return int(request.code or EXIT_SUCCESS)
+    _log.error("The application exited: {text}", text=request.code)
+    return EXIT_FAILURE

@@ -19,7 +19,7 @@ from twisted_p2p.nodes.archive.historypageserver import ARCHIVE, ROLES, TOPIC, P
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.usertext import count, sanitise_text
 from twisted_p2p.run.dbconnectionstrings import is_connection_string
-from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS, EXIT_USAGE
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_USAGE
 from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.run.startupsignals import hold_signals
@@ -77,8 +77,8 @@ def archive(words: Sequence[str]) -> int:
         for end in (writer.stop, worker.stop, reading.stop):
             reactor.addSystemEventTrigger("before", "shutdown", end)
 
-    run_peer(options, is_plain=True, attach=attach)
-    return EXIT_FAILURE if failed else EXIT_SUCCESS
+    code = run_peer(options, is_plain=True, attach=attach)
+    return EXIT_FAILURE if failed else code
 
 
 def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -124,7 +124,7 @@ class ArchiveOptions(Options):
         """Reject a positional argument, which was most likely meant as the database."""
         if arguments and (self.has_database or any("@" in word or "=" in word for word in arguments)):
             raise usage.UsageError(_HIDDEN_ARGUMENT)
-        if arguments and self._known.suggest(arguments[0]):
+        if arguments and self.known.suggest(arguments[0]):
             super().parseArgs(*arguments)
         elif arguments:
             word = sanitise_text(arguments[0])

@@ -24,7 +24,7 @@ from zope.interface import implementer
 
 from twisted_p2p.net.reactorselection import install_reactor
 from twisted_p2p.nodes.usertext import sanitise_text
-from twisted_p2p.run.exitcodes import EXIT_SUCCESS, EXIT_USAGE
+from twisted_p2p.run.exitcodes import EXIT_USAGE
 from twisted_p2p.run.logstream import non_blocking
 from twisted_p2p.run.startupmessages import greeting, has_console
 from twisted_p2p.run.startupsignals import hold_signals
@@ -61,8 +61,7 @@ def run(words: Sequence[str]) -> int:
     options = Options()
     if not read_options(options, words, "run [options]"):
         return EXIT_USAGE
-    run_peer(options, is_plain=has_console(options))
-    return EXIT_SUCCESS
+    return run_peer(options, is_plain=has_console(options))
 
 
 def read_options(options: Options, words: Sequence[str], usage_line: str) -> bool:
@@ -76,8 +75,8 @@ def read_options(options: Options, words: Sequence[str], usage_line: str) -> boo
     return True
 
 
-def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], object] | None = None) -> None:
-    """Run a peer until it leaves the network.
+def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], object] | None = None) -> int:
+    """Run a peer until it leaves the network, and return the exit code.
 
     Args:
         is_plain: Log through `PlainLog` instead of Twisted's text format.
@@ -96,3 +95,4 @@ def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], o
         attach(service)
     reactor.addSystemEventTrigger("before", "shutdown", service.stopService)
     reactor.run()
+    return service.exit_code

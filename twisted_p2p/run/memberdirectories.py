@@ -1,20 +1,23 @@
 """The default data directories of peers that have no fixed port and joined by a single-use invitation.
 
 The invitation is bound to the first key that uses it, so that key must survive Ctrl-C and crashes. Each invitation has
-its own directory, which a second run with the same invitation finds again.
+its own directory, which a second run with the same invitation finds again. The directory also has the
+options of the last start, so that resuming the member does not change its behaviour.
 """
 
 from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path
 
 from twisted.python.usage import UsageError
 
-from twisted_p2p.core.invitation import NETWORK, Ticket
+from twisted_p2p.core.invitation import NETWORK, Invitation, Ticket
 from twisted_p2p.errors import DataDirError
+from twisted_p2p.run.saved_options import SavedOptions
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.invitationstore import InvitationStore
@@ -29,11 +32,26 @@ def member_label(ticket: Ticket) -> str:
     return "member-" + sha256(b"p2p member directory\n" + ticket.key).hexdigest()[:_DIGITS]
 
 
-def find_stopped_member(network: str | None) -> tuple[Path, str] | None:
+def is_member_directory(folder: str) -> bool:
+    """Return whether a path has the name of such a directory."""
+    return _NAME.fullmatch(Path(folder).name) is not None
+
+
+def members_started_with(config: str) -> list[Path]:
+    """Return the directories of the members, running or not, whose last start used this configuration file."""
+    found = []
+    for folder in _member_directories():
+        with contextlib.suppress(DataDirError):
+            if SavedOptions.load(folder).options.get("config") == [config]:
+                found.append(folder)
+    return found
+
+
+def find_stopped_member(is_wanted: Callable[[Path, Invitation], bool]) -> tuple[Path, str] | None:
     """Return the directory and the network of the only such peer that has joined and is not running.
 
     Args:
-        network: The name of the network, or None for any.
+        is_wanted: Selects members by their directory and the invitation with which they joined.
 
     Raises:
         UsageError: There are several.
@@ -42,7 +60,7 @@ def find_stopped_member(network: str | None) -> tuple[Path, str] | None:
     for folder in _member_directories():
         with contextlib.suppress(DataDirError):
             stored = InvitationStore(folder).invitation
-            if stored is not None and network in (None, stored.network) and not lock_holder_pid(folder):
+            if stored is not None and not lock_holder_pid(folder) and is_wanted(folder, stored):
                 found.append((folder, stored.network))
     if len(found) > 1:
         choices = " or ".join(f"--data-dir {machine.quoted(str(folder))}" for folder, _ in found)

@@ -18,6 +18,11 @@ _DASHES = re.compile("^[-‐‑‒–—―−]+")  # noqa: RUF001  # word proce
 _NAME = re.compile("[=:].*", re.DOTALL)
 
 
+def negation_of(flag: str) -> str:
+    """Return the name of the option that switches a flag off: no-lan for lan, and console for no-console."""
+    return flag.removeprefix("no-") if flag.startswith("no-") else f"no-{flag}"
+
+
 class KnownOptions(NamedTuple):
     """The valid options of a command.
 
@@ -25,15 +30,17 @@ class KnownOptions(NamedTuple):
         flags: The names of options without a value.
         parameters: The names of options with a value.
         short_flags, short_parameters: The corresponding single-letter options.
+        negations: The names that switch a flag off. They cannot be abbreviated, so --con still means --config.
     """
 
     flags: Collection[str]
     parameters: Collection[str]
     short_flags: str
     short_parameters: str
+    negations: Collection[str] = ()
 
     @classmethod
-    def of(cls, long: Collection[str], short: str) -> KnownOptions:
+    def of(cls, long: Collection[str], short: str, negations: Collection[str] = ()) -> KnownOptions:
         """Parse getopt specifications, in which "=" or ":" follows an option that takes a value."""
         valued = re.findall("(.):", short)
         return cls(
@@ -41,6 +48,7 @@ class KnownOptions(NamedTuple):
             [name[:-1] for name in long if name.endswith("=")],
             "".join(letter for letter in short if letter != ":" and letter not in valued),
             "".join(valued),
+            negations,
         )
 
     @property
@@ -51,7 +59,7 @@ class KnownOptions(NamedTuple):
     def name_of(self, word: str) -> str | None:
         """Return the option name in an argument such as --port=5050, or None. An unambiguous prefix is accepted."""
         written = word[2:].partition("=")[0]
-        if written in self.names:
+        if written in self.names or word[2:] in self.negations:
             return written
         found = [name for name in self.names if name.startswith(written)]
         return found[0] if len(found) == 1 else None
@@ -59,7 +67,8 @@ class KnownOptions(NamedTuple):
     def suggest(self, word: str) -> str:
         """Return a suggestion such as " Did you mean --port?" for a misspelt option, or "" if no option is similar."""
         written = _NAME.sub("", _DASHES.sub("", word)).replace("_", "-").lower()
-        near = difflib.get_close_matches(written, self.names, n=1, cutoff=0.7)
+        names = [*self.names, *(name for name in self.negations if name[:3] == written[:3] == "no-")]
+        near = difflib.get_close_matches(written, names, n=1, cutoff=0.7)
         return f" Did you mean --{near[0]}?" if near else ""
 
 

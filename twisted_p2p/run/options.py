@@ -13,23 +13,24 @@ from typing import Any, NoReturn
 import attrs
 from twisted.python import usage
 
-from twisted_p2p.core.addressparsing import PORT, check_reachable, read_address, read_host, read_port
+from twisted_p2p.core.addressparsing import PORT, address_text, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.config import LAN, WAN, Config
 from twisted_p2p.core.directory.metadata import write_about
-from twisted_p2p.core.invitation import Ticket, TicketKind, is_invitation, read_invitation
+from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind, is_invitation, read_invitation
 from twisted_p2p.core.wire import History
-from twisted_p2p.errors import BadAddress
+from twisted_p2p.errors import BadAddress, DataDirError
 from twisted_p2p.nodes.packageversion import installed_version
 from twisted_p2p.nodes.usertext import sanitise_text
 from twisted_p2p.run.apploader import EntryPoint
 from twisted_p2p.run.configfile import SETTING_OPTIONS, ConfigFile, read_config_file
-from twisted_p2p.run.datadirchoice import choose_data_dir
+from twisted_p2p.run.datadirchoice import DATA_DIR_VARIABLE, choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.invitationinput import read_join
 from twisted_p2p.run.logstream import redirect_parent_log
-from twisted_p2p.run.memberdirectories import find_stopped_member, member_label
-from twisted_p2p.run.optionhints import KnownOptions, check_arguments
+from twisted_p2p.run.memberdirectories import find_stopped_member, is_member_directory, member_label
+from twisted_p2p.run.optionhints import KnownOptions, check_arguments, negation_of
 from twisted_p2p.run.redaction import is_credential, redact
+from twisted_p2p.run.saved_options import OPTIONS_FILE, SavedOptions
 from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_synchronous
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.store.pathvalidation import find_data_dir, full_path
@@ -46,6 +47,12 @@ _MIN_RATE = 1 << 14
 ACCESS_OPTIONS = ("network-key-file", "allow", "deny")
 """Options whose files `p2p reload` reads again."""
 _FILE_OPTIONS = (*ACCESS_OPTIONS, "events", "web-token-file", "web-folder")
+PATH_OPTIONS = ("data-dir", *_FILE_OPTIONS)
+"""Options whose relative paths start at the folder of the configuration file, if that sets them."""
+_NOT_REPEATED = ("data-dir", "ephemeral", "trust-lan")
+"""Options that a restart does not repeat. --trust-lan would trust whichever LAN the machine is on by then."""
+_PEER_DEFINING_OPTIONS = ("genesis", "join", "network-key-file", "app", "config")
+"""Options that ask for a different peer than a stopped member, unless that member was started with them."""
 SINGLE_USE_OPTIONS = (*_FILE_OPTIONS, "config", "app")
 """Options that must not be repeated. twistd would silently ignore the first occurrence."""
 _PROFILES = {"lan": LAN, "wan": WAN}
@@ -81,7 +88,13 @@ class Options(usage.Options):
         ["no-console", None, "Do not read lines from standard input or display messages."],
     ]
     optParameters = [
-        ["config", None, None, "TOML FILE whose keys are the names of these options. The command line overrides it."],
+        [
+            "config",
+            None,
+            None,
+            "TOML FILE whose keys are the names of these options. The command line overrides it: --no-FLAG, as in "
+            "--no-lan, switches a flag off, and --console undoes no-console.",
+        ],
         [
             "app",
             None,
@@ -190,6 +203,12 @@ class Options(usage.Options):
         """The long names of the options on the command line or in the configuration file."""
         self._file = ConfigFile()
         """The part of the configuration file that the command line does not override."""
+        self.saved = SavedOptions()
+        """The options that a restart must repeat: those of the command line, and those of a member's last start."""
+        self._restored: Collection[str] = ()
+        """The names of the options that come from a member's last start."""
+        self._contacts: list[str] = []
+        """The values of --join that are addresses."""
 
     def opt_begin(self) -> None:
         """Alias of --genesis."""
@@ -210,6 +229,7 @@ class Options(usage.Options):
                     self["invitation"] = text
             else:
                 self["join"].append(read_address(text))
+                self._contacts.append(address_text(*self["join"][-1]))
 
     def opt_web_origin(self, text: str) -> None:
         """Origin, such as http://localhost:3000, whose pages may use the --web API (CORS). May be repeated."""
@@ -241,8 +261,9 @@ class Options(usage.Options):
         words = sys.argv[1:] if options is None else options
         try:
             if "--_shell-completion" not in words[-2:]:
-                self._given = check_arguments(words, self._known, SINGLE_USE_OPTIONS)
-            usage.Options.parseOptions(self, words)
+                self._given = check_arguments(words, self.known, SINGLE_USE_OPTIONS)
+            negations = [f"--{name}" for name in self.known.negations]
+            usage.Options.parseOptions(self, [word for word in words if word not in negations])
         except usage.UsageError as error:
             in_file = [word for name, values in self._file.options.items() for word in (f"--{name}", *values)]
             message = self._locate(redact(str(error), [*words, *in_file]))
@@ -259,6 +280,8 @@ class Options(usage.Options):
     def _locate(self, message: str) -> str:
         """If an error is about an option from the configuration file, name the file and the key instead."""
         option = re.match("--([a-z-]+)", message)
+        if option is not None and option[1] in self._restored:
+            return f"{sanitise_text(os.path.join(self['data-dir'], OPTIONS_FILE))}: {message.removeprefix('--')}"
         if option is None or option[1] not in self._file.options:
             return message
         return f"{sanitise_text(self['config'])}: {message.removeprefix('--')}"
@@ -270,19 +293,28 @@ class Options(usage.Options):
         return attrs.evolve(_PROFILES[self["profile"]], **settings)
 
     @property
-    def _known(self) -> KnownOptions:
-        return KnownOptions.of(self.longOpt, self.shortOpt)
+    def known(self) -> KnownOptions:
+        """The names of all options."""
+        return KnownOptions.of(self.longOpt, self.shortOpt, [negation_of(flag) for flag in self._flags])
+
+    @property
+    def _flags(self) -> list[str]:
+        flags: Any = Options.optFlags
+        return [flag[0] for flag in flags]
 
     def parseArgs(self, *arguments: str) -> None:
         if arguments:
-            suggestion = self._known.suggest(arguments[0])
+            suggestion = self.known.suggest(arguments[0])
             raise usage.UsageError(
                 f"Unexpected argument {sanitise_text(arguments[0])!r}. This command takes only options.{suggestion}"
             )
 
     def postOptions(self) -> None:
+        self._record_command_line()
         if self["config"] is not None:
             self._apply_config_file()
+        if not (self.role or self["ephemeral"]):
+            self._resume_member()
         self._read_application()
         if self["profile"].lower() not in _PROFILES:
             raise usage.UsageError(f"--profile: {sanitise_text(self['profile'])!r} is neither lan nor wan.")
@@ -295,6 +327,8 @@ class Options(usage.Options):
                 self["network"] = read_invitation(self["invitation"]).network
             _reject_secret(self["network"])
             check_network(self["network"])
+        if self["network"] != NETWORK and "network" not in self._file.options:
+            self.saved.options["network"] = [self["network"]]
         with _as_usage_error("--max-known"):
             self["max-known"] = _parse_max_known(self["max-known"])
         self._check_addresses()
@@ -321,13 +355,45 @@ class Options(usage.Options):
         if self.parent is not None:
             self._adjust_parent_options(self.parent)
 
+    def _record_command_line(self) -> None:
+        """Copy the command line to `saved`, before other sources of options are applied."""
+        given = {*self._given, *(name for name in ("port", "genesis") if self[name])}  # these have short forms
+        switched_off = [flag for flag in self._flags if negation_of(flag) in given]
+        for flag in switched_off:
+            if flag in given:
+                raise usage.UsageError(f"--{flag} and --{negation_of(flag)} are mutually exclusive. Give only one.")
+        self._given = given
+        self.saved.switched_off = switched_off
+        lists = {
+            "join": [*self._contacts],
+            "about": [f"{name}={text}" for name, text in self["about"].items()],
+            "web-origin": [*self["web-origin"]],
+        }
+        for name in sorted(given.intersection(self).difference(_NOT_REPEATED)):
+            value = self[name]
+            if name in self._flags:
+                self.saved.options[name] = []
+            elif name in (*_FILE_OPTIONS, "config") and (name, value) != ("events", STDOUT):
+                self.saved.options[name] = [_parse_path(name, value)]
+            elif name == "app":
+                entry = _parse_application(value, os.curdir)
+                self.saved.options[name] = [f"{entry.file or entry.module}:{entry.function}"]
+                self.saved.app_folder = "" if entry.file else entry.folder
+            elif values := lists.get(name, [value]):
+                self.saved.options[name] = values
+
     def _apply_config_file(self) -> None:
         """Set the options that the configuration file has and the command line does not override."""
         path = self["config"] = _parse_path("config", self["config"])
         with _as_usage_error(sanitise_text(path)):
-            self._file = read_config_file(path, self._known, ("data-dir", *_FILE_OPTIONS))
+            self._file = read_config_file(path, self.known, PATH_OPTIONS)
         self.warnings += self._file.warnings
-        options = self._file.options
+        if not (self._file.options or self._file.protocol):
+            self.warnings.append(f"The configuration file {path} is empty, or changes no option. Check its contents.")
+        self._apply_defaults(self._file.options)
+
+    def _apply_defaults(self, options: dict[str, list[str]]) -> None:
+        """Set those of `options` that are not set yet, and remove the others from the dictionary."""
         # Metadata is overridden name by name.
         about = [text for text in options.pop("about", ()) if text.partition("=")[0] not in self["about"]]
         for name in self._overridden():
@@ -346,8 +412,7 @@ class Options(usage.Options):
     def _overridden(self) -> Iterator[str]:
         """Yield the names of the options that the command line sets or contradicts."""
         yield from self._given
-        if self["port"] is not None:  # it may have been given as -p
-            yield "port"
+        yield from self.saved.switched_off
         if self["ephemeral"] or self["data-dir"] is not None:
             yield from ("ephemeral", "data-dir")
         with _as_usage_error("--interface"):
@@ -356,11 +421,12 @@ class Options(usage.Options):
 
     def _read_application(self) -> None:
         if self["app"] is not None:
-            folder = os.path.dirname(self["config"]) if "app" in self._file.options else os.curdir
-            with _as_usage_error("--app"):
-                _reject_secret(self["app"])
-                self["app"] = EntryPoint.parse(self["app"], folder)
+            is_in_file = "app" in self._file.options
+            folder = os.path.dirname(self["config"]) if is_in_file else self.saved.app_folder or os.curdir
+            self["app"] = _parse_application(self["app"], folder)
             self["no-console"] = 1
+            if "console" in self._given:
+                self.warnings.append("--console has no effect, because standard input belongs to the --app function.")
 
     def _choose_data_dir(self) -> None:
         """Set the option `data-dir` to an absolute path, or to None if the peer stores nothing on disk."""
@@ -372,8 +438,6 @@ class Options(usage.Options):
             ticket = self.single_use_ticket
             label = self.role or self["port"] or (member_label(ticket) if ticket else 0)
             self["data-dir"] = choose_data_dir(self["network"], label, self.warnings.append)
-            if self["data-dir"] is None:
-                self._resume_member()
         elif self.single_use_ticket:
             raise usage.UsageError(
                 "--ephemeral: this invitation can be used only once, so the peer must store its key to remain a "
@@ -387,12 +451,65 @@ class Options(usage.Options):
         return ticket if ticket and ticket.kind is TicketKind.SINGLE_USE else None
 
     def _resume_member(self) -> None:
-        """Continue as the stopped peer that joined by a single-use invitation, unless an option asks for another."""
-        if any(self[name] for name in ("genesis", "join", "network-key-file", "app", "config")):
+        """If the options refer to a member with a directory of its own, use its directory and its last options."""
+        if self["data-dir"] is not None:
+            folder = _parse_path("data-dir", self["data-dir"])
+        elif (
+            (self["port"] or "0") != "0" or (self["genesis"] and not self["port"]) or os.environ.get(DATA_DIR_VARIABLE)
+        ):
             return
-        found = find_stopped_member(self["network"] if "network" in self._given else None)
-        if found is not None:
-            self["data-dir"], self["network"], self.resumes_member = str(found[0]), found[1], True
+        elif ticket := self.single_use_ticket:
+            network = read_invitation(self["invitation"]).network
+            folder = choose_data_dir(network, member_label(ticket), self.warnings.append) or ""
+        elif found := find_stopped_member(self._refers_to_member):
+            folder, self.resumes_member = str(found[0]), True
+            self["network"], self._given = found[1], {*self._given, "network"}
+        else:
+            return
+        if is_member_directory(folder):
+            self["data-dir"] = folder
+            self._restore_options(Path(folder))
+
+    def _refers_to_member(self, folder: Path, joined_by: Invitation) -> bool:
+        """Return whether these options are meant for the stopped member in `folder`. Raises DataDirError."""
+        if "network" in self._given and self["network"] != joined_by.network:
+            return False
+        if self["invitation"] is not None:
+            # An invitation without a ticket admits no new member. It brings a member the new key after a rotation.
+            new = read_invitation(self["invitation"])
+            return new.ticket is None and (new.network, new.founder) == (joined_by.network, joined_by.founder)
+        return all(
+            self.saved.options[name] == SavedOptions.load(folder).options.get(name)
+            for name in _PEER_DEFINING_OPTIONS
+            if name in self.saved.options
+        )
+
+    def _restore_options(self, folder: Path) -> None:
+        """Set the options of a member's last start, except for those that are set already."""
+        try:
+            last = SavedOptions.load(folder)
+        except DataDirError as error:
+            raise usage.UsageError(str(error)) from None
+        saved = self.saved
+        last.switched_off = [name for name in last.switched_off if name not in (*self._given, *saved.switched_off)]
+        # A later release may have stored other options.
+        last.options = {
+            name: values
+            for name, values in last.options.items()
+            if name in self and name not in _NOT_REPEATED and bool(values) != (name in self._flags)
+        }
+        saved.switched_off += last.switched_off
+        self._restored = last.options
+        self._apply_defaults(last.options)
+        for name, values in last.options.items():
+            saved.options[name] = saved.options.get(name, []) + values
+        if "app" in last.options:
+            saved.app_folder = last.app_folder
+        if "config" in last.options:
+            self._apply_config_file()
+        last.options = {name: values for name, values in last.options.items() if name != "network"}
+        if repeated := last.arguments():
+            print(f"p2p: repeating the options in {folder / OPTIONS_FILE}: {sanitise_text(repeated)}", file=sys.stderr)
 
     def _warn_of_ambiguous_units(self) -> None:
         """Warn of units that are read as bytes, but usually mean minutes or bits."""
@@ -481,6 +598,12 @@ def _parse_path(option: str, text: str) -> str:
     with _as_usage_error(f"--{option}"):
         _reject_secret(text)
         return find_data_dir(text) if option == "data-dir" else full_path(text)
+
+
+def _parse_application(text: str, folder: str) -> EntryPoint:
+    with _as_usage_error("--app"):
+        _reject_secret(text)
+        return EntryPoint.parse(text, folder)
 
 
 def _reject_secret(text: str) -> None:

@@ -60,11 +60,7 @@ def how_to_restart(options: Options) -> list[str]:
         return [f"Resuming the member in {options['data-dir']}. To start a new peer instead, add --ephemeral."]
     if options.single_use_ticket is None or options.role:
         return []
-    words = ["--data-dir", options["data-dir"]]
-    words += ["--port", str(options["port"])] if options["port"] else []
-    words += ["--profile", options["profile"]] if options["profile"] != "lan" else []
-    words += [word for name, text in options["about"].items() for word in ("--about", f"{name}={text}")]
-    command = f"p2p run {' '.join(map(machine.quoted, words))}{join_options(GENESIS, options)}"
+    command = options.saved.command(options["data-dir"])
     return [f"Once this peer has joined, it needs no invitation to restart: {command}"]
 
 

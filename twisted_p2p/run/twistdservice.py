@@ -12,6 +12,7 @@ from typing import Any, NoReturn, TextIO
 
 from twisted.application.service import Service
 from twisted.internet import defer
+from twisted.internet.error import ReactorNotRunning
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
@@ -32,11 +33,14 @@ from twisted_p2p.net.clocks import make_monotonic, wall_clock_of
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import EXPULSION_ADVICE, explain_expulsion, explain_join_failure
-from twisted_p2p.run.apploader import ApplicationError, HostedApplication
+from twisted_p2p.run.apploader import ApplicationError, ApplicationExit, HostedApplication
 from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 from twisted_p2p.run.eventsfileresume import BOOKMARK_FILE
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, LineWriter
+from twisted_p2p.run.exit_status import set_exit_code
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.run.logstream import log_to_stderr as log_to_stderr  # released name, for twistd --logger
+from twisted_p2p.run.memberdirectories import is_member_directory
 from twisted_p2p.run.natstatus import NatStatusReporter, interface_for_port_mapping
 from twisted_p2p.run.options import ACCESS_OPTIONS, Options
 from twisted_p2p.run.signals import SignalHandlers
@@ -59,7 +63,7 @@ _log = Logger(namespace="p2p")
 
 
 class CannotStart(SystemExit, Exception):
-    """Terminates the process with exit code 1 and without a traceback.
+    """Terminates the process with an exit code, and without a traceback.
 
     Python requires a SystemExit for that. twistd requires an Exception in order to remove its pidfile and pass the
     message to the command that started the daemon.
@@ -68,9 +72,9 @@ class CannotStart(SystemExit, Exception):
     # twistd prints only 100 characters of the error, so avoid spending them on the module name.
     __module__ = "builtins"
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, code: int = EXIT_FAILURE) -> None:
         super().__init__(text)
-        self.code = 1
+        self.code = code
 
 
 class PeerProcess(Service):
@@ -78,6 +82,7 @@ class PeerProcess(Service):
 
     Attributes:
         findings: The source of the warnings that `p2p status` shows.
+        exit_code: The code that the application has passed to `sys.exit`, or else 0.
     """
 
     findings: HealthMonitor
@@ -97,6 +102,10 @@ class PeerProcess(Service):
         self.node = node
         self._control, self._page, self._application = control, page, application
         self._stderr = stderr
+        self.exit_code = EXIT_SUCCESS
+        if application is not None:
+            application.on_exit = self._on_application_exit
+            application.on_failure = lambda why: notify_supervisor(f"STATUS={why}")
         self.greet = banner
         """Returns the start-up lines for the log or the terminal."""
         self._options = options
@@ -139,6 +148,7 @@ class PeerProcess(Service):
             self.node.reopen_dictionaries()
         except DataDirError as error:
             _log.error("{error}", error=error)
+        self._save_options()
         for line in self.greet(self.node.peer, self.node.address, self._options):
             self._log_info(line)
         if self._page is not None:
@@ -158,6 +168,27 @@ class PeerProcess(Service):
             self._control.start(folder_name(self._options["network"], self.node.port))
         self._signals.install()
         self.reactor.callWhenRunning(self._on_reactor_running)
+
+    def _save_options(self) -> None:
+        """Store a member's options for its next start. The peer has started with them, so they are usable."""
+        folder = self._options["data-dir"]
+        if folder is not None and is_member_directory(folder):
+            try:
+                self._options.saved.save(Path(folder))
+            except DataDirError as error:
+                _log.error("{error} Repeat all options at the next start.", error=error)
+
+    def _on_application_exit(self, code: int) -> None:
+        """Leave the network, and then exit with the application's code."""
+        self.exit_code = code
+        if self._options.parent is not None:
+            set_exit_code(code)
+        # The function may have resumed while the node was starting, before the reactor runs.
+        self.reactor.callLater(0, self._stop_reactor)
+
+    def _stop_reactor(self) -> None:
+        with contextlib.suppress(ReactorNotRunning):  # the peer is leaving already
+            self.reactor.stop()
 
     def _on_reactor_running(self) -> None:
         """Enable signal handling before notifying systemd of readiness, because systemd may send a signal at once."""
@@ -242,17 +273,19 @@ class PeerProcess(Service):
             yield
         except (ApplicationError, CannotListen, JoinError, LogError) as error:
             self._exit(str(error))
+        except ApplicationExit as error:
+            self._exit(str(error), error.code)
         except OSError as error:
             self._exit(f"Cannot write events to {error.filename or 'standard output'}: {error.strerror}.")
 
-    def _exit(self, text: str) -> NoReturn:
+    def _exit(self, text: str, code: int = EXIT_FAILURE) -> NoReturn:
         if self._options.is_daemon:
             # A daemon has no standard error, and the command that started it prints only the start of the message.
             _log.critical("{text}", text=text)
             text = text.replace(f"{self._options['data-dir']}{os.sep}", "")
         elif self._stderr is not None:
             print(f"p2p: {text}", file=self._stderr, flush=True)
-        raise CannotStart(text)
+        raise CannotStart(text, code)
 
 
 def notify_supervisor(state: str) -> None:
@@ -315,6 +348,8 @@ def makeService(options: Options) -> PeerProcess:
         console = _make_console(node, clock, options.protocol.message_max)
     data_dir = None if options["data-dir"] is None else Path(options["data-dir"])
     overview = NodeOverview(node, wall_clock_of(clock), data_dir)
+    if application is not None:
+        overview.findings.application_problem = application.problem
     if console is not None:
         # A peer keeps running after its terminal has closed.
         overview.inbox.add(lambda direct: console.direct(direct, clock.callFromThread), may_fail=True)

@@ -7,7 +7,6 @@ import os
 import re
 import unicodedata
 
-
 NAME_MAX = 200
 """Maximum length of a name in UTF-8 bytes. Most file systems allow 255, but a download adds a suffix."""
 _SUFFIX_MAX = 20

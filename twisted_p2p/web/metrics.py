@@ -14,7 +14,6 @@ from itertools import accumulate
 import attrs
 from twisted.web.server import Request
 
-from twisted_p2p.core.queries import is_expelled
 from twisted_p2p.nodes.packageversion import installed_version
 from twisted_p2p.nodes.pull.jobmonitor import EVENTS
 from twisted_p2p.system import machine
@@ -97,8 +96,11 @@ def _network_metrics(findings: HealthMonitor) -> Iterator[Metric]:
         "Whether the warning with this code is active.",
         by_label("code", {code: code in codes for code in WARNING_DELAYS}),
     )
-    is_ready = state.is_member and not is_expelled(node.shell.core)
-    yield gauge("p2p_ready", "Whether the peer has joined its network, and was not expelled.", is_ready)
+    yield gauge(
+        "p2p_ready",
+        "Whether the peer has joined, was not expelled, and has no failed application.",
+        findings.is_serving,
+    )
     yield gauge("p2p_peers", "Number of peers in the network, including this peer.", len(node.nodes_in_network))
     yield gauge("p2p_neighbours", "Number of neighbours with a link to this peer.", len(state.neighbours))
     yield gauge("p2p_reachable", "Whether other peers can connect to this peer.", not state.is_hidden)
@@ -133,6 +135,8 @@ def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     yield counter(
         "p2p_streams_refused_total", "Streams refused because the stream limit was reached.", state.streams_refused
     )
+    text = "Streamed replies that are open, or abandoned: closed, but with a handler that is still running."
+    yield Metric("p2p_reply_streams", "gauge", text, by_label("state", node.directs.count_streams()))
     yield counter("p2p_rejected_total", "Message bundles that a validator has rejected.", state.rejected)
     yield gauge("p2p_banned_senders", "Number of banned peers whose broadcasts are ignored.", state.banned_origins)
     messages = by_label("direction", {"in": vitals.figures.received_count, "out": node.said})

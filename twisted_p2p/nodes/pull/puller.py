@@ -63,7 +63,8 @@ class Puller:
         redial = partial(redial_soon, shell)
         self._context = PullContext(shell.clock, rng, directs, RequestBudget(), self.sources, self.health, redial)
         self.expulsion = ExpulsionGuard(shell)
-        self._is_stopped = False
+        self.is_stopped = False
+        """Whether the node has been stopped."""
 
     def members(self) -> list[str]:
         """Return the other live members."""
@@ -130,7 +131,7 @@ class Puller:
 
         A peer that is missing from the result is unknown: polls do not carry refusals.
         """
-        if self._is_stopped:
+        if self.is_stopped:
             return fail(NotRunning())
         replies: dict[str, Any] = {}
 
@@ -154,12 +155,12 @@ class Puller:
 
     def stop(self) -> None:
         """Fail all jobs, and all later ones, with NotRunning."""
-        self._is_stopped = True
+        self.is_stopped = True
         for run in [*self.health.running]:
             run.abort(NotRunning())
 
     def _start(self, run: JobRunner[Any]) -> None:
-        if self._is_stopped:
+        if self.is_stopped:
             run.abort(NotRunning())
         else:
             run.start()

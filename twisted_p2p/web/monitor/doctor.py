@@ -11,6 +11,7 @@ from twisted_p2p.web.monitor.warnings import HealthMonitor
 
 CHECKS = {
     "joined": ("not-joined", "alone", "expelled"),
+    "app": ("app-failed",),
     "messages": ("behind", "gap", "sync-stalled"),
     "clock": ("clock",),
     "reachable": ("unreachable",),
@@ -43,6 +44,8 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
     membership = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
+    if node.puller.is_stopped:
+        return
     if not state.is_member:
         membership = "suspended until the log is writable again"
     elif not others:

@@ -13,7 +13,7 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.peerentry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
-from twisted_p2p.core.queries import directory_of, is_expelled, relay_circuit_count
+from twisted_p2p.core.queries import directory_of, relay_circuit_count
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import find_peer
@@ -108,6 +108,7 @@ class NodeOverview:
             "relays": relay_circuit_count(node.shell.core),
             "relayed": node.shell.tally.relayed,
             "relay_rate": node.shell.core.config.relay_rate,
+            "reply_streams": node.directs.count_streams(),
             "member_list": None if member_list is None else attrs.asdict(member_list),
             "since": self._since,
             "page": self.page(),
@@ -116,8 +117,8 @@ class NodeOverview:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the peer has joined a network, and was not expelled. A genesis peer's own network counts."""
-        return self.findings.vitals.state.is_member and not is_expelled(self.node.shell.core)
+        """Whether the peer is a working member of a network. A genesis peer's own network counts."""
+        return self.findings.is_serving
 
     # --- all peers
 

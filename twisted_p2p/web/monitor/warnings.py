@@ -32,6 +32,7 @@ WARNING_DELAYS = {
     "not-joined": 10.0,
     "alone": 10.0,
     "expelled": 0.0,
+    "app-failed": 0.0,
     "behind": 30.0,
     "gap": 0.0,
     "sync-stalled": 0.0,
@@ -86,6 +87,8 @@ class HealthMonitor:
     _started_at: float = float("inf")
     extra_checks: list[Callable[[], Iterable[Finding]]] = attrs.field(factory=list)
     """Functions that return warnings from other components of the process, such as an archive."""
+    application_problem: Callable[[], str] = str
+    """Returns why the application of `--app` no longer works, or ""."""
     has_caught_up: bool = False
     """Whether the peer has been joined and caught up at least once since it started."""
 
@@ -120,6 +123,8 @@ class HealthMonitor:
 
     def warnings(self, at_once: Container[str] = ()) -> list[dict[str, Any]]:
         """Return the problems that have lasted long enough, and those whose code is in `at_once` regardless of age."""
+        if self.application_problem() and "app-failed" not in self._found:
+            self.check()  # the status must not lose its readiness before it shows the reason
         now = self.vitals.now
         return [
             {"code": code, "text": text, "do": do, "since": self._since[code][1]}
@@ -136,10 +141,16 @@ class HealthMonitor:
         return [code for code in self.codes() if code != "list-not-enforced"]
 
     @property
+    def is_serving(self) -> bool:
+        """Whether the peer has joined and was not expelled, and its application, if any, still works."""
+        is_member = self.vitals.state.is_member and not is_expelled(self.vitals.node.shell.core)
+        return is_member and not self.application_problem()
+
+    @property
     def is_ready(self) -> bool:
-        """Whether the peer has joined, has caught up at least once since it started, and was not expelled."""
+        """Whether the peer is serving, and has caught up at least once since it started."""
         self.check()
-        return self.has_caught_up and self.vitals.state.is_member and not is_expelled(self.vitals.node.shell.core)
+        return self.has_caught_up and self.is_serving
 
     # --- checks
 
@@ -153,6 +164,7 @@ class HealthMonitor:
             has_synced = state.is_synchronised or self.vitals.now - self._started_at > _READY_GRACE
             self.has_caught_up = state.is_member and not state.behind and has_synced
         found = [
+            *self._check_application(),
             *self._check_connectivity(state),
             *self._check_disk(),
             *self._check_machine(),
@@ -165,7 +177,13 @@ class HealthMonitor:
         now, date = self.vitals.now, self.vitals.date()
         self._since = {code: self._since.get(code, (now, date)) for code in self._found}
 
+    def _check_application(self) -> Iterator[Finding]:
+        if problem := self.application_problem():
+            yield "app-failed", problem, "Check the peer's log, correct the cause, and restart the peer."
+
     def _check_connectivity(self, state: PeerSnapshot) -> Iterator[Finding]:
+        if self.vitals.node.puller.is_stopped:
+            return
         if expulsion := self.member_list.expulsion():
             # The other warnings would be its symptoms, with advice about firewalls and addresses.
             yield "expelled", expulsion, EXPULSION_ADVICE

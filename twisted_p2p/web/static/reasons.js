@@ -9,6 +9,7 @@ const CAUSES = {
   "disk-full": ["running out of disk space", "Free some space there, or move the data directory."],
   "log-failed": ["unable to write to the log", "The peer is paused until its disk works again."],
   "archive-stuck": ["unable to write to the archive's database", "Restore the database before the log fills up."],
+  "app-failed": ["running without a working application", "Run p2p status there to see the cause."],
   busy: ["overloaded", "Another program is using the CPU there, or a callback is slow."],
   clock: ["using a wrong clock", "Synchronise that machine's clock with NTP."],
   expelled: ["reported as expelled", "It is still connected through a member that does not enforce the member list."],

@@ -1,0 +1,60 @@
+"""The options with which a peer was started, in a form that is independent of the working directory."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import msgspec
+
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.run.optionhints import negation_of
+from twisted_p2p.store.datadir import data_dir_errors, write_file
+from twisted_p2p.system import machine
+
+OPTIONS_FILE = "options"
+
+
+class SavedOptions(msgspec.Struct):
+    """The options that a restart must repeat. They never include an invitation.
+
+    Attributes:
+        options: For each option, its values as on the command line. A flag has none.
+        switched_off: The flags of the configuration file that the command line has switched off.
+        app_folder: The folder in which the module of `--app` is searched first.
+    """
+
+    options: dict[str, list[str]] = {}
+    switched_off: list[str] = []
+    app_folder: str = ""
+
+    @classmethod
+    def load(cls, data_dir: Path) -> SavedOptions:
+        """Return the options in a data directory, which are empty if it has none. Raises DataDirError."""
+        file = data_dir / OPTIONS_FILE
+        try:
+            return msgspec.convert(json.loads(file.read_bytes()), cls)
+        except (FileNotFoundError, NotADirectoryError):
+            return cls()
+        except (OSError, ValueError, RecursionError, msgspec.ValidationError) as error:
+            raise DataDirError(f"Cannot read {file}: {error}. Delete the file, and give all options again.") from None
+
+    def save(self, data_dir: Path) -> None:
+        """Store the options in a data directory. Raises DataDirError."""
+        with data_dir_errors(data_dir):
+            # Unlike msgspec, the standard library can encode a path that is not valid Unicode.
+            write_file(data_dir / OPTIONS_FILE, f"{json.dumps(msgspec.structs.asdict(self))}\n", 0o600)
+
+    def arguments(self) -> str:
+        """Return the options as they are typed in a shell."""
+        words = [f"--{negation_of(name)}" for name in self.switched_off]
+        for name, values in self.options.items():
+            words += [] if values else [f"--{name}"]
+            for value in values:
+                words += [f"--{name}={value}"] if value.startswith("-") else [f"--{name}", value]
+        return " ".join(map(machine.quoted, words))
+
+    def command(self, data_dir: str) -> str:
+        """Return the shell command that starts the peer of `data_dir` with these options, from any folder."""
+        command = f"p2p run --data-dir {machine.quoted(data_dir)} {self.arguments()}".rstrip()
+        return f"cd {machine.quoted(self.app_folder)} && {command}" if self.app_folder else command
