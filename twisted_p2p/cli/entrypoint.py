@@ -20,6 +20,7 @@ from twisted_p2p.cli import (
     admincommands,
     dictionarycommands,
     filecommands,
+    foldercommands,
     idcommand,
     membercommands,
     outputerrors,
@@ -305,6 +306,25 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         "--delete",
         action="store_true",
         help="delete the unchanged files that an earlier fetch wrote and the folder no longer has",
+    )
+    fetch.add_argument(
+        "--max-delete",
+        type=foldercommands.parse_file_count,
+        metavar="N",
+        help="with --delete, fail without any change if more than N files would be deleted [default: no limit]",
+    )
+    fetch.add_argument(
+        "--only",
+        action="append",
+        type=require_value,
+        metavar="PATTERN",
+        help="fetch only the paths of the folder that match this gitignore pattern; may be repeated",
+    )
+    fetch.add_argument("--list", action="store_true", help="list the contents of the folder without fetching it")
+    fetch.add_argument(
+        "--adopt",
+        action="store_true",
+        help="continue the copy of another folder or publisher in PATH, or start anew on another disk",
     )
     fetch.add_argument("--dry-run", action="store_true", help="list the changes to the folder without making them")
     fetch.add_argument("--overwrite", action="store_true", help="replace an existing file")

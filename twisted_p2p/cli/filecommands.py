@@ -167,11 +167,18 @@ def _find_shared_file(word: str, shared: list[dict[str, Any]]) -> str:
 
 def fetch(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p fetch`: download a file, a folder, or all files announced on a topic, and show the progress."""
-    has_folder_options = options.follow or options.delete or options.dry_run
+    changes = options.follow or options.delete or options.dry_run or options.adopt
+    has_folder_options = changes or options.only or options.list
+    if options.max_delete is not None and not options.delete:
+        raise CommandLineError("--max-delete requires --delete")
+    if options.list and changes:
+        raise CommandLineError("--list cannot be combined with --follow, --delete, --dry-run or --adopt")
     if options.follow and options.dry_run:
         raise CommandLineError("--follow and --dry-run cannot be combined")
     if options.topic is not None and has_folder_options:
-        raise CommandLineError("--follow, --delete and --dry-run apply to a shared folder, not to --topic")
+        raise CommandLineError(
+            "--follow, --delete, --dry-run, --only, --list and --adopt apply to a folder, not to --topic"
+        )
     if options.topic is not None:
         return _fetch_all(peer, screen, options)
     if options.file is None:
@@ -188,11 +195,11 @@ def fetch(peer: ControlClient, screen: Screen, options: Namespace) -> int:
         if options.path is None or options.overwrite or not foldercommands.may_be_name(peer, wanted):
             raise RequestRejected(_unknown_file_message(wanted) + " To fetch a folder: p2p fetch NAME/ TARGET")
         return foldercommands.fetch_folder(peer, screen, options, wanted, path, hint=_unknown_file_message(wanted))
-    if options.path is None:
+    if options.path is None and not options.list:
         raise CommandLineError("specify the target folder: p2p fetch NAME TARGET")
     if options.overwrite:
         raise CommandLineError("--overwrite does not apply to a folder: local edits are always kept as conflict copies")
-    return foldercommands.fetch_folder(peer, screen, options, wanted, path)
+    return foldercommands.fetch_folder(peer, screen, options, wanted, None if options.path is None else path)
 
 
 def _unknown_file_message(word: str) -> str:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import json
 import re
 import time
-from argparse import Namespace
+from argparse import ArgumentTypeError, Namespace
 from typing import Any
 from urllib.parse import quote
 
-from twisted_p2p.cli.controlsocketclient import ControlClient, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.controlsocketclient import ControlClient, PeerStopped, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.usertext import count, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
@@ -28,6 +28,13 @@ def is_folder_reference(file: Any) -> bool:
     if isinstance(file, dict):
         return "folder" in file and "file" not in file
     return bool(re.fullmatch(r"folder:.*|.+/|.+@[0-9a-f]{8,64}", file))
+
+
+def parse_file_count(word: str) -> int:
+    """Parse the value of --max-delete."""
+    if not re.fullmatch(r"[0-9]{1,18}", word):
+        raise ArgumentTypeError(f"expected a number of files, 0 or more, not {word!r}")
+    return int(word)
 
 
 def may_be_name(peer: ControlClient, word: str) -> bool:
@@ -96,35 +103,59 @@ def unshare_folder(peer: ControlClient, word: str, path: str) -> Any:
 
 
 def fetch_folder(
-    peer: ControlClient, screen: Screen, options: Namespace, folder: Any, path: str, hint: str = ""
+    peer: ControlClient, screen: Screen, options: Namespace, folder: Any, path: str | None, hint: str = ""
 ) -> int:
     """Fetch a folder and return the exit code. With --follow, fetch each new version until interrupted.
 
     Args:
-        hint: Precedes the error if the fetch cannot start, because the user may have meant a file.
+        hint: Precedes the error if no folder is found, because the user may have meant a file.
 
     Raises:
         RequestRejected, PeerUnavailable
     """
     request = {"folder": folder, "path": path, "timeout": options.timeout}
     request |= {"delete": options.delete, "dry_run": options.dry_run}
+    # A peer of an earlier release rejects fields that it does not know.
+    chosen = {"only": options.only, "max_delete": options.max_delete, "list_only": options.list or None}
+    request |= {name: value for name, value in chosen.items() if value is not None}
     if options.follow and str(folder).startswith("folder:"):
         raise CommandLineError("--follow requires the folder's name, because an id refers to one version")
     # The first request does not wait for a publisher, so that a mistyped name or target is an error.
-    last = _fetch_once(peer, screen, options, request)
-    if "path" not in last:
-        raise RequestRejected(f"{hint} As a folder: {last['error']}" if hint else last["error"])
-    version, delay = 0, FOLLOW_RETRY_DELAYS[0]
-    while options.follow:
-        if "error" in last:
+    first = request | ({"adopt": True} if options.adopt else {})
+    last = _fetch_once(peer, screen, options, first)
+    if last.get("ended") and not options.follow:
+        raise PeerUnavailable(last["error"])
+    if "path" not in last and not last.get("ended"):
+        raise RequestRejected(
+            f"{hint} As a folder: {last['error']}" if hint and last.get("not_found") else last["error"]
+        )
+    if options.follow:
+        _follow(peer, screen, options, request, last)
+    return EXIT_FAILURE if "error" in last else EXIT_SUCCESS
+
+
+def _follow(
+    peer: ControlClient, screen: Screen, options: Namespace, request: dict[str, Any], last: dict[str, Any]
+) -> None:
+    """Fetch each new version until interrupted, given the outcome of the first fetch."""
+    version, delay, is_waiting = 0, FOLLOW_RETRY_DELAYS[0], False
+    while True:
+        if last.get("ended"):
+            if not is_waiting:
+                screen.print_error("The peer has stopped. Waiting for it to start again.")
+            peer.pause()
+        elif "error" in last:
+            if "path" not in last:
+                screen.print_error(last["error"])
             time.sleep(delay)
             delay = min(2 * delay, FOLLOW_RETRY_DELAYS[1])
         else:
             version, delay = last["version"], FOLLOW_RETRY_DELAYS[0]
-        last = _fetch_once(peer, screen, options, request | {"newer_than": version})
-        if "path" not in last:
-            screen.print_error(last["error"])
-    return EXIT_FAILURE if "error" in last else EXIT_SUCCESS
+        is_waiting = bool(last.get("ended"))
+        try:
+            last = _fetch_once(peer, screen, options, request | {"newer_than": version})
+        except PeerUnavailable as error:
+            last = {"error": str(error), "ended": isinstance(error, PeerStopped)}
 
 
 def _fetch_once(peer: ControlClient, screen: Screen, options: Namespace, request: dict[str, Any]) -> dict[str, Any]:
@@ -133,6 +164,8 @@ def _fetch_once(peer: ControlClient, screen: Screen, options: Namespace, request
     try:
         for line in peer.events("/api/folder-fetches", request):
             event: dict[str, Any] = json.loads(line)
+            if event.get("ended"):
+                break
             if options.json:
                 screen.print_json([event])
             if "done" not in event:
@@ -143,7 +176,14 @@ def _fetch_once(peer: ControlClient, screen: Screen, options: Namespace, request
             screen.bar.show(event["done"], event["size"], of, size_text)
     finally:
         screen.bar.end()
-    raise PeerUnavailable("The peer stopped before the download finished. Fetch the folder again to resume.")
+    return {"error": "The peer stopped before the download finished. Fetch the folder again to resume.", "ended": True}
+
+
+def _entry_line(entry: dict[str, Any]) -> str:
+    """Format an entry for --list: the size in bytes, and the path."""
+    endings = {"directory": "/", "link": f" -> {entry.get('target')}"}
+    size = entry["size"] if entry["type"] == "file" else "-"
+    return f"{size:>13}  {sanitise_text(entry['path'] + endings.get(entry['type'], ''))}"
 
 
 def _report(screen: Screen, options: Namespace, result: dict[str, Any]) -> None:
@@ -151,9 +191,16 @@ def _report(screen: Screen, options: Namespace, result: dict[str, Any]) -> None:
         return
     for path, copy in result["conflicts"].items():
         screen.print_error(f"Conflict: the local {path} {'would be' if options.dry_run else 'was'} kept as {copy}.")
+    for path, reason in result.get("skipped", {}).items():
+        screen.print_error(f"Skipped {path}: {reason}.")
+    for warning in result.get("warnings", ()):
+        screen.print_error(warning)
     for path, reason in result["failed"].items():
         screen.print_error(f"Cannot fetch {path}: {reason}.")
     if options.json:
+        return
+    if options.list:
+        screen.print(map(_entry_line, result["entries"]))
         return
     if options.dry_run:
         changes = [("write", result["written"]), ("delete", result["deleted"])]

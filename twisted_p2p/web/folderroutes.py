@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 from twisted.web.server import NOT_DONE_YET, Request
 
+from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.files.resulttypes import Progress
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.nodes.folders.referenceparsing import parse_folder_reference
@@ -93,6 +94,8 @@ def _fetch(node: Node, body: FetchFolderBody, request: Request) -> Any:
         return msgspec.structs.asdict(result) | {"path": _sendable(result.path)}
 
     def describe_incomplete(failure: Any) -> JsonObject:
+        if failure.check(NoAnswer):
+            return {"error": _sendable(str(failure.value)), "not_found": True}
         failure.trap(FolderIncomplete)
         return describe(failure.value.result) | {"error": _sendable(str(failure.value))}
 
