@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.live.processes import TIMEOUT, wait_until
-from tests.released import BEFORE_1_2, unpack
+from tests.released import BEFORE_1_2, RELEASES, unpack
 from twisted_p2p import AsyncNetwork, InvalidMessage, Message, Network, verify
 
 
@@ -92,4 +92,26 @@ def test_released_peer_that_forwards_an_invalid_message_stays_a_neighbour(tmp_pa
             wait_until(lambda: seen and strict.bans, "the ban and the released peer's own message")
             assert (seen, [ban.subject for ban in strict.bans]) == ([7], [sender.peer])
             assert old_id in [each["peer"] for each in strict.connections]
+            old.communicate("\n")
+
+
+def test_released_peer_stays_linked_during_a_validator_ban_and_its_valid_backlog_arrives(tmp_path: Path) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(unpack(RELEASES[-1] / "code.tar.xz", tmp_path / "code"))}
+    strict, seen = Network(), list[Any]()
+    strict.validate(lambda message: message.value != -1)
+    strict.on_message(lambda message: seen.append(message.value))
+    strict.on_gap(lambda gap: seen.append((gap.first, gap.last)))
+    with strict:
+        command = [sys.executable, "-c", ECHO_PROGRAM, str(strict.port)]
+        with subprocess.Popen(
+            command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        ) as old:
+            assert old.stdout is not None
+            old_id = old.stdout.readline().strip()
+            strict.broadcast(1)
+            wait_until(lambda: strict.bans, "the ban")
+            assert strict.who_has(strict.broadcast(2), timeout=TIMEOUT).has == (old_id,)
+            assert (seen, strict.lift(old_id)) == ([], True)
+            wait_until(lambda: -2 in seen, "the backlog")
+            assert (seen, strict.bans) == ([(1, 1), -2], [])
             old.communicate("\n")

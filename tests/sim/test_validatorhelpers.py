@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_for, broadcast_from, build
-from twisted_p2p.sim.validatorhelpers import INVALID_TEXT, is_valid
+from twisted_p2p.sim.validatorhelpers import INVALID_TEXT, is_valid, valid_delivered
 from twisted_p2p.sim.world import World
 
 
@@ -44,3 +44,20 @@ class MixedNetworkTests(SynchronousTestCase):
         world.run(20)
         self.assertEqual([len(peer.received) for peer in (banning, *others)], [0] + [10] * 6)
         self.assertNotIn(sender.peer, banning.core.overlay.active)
+
+
+class ValidDeliveredTests(SynchronousTestCase):
+    """The fuzzer's check that valid messages arrive."""
+
+    def test_gap_in_place_of_a_valid_message_is_a_violation(self) -> None:
+        world = World(5)
+        banning, sender = build(world, 2)
+        since = world.now
+        banning.run(lambda core, now: core.ban(sender.peer, "test", 2.0, now))
+        world.run(1)
+        broadcast_from([sender], 2)
+        broadcast_from([sender], 1, INVALID_TEXT)
+        world.run_until(lambda: bool(banning.gaps), 60)
+        self.assertEqual([(gap.first, gap.last) for gap in banning.gaps], [(1, 3)])
+        [violation] = valid_delivered([banning], [sender], since)
+        self.assertIn("lacks 2 valid messages", violation)
