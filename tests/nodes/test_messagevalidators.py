@@ -166,6 +166,35 @@ class ReceivedMessageTests(PairCase):
         self.assertLessEqual({"p2p_rejected_total 1.0", "p2p_banned_senders 1.0"}, {*metrics})
 
 
+class BanWarningTests(PairCase):
+    """The status explains a ban at both ends."""
+
+    def warnings(self, node: Node) -> dict[str, str]:
+        """Return the text of each warning of a node, once the delays have passed."""
+        overview = NodeOverview(node, self.network.world.seconds)
+        overview.findings.check()
+        self.network.advance(15)
+        overview.findings.check()
+        return {warning["code"]: warning["text"] for warning in overview.findings.warnings()}
+
+    def test_sender_of_an_invalid_message_is_warned_until_the_ban_is_lifted(self) -> None:
+        self.alice.validate(is_positive)
+        self.send(-1)
+        self.assertRegex(self.warnings(self.bob)["banned"], "ignores its broadcasts until .* UTC.*'invalid-message'")
+        self.alice.lift(self.bob.peer)
+        self.assertEqual(self.warnings(self.bob), {})
+
+    def test_explicit_ban_is_not_mistaken_for_a_network_failure(self) -> None:
+        self.alice.ban(self.bob.peer, reason="double spend")
+        found = self.warnings(self.bob)
+        self.assertEqual([*found], ["banned"])
+        self.assertRegex(found["banned"], "refuses its connections until .*'double spend'")
+        self.assertEqual(self.warnings(self.alice), {"alone": "This peer has banned all other known peers."})
+        self.alice.lift(self.bob.peer)
+        self.network.settle()
+        self.assertEqual(self.warnings(self.bob), {})
+
+
 class BanTests(PairCase):
     """`Node.ban`."""
 

@@ -65,7 +65,8 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.links.hang_up(link, Reason.DONE)
             return
         core.restart_state.confirm_clock()
-        core.ban_notices.on_link_opened(link)
+        if link.purpose is not LinkPurpose.INBOUND:
+            core.ban_notices.on_accepted(link)
         core.origin_bans.notify_origin(link)
         core.member_enforcer.on_link_opened(link)
         record = core.membership.entries[link.peer].record if link.peer in core.membership.entries else None
@@ -156,6 +157,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_neighbour_up(self, link: Link) -> None:
         core = self._core
+        core.ban_notices.on_accepted(link)
         core.member_gossip.on_neighbour_up(link)
         core.reach.on_neighbour_up(link)
         core.direct_links.on_neighbour_up()

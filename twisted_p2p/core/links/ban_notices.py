@@ -6,7 +6,7 @@ import attrs
 
 from twisted_p2p.core.actions import BannedBy
 from twisted_p2p.core.boundeddict import put_bounded
-from twisted_p2p.core.links.linkstate import Link, LinkPurpose
+from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import BanNotice, BanTerms
 
@@ -35,10 +35,10 @@ class BanNotices:
         if peer := link.peer if link.is_open else link.proven or link.attempt.peer:
             self._record(peer, terms, closes_links=True)
 
-    def on_link_opened(self, link: Link) -> None:
-        """Forget a ban on our links once its peer accepts our dial."""
+    def on_accepted(self, link: Link) -> None:
+        """Forget a ban on our links, because its peer has accepted our dial or has become our neighbour."""
         known = self._by_peer.get(link.peer)
-        if known is not None and known[0].closes_links and link.purpose is not LinkPurpose.INBOUND:
+        if known is not None and known[0].closes_links:
             del self._by_peer[link.peer]
 
     def _record(self, peer: str, terms: BanTerms | None, closes_links: bool) -> None:
@@ -46,8 +46,8 @@ class BanNotices:
             notice, seconds = BannedBy(peer, "", None, closes_links), self.turn.config.ban_time
         else:
             notice, seconds = BannedBy(peer, terms.reason, self.turn.date + terms.seconds, closes_links), terms.seconds
-        _, before = self._by_peer.pop(peer, (None, self.turn.now))
+        last, before = self._by_peer.pop(peer, (None, self.turn.now))
         if seconds:
             put_bounded(self._by_peer, peer, (notice, self.turn.now + seconds), MAX_NOTICES)
-            if before <= self.turn.now:
+            if last is None or before <= self.turn.now or last.closes_links != closes_links:
                 self.turn.notify(notice)

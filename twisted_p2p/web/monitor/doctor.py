@@ -10,7 +10,7 @@ from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 
 CHECKS = {
-    "joined": ("not-joined", "alone", "expelled"),
+    "joined": ("not-joined", "alone", "expelled", "banned"),
     "app": ("app-failed",),
     "messages": ("behind", "gap", "sync-stalled"),
     "clock": ("clock",),

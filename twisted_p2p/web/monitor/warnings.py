@@ -11,6 +11,7 @@ from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.queries import is_expelled, observed_host
 from twisted_p2p.core.statussnapshot import PeerSnapshot
+from twisted_p2p.net.banlist import describe_notice
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
     ENFORCEMENT_ADVICE,
@@ -32,6 +33,7 @@ WARNING_DELAYS = {
     "not-joined": 10.0,
     "alone": 10.0,
     "expelled": 0.0,
+    "banned": 0.0,
     "app-failed": 0.0,
     "behind": 30.0,
     "gap": 0.0,
@@ -188,6 +190,7 @@ class HealthMonitor:
             # The other warnings would be its symptoms, with advice about firewalls and addresses.
             yield "expelled", expulsion, EXPULSION_ADVICE
             return
+        yield from self._check_bans(state)
         yield from self._check_network(state)
         yield from self._check_jobs()
         if names := self.member_list.not_enforcing():
@@ -195,6 +198,18 @@ class HealthMonitor:
                 "list-not-enforced",
                 f"Non-members can connect through members that do not enforce the member list: {names_text(names)}.",
                 ENFORCEMENT_ADVICE,
+            )
+
+    def _check_bans(self, state: PeerSnapshot) -> Iterator[Finding]:
+        """Report the longest ban that another peer has placed on this peer, and count the others."""
+        if state.banned_by:
+            notice, others = max(state.banned_by, key=lambda each: each.until or 0.0), len(state.banned_by) - 1
+            name = short_name(notice.peer, self.vitals.node.about(notice.peer).get("nick", ""))
+            yield (
+                "banned",
+                describe_notice(notice, name) + (f" Other peers that have banned it: {others}." if others else ""),
+                "Correct the cause, such as a message that fails a validator. Then wait until the ban ends, or run "
+                f"p2p bans --lift {self.vitals.node.peer[:12]} on each peer that has banned this peer.",
             )
 
     def _check_network(self, state: PeerSnapshot) -> Iterator[Finding]:
@@ -207,7 +222,9 @@ class HealthMonitor:
                 f"This peer has not joined the network {state.network}.",
                 self._refusal or "Give it the address of a running peer: --join HOST:PORT.",
             )
-        elif state.unreached:
+        elif state.unreached and state.banned_peers >= state.unreached:
+            yield "alone", "This peer has banned all other known peers.", "Run p2p bans to list or lift the bans."
+        elif state.unreached > sum(notice.closes_links for notice in state.banned_by):
             # The peer cannot distinguish stopped peers from a failure of its own network connection.
             yield (
                 "alone",
@@ -228,8 +245,8 @@ class HealthMonitor:
             yield (
                 "gap",
                 f"This peer permanently missed some messages {span_text(lost)} ago.",
-                "It was offline for longer than other peers retain messages. Increase their retention "
-                "(docs/reference/configuration.md).",
+                "If it was offline for longer than other peers retain messages, increase their retention "
+                "(docs/reference/configuration.md). Invalid messages, and those of a banned peer, are also missed.",
             )
         if state.is_hidden:
             node = self.vitals.node

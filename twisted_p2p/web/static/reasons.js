@@ -4,6 +4,7 @@ import { plural, formatNames, formatDuration, formatInteger } from "./words.js";
 
 /** For each warning code of a remote peer: the condition and the advice. */
 const CAUSES = {
+  banned: ["banned by another peer", "Run p2p status there to see by whom, why and until when."],
   behind: ["behind", "No messages are lost, but they arrive late."],
   "disk-slow": ["limited by a slow disk", "Messages are stored before delivery. Check what else uses that disk."],
   "disk-full": ["running out of disk space", "Free some space there, or move the data directory."],
