@@ -84,6 +84,11 @@ class RefusalReason(str, enum.Enum):
     NOT_A_MEMBER = "it is not on the member list, and has no valid invitation"
     EXPELLED = "it was expelled, or its invitation was revoked"
     UNPROVEN_MEMBER = "it has not proven that it is on the member list, which this peer has not received yet"
+    LOST_LIST = "it has lost the member list that it used to enforce; give it the line from a plain p2p invite"
+    LOST_OWN_LIST = (
+        "this peer has lost the member list that it used to enforce. Unless it reconnects by itself, start it once "
+        "with --join - and the line from a plain p2p invite on another member"
+    )
     EXPELS_US = "this peer was expelled, or its invitation is no longer valid; ask the founder for a new invitation"
     UNLISTED_THERE = "this peer is not on its member list; ask the founder for an invitation by name"
     FOREIGN_LAN = (

@@ -110,6 +110,26 @@ def expulsion_of(core: PeerCore) -> Changed | None:
     return core.member_enforcer.expulsion
 
 
+def reporter_of_lost_list(core: PeerCore) -> str:
+    """Return a peer that refuses this peer because it has stopped enforcing the member list, or ""."""
+    return core.member_enforcer.reporter_of_loss
+
+
+def holder_of_missing_list(core: PeerCore) -> str:
+    """Return a peer that enforces a member list although this peer enforces none, or ""."""
+    return "" if core.roster.is_enforcing else core.member_enforcer.evidence_of_list()
+
+
+def is_founder(core: PeerCore) -> bool:
+    """Return whether the log states that this peer has created the network."""
+    return core.restart_state.is_founder
+
+
+def has_met_peers(core: PeerCore) -> bool:
+    """Return whether this peer has known another peer, in this run or an earlier run."""
+    return core.restart_state.has_met_peers
+
+
 def is_expelled(core: PeerCore) -> bool:
     """Return whether this peer must act on such a notice.
 

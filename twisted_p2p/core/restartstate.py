@@ -36,6 +36,8 @@ _ANCHOR_PREFIX = "anchor "
 """Log key prefix: a former neighbour, whose id follows. The most recent neighbour has the highest value."""
 _HAD_KEY = "had a key"
 """Log key: whether the network has had a key. The network key itself is not stored in the log."""
+_FOUNDER_KEY = "founder"
+"""Log key: whether this peer created the network."""
 _CREATED_KEY = "begun"
 """Log key: when the log was created."""
 _NETWORK = "network "
@@ -56,6 +58,7 @@ class RestartState:
         former: Addresses of the previous run's peers, if the downtime was so long that these peers were forgotten.
         anchors: The neighbours of the previous run, with the most recent last.
         had_key: Whether the network has had a key in this run or an earlier run.
+        is_founder: Whether this peer created the network, in this run or an earlier run.
         created_at: When the log was created, in ms since 1970; 1 if the log predates this value.
     """
 
@@ -69,6 +72,7 @@ class RestartState:
     former: list[Address] = attrs.field(factory=list)
     anchors: dict[str, None] = attrs.field(factory=dict)
     had_key: bool = False
+    is_founder: bool = False
     created_at: int = 0
     _persisted: tuple[int, int, int] = (0, 0, 0)
     """The persisted values of our epoch, `unproven`, and the membership flag."""
@@ -100,6 +104,7 @@ class RestartState:
     def _resume(self, saved: SavedState, address: Address, boot: int) -> bool:
         self._claim_log(saved)
         self.had_key = bool(saved.values.get(_HAD_KEY))
+        self.is_founder = bool(saved.values.get(_FOUNDER_KEY))
         self._persisted = (saved.values.get("epoch", 0), saved.values.get("unproven", 0), saved.values.get("member", 0))
         places = {name: place for name, place in saved.values.items() if name.startswith(_ANCHOR_PREFIX)}
         self.anchors = dict.fromkeys(
@@ -246,6 +251,18 @@ class RestartState:
             self.had_key = True
             self.log.keep(_HAD_KEY, 1)
             self.log.require_sync()
+
+    @property
+    def has_met_peers(self) -> bool:
+        """Whether this peer has known another peer, in this run or an earlier run."""
+        others = (peer for peer in self.membership.entries if peer != self.spread.own[0])
+        return bool(self.baseline.is_member or self.anchors or self.former or any(others))
+
+    def store_role(self, is_founder: bool) -> None:
+        """Record whether this peer creates a network or joins one."""
+        self.is_founder = is_founder
+        self.log.keep(_FOUNDER_KEY, 1 if is_founder else None)
+        self.log.require_sync()
 
     def persist(self) -> None:
         """Write all of this turn's changes to the log."""

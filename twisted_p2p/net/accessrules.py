@@ -99,7 +99,7 @@ class NetworkAdmission:
             if stored.key and not (self._has_used([stored.key]) or len(self.state.state.keys) >= MAX_FINGERPRINTS):
                 # Release 1.1.0 kept no key history, and a crash can come between the two writes of `settle`.
                 self.state.update(keys=(*self.state.state.keys, fingerprint(stored.key)))
-        self.members.open(folder, peer, self.network, self._invited)
+        self.members.open(folder, peer, self.network, self._invited, self.state)
 
     def read(self) -> AccessRules:
         """Read the access rules again. A key file takes precedence over an invitation. Raises AccessError."""

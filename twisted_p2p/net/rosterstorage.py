@@ -16,9 +16,14 @@ from twisted_p2p.errors import DataDirError, JoinError, MembershipError
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 from twisted_p2p.store.invitationstore import InvitationStore
 from twisted_p2p.store.memberlistfiles import MemberListFiles
+from twisted_p2p.store.networkstatefile import NetworkStateFile
 
 SAVE_RETRY_DELAY = 10.0
 """Seconds between attempts to store the roster after a failure."""
+_MISSING = (
+    "{folder} has no usable member list, so this peer connects only to members with version {version} or later. If no "
+    "member has that version, restore the file members from a backup, or remove network.json."
+)
 
 _log = Logger(namespace="p2p")
 
@@ -29,20 +34,36 @@ class StoredRoster:
     def __init__(self) -> None:
         self.roster = Roster("", Ed25519Verifier())
         self._files: MemberListFiles | None = None
+        self._state = NetworkStateFile(None)
         self._stored: object = None
         """The lists and the enrolment that were stored last."""
         self._retry: IDelayedCall | None = None
 
-    def open(self, folder: Path | None, peer: str, network: str, invited: InvitationStore) -> None:
+    def open(
+        self, folder: Path | None, peer: str, network: str, invited: InvitationStore, state: NetworkStateFile
+    ) -> None:
         """Load the roster of the peer with this id. Raises DataDirError."""
-        self.roster.peer = peer
+        self.roster.peer, self._state = peer, state
+        listed_network, listed_founder, version = state.state.member_list
+        enforced = bytes.fromhex(listed_founder) if listed_network == network else b""
         self._files = None if folder is None else MemberListFiles(folder)
         if self._files is not None and invited.invitation is None:
             # The list names its founder, so the network stays closed if founder.key was moved away or replaced.
-            self.roster.enrol(Enrolment(network, self._files.founder(network)))
+            self.roster.enrol(Enrolment(network, self._files.founder(network) or enforced))
         self.set_founder(network, invited)
         if self._files is not None:
             self._files.load(self.roster)
+        enrolment = self.roster.enrolment
+        if enforced and enforced == enrolment.founder and not self.roster.lists:
+            _log.warn(_MISSING, folder=folder, version=version)
+            # An expelled peer could offer an older list, and then read the log.
+            self.roster.enrol(attrs.evolve(enrolment, min_version=max(version, enrolment.min_version)))
+        self._note_list(self.roster.lists)
+
+    def _note_list(self, lists: tuple[MemberList, ...]) -> None:
+        if lists:
+            enrolment = self.roster.enrolment
+            self._state.update(member_list=(enrolment.network, enrolment.founder.hex(), lists[0].head.version))
 
     def set_founder(self, network: str, invited: InvitationStore) -> None:
         """Take the founder from the stored invitation or founder key, unless the roster already has a founder."""
@@ -64,7 +85,8 @@ class StoredRoster:
         if self._has_list(settled) and not settled.covers(invitation):
             raise JoinError(
                 "This peer is on the member list of another network. To use this invitation, start a new peer with "
-                "another --data-dir."
+                "another --data-dir. If this peer has started a second list by mistake, stop it, remove founder.key, "
+                "members and network.json from its data directory, and use the invitation again."
             )
 
     def _has_list(self, settled: Enrolment) -> bool:
@@ -94,6 +116,7 @@ class StoredRoster:
         if (lists, self.roster.enrolment) != self._stored:
             files.save_lists(self.roster, lists)
             self._stored = lists, self.roster.enrolment
+            self._note_list(lists)
 
     def save_or_retry(self, clock: IReactorTime) -> None:
         """Store a change that has come from another peer. After a failure, log it once and keep trying."""

@@ -11,7 +11,15 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.addressparsing import PORT, address_text
 from twisted_p2p.core.directory.peerentry import LEFT, PeerEntry
-from twisted_p2p.core.queries import directory_of, has_links_or_dials, has_member_at, is_expelled, is_unreachable
+from twisted_p2p.core.queries import (
+    directory_of,
+    has_links_or_dials,
+    has_member_at,
+    has_met_peers,
+    is_expelled,
+    is_founder,
+    is_unreachable,
+)
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.usertext import explain_alone
@@ -54,6 +62,13 @@ A peer of another network is not such a case, because one machine may host sever
 _log = Logger()
 
 
+def store_role(shell: IPeerShell, creates_network: bool) -> None:
+    """Store whether this peer creates a network or joins one, unless it has already met another peer."""
+    if creates_network != is_founder(shell.core) and not has_met_peers(shell.core):
+        with contextlib.suppress(LogError):  # reported by the shell
+            shell.run(lambda core, now: core.store_role(creates_network, now))
+
+
 class NetworkBootstrap:
     """Runs discovery for a peer that has no address to join, until it is connected to other peers.
 
@@ -64,7 +79,7 @@ class NetworkBootstrap:
     Attributes:
         is_active: whether the search is running.
         has_created_network: whether this peer has created a network, and is still alone in it.
-        is_founder: whether this peer found no other peer, and so founded the network.
+        is_founder: whether this peer has never met another peer and found none, and so founded the network.
         is_refused: whether the only peer found has rejected this peer.
     """
 
@@ -266,7 +281,8 @@ class NetworkBootstrap:
         if not self.has_created_network or (self._discovered and not is_late):
             self._set_timer(REDIAL_DELAY, self._create_or_merge)
             return
-        self.is_founder = not directory_of(core).living
+        self.is_founder |= not has_met_peers(core)
+        store_role(self._shell, self.is_founder)
         known = directory_of(core).living or len(directory_of(core).departed())
         said = explain_alone(core.network, self._shell.address, known)
         if not known and self._reason == Reason.WRONG_NETWORK.value:

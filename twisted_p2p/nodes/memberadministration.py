@@ -13,14 +13,14 @@ from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
 from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind
 from twisted_p2p.core.memberlist.admissionrules import listing_denial
-from twisted_p2p.core.memberlist.entrykinds import ACTIVE_KINDS, MEMBER, MULTI_USE, SINGLE_USE
+from twisted_p2p.core.memberlist.entrykinds import ACTIVE_KINDS, EXPELLED, LAPSED, MEMBER, MULTI_USE, SINGLE_USE
 from twisted_p2p.core.memberlist.listeditor import ListEditor, invitation_seed
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.wire import MEMBER_NAME_MAX, ListEntry
 from twisted_p2p.errors import MembershipError, UnknownMember
 from twisted_p2p.nodes.membertypes import Expulsion, Member, name_key, read_member_name
-from twisted_p2p.nodes.usertext import sanitise_text
+from twisted_p2p.nodes.usertext import LOST_LIST_ADVICE, sanitise_text
 
 _MIN_ID_PREFIX, _SHORT_ID = 6, 8
 _NOT_FOUNDER = (
@@ -30,6 +30,16 @@ _NOT_FOUNDER = (
 _NO_FOUNDER = (
     " If no peer has that file, restart the network's first peer with --genesis and without --join (in Python: "
     "genesis=True), which makes it the founder."
+)
+_HAS_LIST = (
+    "This network already has a member list, which the peer {peer} enforces but this peer lacks. Only the founder can "
+    "change that list. "
+    + LOST_LIST_ADVICE
+    + " If that peer does not belong to this network, put it on the deny list (--deny)."
+)
+_NOT_RECEIVED = (
+    "This peer has not received the member list yet. Try again once it has joined. If no other member has the list, "
+    "restore the file members from a backup."
 )
 
 
@@ -49,9 +59,11 @@ class MemberAdministration:
         entries = roster.entries()
         redeemed = {redemption.invitation for redemption in roster.pending.values()}
         found = self._describe(_member_names(roster, entries))
-        for entry in entries.values():
-            if entry.kind == MULTI_USE or (entry.kind == SINGLE_USE and entry.key not in redeemed):
-                found.append(Member(sanitise_text(entry.name), "", f"{entry.kind}-invitation"))
+        unused = (entry for entry in entries.values() if entry.kind == SINGLE_USE and entry.key not in redeemed)
+        fleets = {name_key(entry.name): entry for entry in entries.values() if entry.kind == MULTI_USE}
+        found += (
+            Member(sanitise_text(each.name), "", f"{each.kind}-invitation") for each in (*unused, *fleets.values())
+        )
         return _sorted_by_name(found)
 
     def _describe(self, names: Mapping[str, str]) -> list[Member]:
@@ -66,16 +78,38 @@ class MemberAdministration:
             found.append(Member(sanitise_text(name), peer, MEMBER, peer == own or is_alive, peer == own or enforces))
         return found
 
-    def invite(self, base: Invitation, name: str, is_multi_use: bool) -> Invitation:
+    def invite(self, last_day: int, claims_role: bool, name: str | None, is_multi_use: bool) -> Invitation:
+        """Return an invitation, and put it on the list if it has a name.
+
+        Args:
+            claims_role: This run has started the peer as the founder, whatever role is stored.
+        """
+        core = self._shell.core
+        is_founder = (claims_role or queries.is_founder(core)) and not queries.holder_of_missing_list(core)
+        base: Invitation = self._shell.invitation(last_day, is_founder)
+        return base if name is None else self._invite_by_name(base, name, is_multi_use)
+
+    def _refuse_second_list(self) -> None:
+        if holder := queries.holder_of_missing_list(self._shell.core):
+            raise MembershipError(_HAS_LIST.format(peer=holder))
+
+    def _invite_by_name(self, base: Invitation, name: str, is_multi_use: bool) -> Invitation:
         """Put an invitation on the list, creating the list if necessary, and return `base` with its ticket."""
+        self._refuse_second_list()
         editor, key = self._editor()
         if not self._roster.lists:
             editor.add_members(self._initial_names(name))
+            editor.require_enforcement([self._shell.peer])
         namesakes = _named(editor.entries.values(), name)
-        existing = next((entry for entry in namesakes if entry.kind == MULTI_USE), None)
+        fleets = {entry.key: entry for entry in namesakes if entry.kind == MULTI_USE}
+        existing = max(fleets.values(), key=lambda entry: entry.serial, default=None)
         if existing is not None and is_multi_use:
-            ticket = Ticket(TicketKind.MULTI_USE, invitation_seed(key, existing.name, existing.serial))
-            return attrs.evolve(base, ticket=ticket, list_version=self._roster.version)
+            # Only a later invitation readmits an expelled peer. The earlier ones stay valid for the rest of the fleet.
+            expelled = (entry for entry in editor.entries.values() if entry.kind == EXPELLED and entry.via in fleets)
+            if all(entry.serial < existing.serial for entry in expelled):
+                ticket = Ticket(TicketKind.MULTI_USE, invitation_seed(key, existing.name, existing.serial))
+                return attrs.evolve(base, ticket=ticket, list_version=self._roster.version)
+            name, namesakes = existing.name, []
         if any(entry.kind != SINGLE_USE for entry in namesakes):
             raise MembershipError(
                 f'"{name}" is already the name of a {"multi-use invitation" if existing else "member"}. Choose another '
@@ -109,6 +143,7 @@ class MemberAdministration:
 
     def expel(self, name: str) -> Expulsion:
         """Remove the member or the invitation with this name or peer id."""
+        self._refuse_second_list()
         if not self._roster.is_enforcing:
             raise MembershipError(
                 "This network has no member list. The founder creates it with the first invitation by name: p2p invite "
@@ -131,7 +166,7 @@ class MemberAdministration:
         remaining = self._describe({peer: before[peer] for peer in known if peer in before and peer not in removed})
         return Expulsion(
             peers=tuple(_sorted_by_name(self._describe(removed))),
-            invitations=sum(entry.kind != MEMBER for entry in targets),
+            invitations=sum(entry.kind in (SINGLE_USE, MULTI_USE) for entry in targets),
             not_enforcing=tuple(_sorted_by_name(member for member in remaining if not member.enforces)),
             is_sent=any(map(self._roster.admits, queries.neighbour_ids(self._shell.core))),
         )
@@ -141,8 +176,8 @@ class MemberAdministration:
         key = roster.founder_key
         if key is None:
             raise MembershipError(_NOT_FOUNDER + ("" if roster.enrolment.founder else _NO_FOUNDER))
-        if roster.is_enforcing and not roster.lists:
-            raise MembershipError("This peer has not received the member list yet. Try again once it has joined.")
+        if roster.is_outdated or (roster.is_enforcing and not roster.lists):
+            raise MembershipError(_NOT_RECEIVED)
         return ListEditor(roster, key, queries.directory_of(self._shell.core).is_alive), key
 
 
@@ -176,7 +211,7 @@ def _find(entries: Mapping[str, ListEntry], name: str) -> list[ListEntry]:
     # Revoking a multi-use invitation removes its members, and leaves them free to use another invitation.
     fleets = {entry.key for entry in named if entry.kind == MULTI_USE}
     named = [entry for entry in named if entry.via not in fleets]
-    by_id = [entry for entry in entries.values() if entry.kind == MEMBER and entry.key.startswith(digits)]
+    by_id = [entry for entry in entries.values() if entry.kind in (MEMBER, LAPSED) and entry.key.startswith(digits)]
     by_id = by_id if len(digits) >= _MIN_ID_PREFIX else []
     # A peer could have chosen another peer's id as its nickname, so a full id wins, and a partial one is ambiguous.
     if by_id and by_id[0].key == digits:

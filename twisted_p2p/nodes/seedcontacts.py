@@ -12,7 +12,7 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.repeatedfailurelog import RetryLog
-from twisted_p2p.nodes.localdiscovery import DEFAULT_ADDRESS, NetworkBootstrap
+from twisted_p2p.nodes.localdiscovery import DEFAULT_ADDRESS, NetworkBootstrap, store_role
 from twisted_p2p.nodes.usertext import explain_join_failure
 
 Address = tuple[str, int]
@@ -52,6 +52,7 @@ class Contacts:
     def begin(self, genesis: bool) -> None:
         """Start joining. Called when the node has started."""
         if genesis or self._seeds:
+            store_role(self._shell, not self._seeds)
             self._classify(self._seeds)
             self._shell.join([*self._seeds], genesis=genesis)
             self._discover_members()
@@ -82,6 +83,7 @@ class Contacts:
         Returns:
             A Deferred that fires once the node is in a network. Cancelling it withdraws the address.
         """
+        store_role(self._shell, False)
         self._classify([address])
         return self._join_and_wait(address)
 

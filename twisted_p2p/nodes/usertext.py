@@ -109,7 +109,13 @@ _OUTDATED_INVITATION = (
     "invitation. Otherwise check the --allow and --deny lists of both peers."
 )
 
+LOST_LIST_ADVICE = (
+    "Run a plain p2p invite on a member that enforces the list, and start this peer once with --join -, its usual data "
+    "directory and that invitation (in Python: join_network(invitation)). On the founder, also restore founder.key."
+)
 _MEMBER_LIST_DENIALS = {
+    "member-list-lost": "The peer at {address} refuses this peer because it has lost the member list that it used to "
+    "enforce, for example in a restore. " + LOST_LIST_ADVICE,
     "not-a-member": "The network at {address} admits only the peers on its member list, and this peer is not on it. "
     "Ask the founder for an invitation by name (p2p invite NAME).",
     "expelled": "The peer at {address} reports that this peer was expelled from the network. Only a new invitation "

@@ -9,10 +9,12 @@ from typing import Annotated
 import msgspec
 from twisted.logger import Logger
 
+from twisted_p2p.core.wire import Number
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import data_dir_errors, write_file
 
 FILE_NAME = "network.json"
+_FounderHex = Annotated[str, msgspec.Meta(pattern=r"^(?:[0-9a-f]{32})?\Z")]
 
 _log = Logger(namespace="p2p")
 
@@ -30,12 +32,14 @@ class NetworkState(msgspec.Struct, frozen=True, omit_defaults=True):
         lans: The trusted LANs, oldest first, each as (subnet, gateway, gateway's MAC address).
         keys: Fingerprints of the keys that this directory's network has had, oldest first.
         key_file: Fingerprint of the path of the key file from which the newest keys were read.
+        member_list: The network, the founder and the version of the stored member list, in case that file is lost.
     """
 
     port: Annotated[int, msgspec.Meta(ge=0, le=65_535)] = 0
     lans: tuple[tuple[str, str, str], ...] = ()
     keys: tuple[str, ...] = ()
     key_file: str = ""
+    member_list: tuple[str, _FounderHex, Number] = ("", "", 0)
 
 
 class NetworkStateFile:

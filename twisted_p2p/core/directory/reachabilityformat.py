@@ -102,6 +102,11 @@ def enforces_list_of(more: str, founder: bytes) -> bool:
     return f"&{_LIST_KEY}={founder[:_FOUNDER_TAG_BYTES].hex()}&" in f"&{more}&"
 
 
+def enforces_any_list(more: str) -> bool:
+    """Return whether `more` states that its peer enforces a member list."""
+    return _LIST_KEY in _pairs(more)
+
+
 def encode_reachability(reachability: Reachability, founder: bytes = b"") -> str:
     """Encode the protocol's part of `more`. `founder` is the founder whose member list the peer enforces, if any."""
     pairs = [(_LEVEL_KEY, str(LEVEL))]

@@ -20,6 +20,7 @@ from twisted_p2p.core.actions import (
     SizeProblem,
 )
 from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.reachabilityformat import MEMBER_LIST_LEVEL, enforces_list_of, level_of
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.ipaddressranges import is_this_machine, with_zone, zone_of
 from twisted_p2p.core.links.access import AccessRules, Role, admission_proof
@@ -361,7 +362,7 @@ class LinkManager:
             self.hang_up(link, why)
             return
         link.credentials = frame.credentials or None
-        if not self._passes_member_list(link, frame.record.peer):
+        if not self._passes_member_list(link, frame.record.peer, frame.record):
             return
         # Without TLS, the dialler shows only in its PROOF which key it uses.
         awaits_key = link.purpose is LinkPurpose.INBOUND and bool(self.access.keys) and not link.proven
@@ -450,9 +451,17 @@ class LinkManager:
             self.hang_up(link, reason)
         return reason is None
 
-    def _passes_member_list(self, link: Link, peer: str) -> bool:
-        """Return whether the member list admits the peer. Otherwise end the link, and tell the peer why."""
+    def _passes_member_list(self, link: Link, peer: str, record: Record | None = None) -> bool:
+        """Return whether the member list admits the peer. Otherwise end the link, and tell the peer why.
+
+        Args:
+            record: The peer's current record, if it is to be checked.
+        """
         denial = self.roster.denial(peer, link.credentials)
+        if denial is None and record is not None and self._has_stopped_enforcing(record):
+            # The proof lets a peer that still knows the founder resume the enforcement.
+            denial, own = Denial.LIST_LOST, self.roster.credentials()
+            link.denial_proof = own.proof if own else None
         if denial is not None and link.end is None:
             link.denial, link.is_denied_by_us = denial, True
             if denial in FINAL_DENIALS:
@@ -461,6 +470,15 @@ class LinkManager:
                 self.turn.notify(AdmissionRefused(peer, link.host, why))
             self.hang_up(link, Reason.NOT_ADMITTED)
         return denial is None
+
+    def _has_stopped_enforcing(self, record: Record) -> bool:
+        """Return whether a member has lost the state with which it enforced the list, so that it admits any peer."""
+        founder, known = self.roster.enforced_founder, self.membership.entries.get(record.peer)
+        # An older release cannot enforce the list, so refusing it would have no remedy.
+        if not self.roster.lists or level_of(record.more) < MEMBER_LIST_LEVEL or enforces_list_of(record.more, founder):
+            return False
+        has_enforced = known is not None and enforces_list_of(known.record.more, founder)
+        return has_enforced or self.roster.must_enforce(record.peer)
 
     def _redeem(self, link: Link) -> None:
         """Record the use of an invitation by the authenticated peer of a link."""
@@ -471,8 +489,13 @@ class LinkManager:
     def close_links_of_non_members(self) -> None:
         """Apply a changed member list to the open links."""
         for link in [*self.by_id.values()] if self.roster.lists else ():
-            if link.is_open and self._passes_member_list(link, link.peer):
+            if link.is_open and self._passes_member_list(link, link.peer, self._newest_record(link)):
                 self._redeem(link)
+
+    def _newest_record(self, link: Link) -> Record | None:
+        known = self.membership.entries.get(link.peer)
+        records = filter(None, (link.record, known.record if known else None))
+        return max(records, key=lambda record: record.incarnation, default=None)
 
     def _key_for(self, link: Link) -> bytes:
         """Return the key that the other end has proven, or else our first key; b"" in an open network."""

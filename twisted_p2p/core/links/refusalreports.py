@@ -12,6 +12,8 @@ def local_refusal(denial: Denial) -> RefusalReason | None:
     """Return what to report when our member list refuses a peer; None if the peer has only checked an invitation."""
     if denial in (Denial.EXPELLED, Denial.INVITATION_REVOKED):
         return RefusalReason.EXPELLED
+    if denial is Denial.LIST_LOST:
+        return RefusalReason.LOST_LIST
     if denial is Denial.UNPROVEN:
         return RefusalReason.UNPROVEN_MEMBER
     return None if denial is Denial.INVITATION_VALID else RefusalReason.NOT_A_MEMBER
@@ -23,4 +25,6 @@ def remote_refusal(reason: Reason, denial: Denial | None) -> RefusalReason | Non
         return _REFUSED_US.get(reason)
     if denial in (Denial.UNPROVEN, Denial.INVITATION_VALID):
         return None
+    if denial is Denial.LIST_LOST:
+        return RefusalReason.LOST_OWN_LIST
     return RefusalReason.EXPELS_US if denial in FINAL_DENIALS else RefusalReason.UNLISTED_THERE

@@ -22,7 +22,8 @@ class Denial(str, enum.Enum):
     INVITATION_UNKNOWN = "invitation-unknown"  # the invitation is forged, or the refusing peer's list is older
     INVITATION_VALID = "invitation-valid"  # the peer has only asked whether an invitation is valid
     LIST_FULL = "member-list-full"
-    UNPROVEN = "membership-unproven"  # the refusing peer has no list yet, and received no proof of membership
+    UNPROVEN = "membership-unproven"  # the refusing peer lacks the current list, and received no proof of membership
+    LIST_LOST = "member-list-lost"  # the peer is a member, but has stopped enforcing the list
 
 
 FINAL_DENIALS = (Denial.EXPELLED, Denial.INVITATION_USED, Denial.INVITATION_REVOKED)

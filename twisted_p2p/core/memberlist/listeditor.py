@@ -17,6 +17,7 @@ from twisted_p2p.core.memberlist.entrykinds import (
     MAX_MEMBERS,
     MEMBER,
     MULTI_USE,
+    PEER_KINDS,
     REVOKED,
     SINGLE_USE,
     USED,
@@ -76,6 +77,25 @@ class ListEditor:
             self._require_room()
             self._put(ListEntry(peer, MEMBER, self.version, self.version, name))
 
+    def require_enforcement(self, peers: Iterable[str]) -> None:
+        """Record that these members enforce the list. Those that have used an invitation are known to do so."""
+        for peer in peers:
+            entry = self.entries.get(peer)
+            if entry is not None and entry.kind == MEMBER and not entry.via:
+                self._put(replace(entry, via=peer))
+
+    def lapse_fleet_members(self, is_gone: Callable[[str], bool]) -> None:
+        """Drop the members of multi-use invitations that are gone. One that returns redeems its invitation again."""
+        for entry in self._fleet_members():
+            if is_gone(entry.key):
+                self._put(replace(entry, kind=LAPSED))
+
+    def _fleet_members(self) -> list[ListEntry]:
+        """Return the members of multi-use invitations, apart from those that this draft has added."""
+        fleets = {entry.key for entry in self.entries.values() if entry.kind == MULTI_USE}
+        members = (entry for entry in self.entries.values() if entry.kind == MEMBER and entry.via in fleets)
+        return [entry for entry in members if entry.version < self.version]
+
     def add_invitation(self, key: str, name: str, is_multi_use: bool) -> None:
         """Add an invitation with this public key. Raises MembershipError."""
         self._require_room()
@@ -84,7 +104,7 @@ class ListEditor:
     def remove(self, entries: Iterable[ListEntry]) -> None:
         """Expel members, and revoke invitations. The members of a revoked invitation need no change of their own."""
         for entry in entries:
-            if entry.kind == MEMBER:
+            if entry.kind in PEER_KINDS:
                 self._put(replace(entry, kind=EXPELLED, serial=self.version))
             else:
                 self._put(replace(entry, kind=REVOKED))
@@ -133,9 +153,7 @@ class ListEditor:
         invitation again.
         """
         if self._active >= MAX_MEMBERS and self._absent is None:
-            fleets = {entry.key for entry in self.entries.values() if entry.kind == MULTI_USE}
-            members = (entry for entry in self.entries.values() if entry.kind == MEMBER and entry.via in fleets)
-            absent = (entry for entry in members if entry.version < self.version and not self._is_alive(entry.key))
+            absent = (entry for entry in self._fleet_members() if not self._is_alive(entry.key))
             self._absent = sorted(absent, key=lambda entry: (entry.version, entry.key), reverse=True)
         while self._active >= MAX_MEMBERS and self._absent:
             self._put(replace(self._absent.pop(), kind=LAPSED))

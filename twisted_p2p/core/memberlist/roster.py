@@ -45,6 +45,7 @@ class Roster:
         lists: The verified lists, of which none supersedes another, newest first.
         pending: The valid redemptions of peers that are not on a list yet, by peer id.
         stored_key: The founder key in the data directory, which may belong to another network.
+        awaited: The head of a list that this peer has missed. Until it has that list, `is_outdated` is true.
     """
 
     peer: str
@@ -53,6 +54,7 @@ class Roster:
     stored_key: ISigner | None = None
     lists: tuple[MemberList, ...] = ()
     pending: dict[str, Redemption] = attrs.field(factory=dict)
+    awaited: ListHead | None = None
     _single_users: dict[str, str] = attrs.field(factory=dict)
     """The peer that has redeemed each single-use invitation in `pending`."""
     _pending_digest: int = 0
@@ -66,6 +68,11 @@ class Roster:
     def is_enforcing(self) -> bool:
         """Whether this peer admits only members: it has a list, or knows from its invitation that there is one."""
         return bool(self.lists or self.enrolment.min_version)
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether our lists may still admit expelled peers, so that only a proof from a newer list counts."""
+        return self.awaited is not None and self.version <= self.awaited.version and self.is_unknown(self.awaited)
 
     @property
     def enforced_founder(self) -> bytes:
@@ -174,9 +181,11 @@ class Roster:
         that was away, or a founder that was restored from a backup, could otherwise never reconnect to a network whose
         members have all changed.
         """
+        shown = credentials or Credentials()
+        if self.is_outdated and not self._proves_current_membership(peer, shown):
+            return Denial.UNPROVEN
         if self.admits(peer):
             return None
-        shown = credentials or Credentials()
         if shown.check and self.lists:
             return self._redemption_denial(peer, shown.check, self.entry) or Denial.INVITATION_VALID
         denial = self._denial(peer, shown.redemption, self.entry)
@@ -187,6 +196,19 @@ class Roster:
         if denial is None:
             put_bounded(self._proven, peer, None, _MAX_PROVEN)
         return denial
+
+    def must_enforce(self, peer: str) -> bool:
+        """Return whether a member is known to have enforced the list: it has used an invitation, or is marked so."""
+        entry = self.entry(peer)
+        return peer in self.pending or (entry is not None and bool(entry.via))
+
+    def _proves_current_membership(self, peer: str, shown: Credentials) -> bool:
+        """Return whether the credentials alone admit `peer`, by a list that is at least as new as `awaited`."""
+        proof = shown.proof
+        if proof is None or self.awaited is None or proof.head.version < self.awaited.version:
+            return False
+        is_admitted = self._denial(peer, shown.redemption, {proof.entry.key: proof.entry}.get) is None
+        return is_admitted and is_included(proof) and self.wants(proof.head)
 
     def _denial(self, peer: str, redemption: Redemption | None, lookup: EntryLookup) -> Denial | None:
         denial = listing_denial(peer, lookup)

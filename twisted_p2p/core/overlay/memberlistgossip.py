@@ -3,6 +3,10 @@
 A peer announces the heads of its lists to each new neighbour and after each change. It also pushes a small change at
 once, so that an expulsion survives if the founder stops right after it. A neighbour that still lacks a list requests
 the entries that have changed since its own version, and the whole list only if the result does not match the head.
+
+A peer that was away or restored from a backup may have links to expelled peers, and would forward to them what it
+receives. It therefore gets the difference as the first frame of each link. If that does not bring it up to date, it
+closes its other links until it has downloaded the list.
 """
 
 from __future__ import annotations
@@ -17,6 +21,7 @@ from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.directory.reachabilityformat import MEMBER_LIST_LEVEL, level_of
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.memberlist.admissionrules import Denial
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.overlay.activeview import Overlay
@@ -37,6 +42,8 @@ from twisted_p2p.core.wire import (
 
 HEDGE_DELAY = 2.0
 """Seconds after which a list is also requested from another neighbour, so that a slow one cannot delay an expulsion."""
+OUTDATED_TIMEOUT = 120.0
+"""Seconds for which a peer waits for a list that it has missed, so that withholding one cannot isolate it for ever."""
 _NEWCOMER_RATE = 500.0
 """Entries per second (0.7 Mbit/s) at which a newcomer's download is not hedged, so that it loads the list only once."""
 _MAX_DOWNLOADS = 4
@@ -98,13 +105,33 @@ class MemberListGossip:
     _states: dict[int, _NeighbourLists] = attrs.field(factory=dict)
     _fruitless: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(_FRUITLESS_BURST, _FRUITLESS_INTERVAL))
     _announced_version: int = attrs.field(default=attrs.Factory(lambda self: self.roster.version, takes_self=True))
+    _awaited_version: int = 0
+    """The highest version that we have waited for. Each version is awaited only once."""
     _timer: Timer | None = None
+
+    def __attrs_post_init__(self) -> None:
+        self.roster.awaited = None  # the timer that ends the wait belonged to an earlier core
 
     def _state(self, link: Link) -> _NeighbourLists:
         return self._states.setdefault(link.id, _NeighbourLists(link))
 
     def _capable_neighbours(self) -> Iterator[Link]:
         return filter(_is_capable, self.overlay.active.values())
+
+    def on_link_opened(self, link: Link) -> None:
+        """Update a peer whose HELLO shows an older list, before it receives anything else from us."""
+        roster, shown = self.roster, link.credentials
+        if shown is None or not (roster.lists and _is_capable(link)):
+            return
+        if shown.proof is None:
+            is_behind, since = shown.redemption is None, 0  # a newcomer downloads the list from one neighbour
+        else:
+            since = shown.proof.head.version
+            is_behind = since <= roster.version and shown.proof.head not in roster.heads
+        if is_behind:
+            if (page := self._difference(since)) is not None:
+                self.links.send(link, page)
+            self._announce(link)
 
     def on_neighbour_up(self, link: Link) -> None:
         """Announce our lists to a new neighbour."""
@@ -134,11 +161,7 @@ class MemberListGossip:
     def announce_lists(self) -> None:
         """Tell all neighbours about changed lists."""
         since, self._announced_version = self._announced_version, self.roster.version
-        page = None
-        if self.roster.version > since:
-            newest = self.roster.lists[0]
-            changes = [*islice(newest.changes(since), LIST_PAGE_MAX + 1)]
-            page = MemberPage(newest.head, since, changes, pushed=True) if len(changes) <= LIST_PAGE_MAX else None
+        page = self._difference(since)
         for link in self._capable_neighbours() if self.roster.is_enforcing else ():
             announced = self._state(link).announced
             if page is not None and (announced is None or page.head not in announced.heads):
@@ -150,6 +173,14 @@ class MemberListGossip:
                 self._abandon(state)
         self._download_next()
 
+    def _difference(self, since: int) -> MemberPage | None:
+        """Return the changes after a version, if there are any and they fit on one page."""
+        if self.roster.version <= since:
+            return None
+        newest = self.roster.lists[0]
+        changes = [*islice(newest.changes(since), LIST_PAGE_MAX + 1)]
+        return MemberPage(newest.head, since, changes, pushed=True) if len(changes) <= LIST_PAGE_MAX else None
+
     def _announce(self, link: Link) -> None:
         self.links.send(link, MemberLists(self.roster.heads, self.roster.pending_digest))
         self._reconcile_redemptions(self._state(link))
@@ -157,9 +188,35 @@ class MemberListGossip:
     def on_member_lists(self, link: Link, frame: MemberLists) -> None:
         """Handle a neighbour's announcement."""
         state = self._state(link)
-        state.announced, state.tried = frame, set()
+        is_first, state.announced, state.tried = state.announced is None, frame, set()
         self._reconcile_redemptions(state)
+        if is_first and link.credentials and link.credentials.proof:
+            self._await_if_missed(link.credentials.proof.head)
         self._download_next()
+
+    # --- missed lists
+
+    def _await_if_missed(self, head: ListHead) -> None:
+        """Stop trusting our own lists if a new link shows a list that we have missed, and that was not pushed."""
+        roster = self.roster
+        is_newcomer = not roster.lists and roster.enrolment.redemption is not None
+        if is_newcomer or head.version < max(roster.version, self._awaited_version + 1) or not roster.wants(head):
+            return
+        roster.awaited, self._awaited_version = head, head.version
+        self.turn.counts["member_lists_missed"] += 1
+        self.turn.timers.after(OUTDATED_TIMEOUT, lambda: self._stop_awaiting(head))
+        self.close_unproven_links()
+
+    def _stop_awaiting(self, head: ListHead) -> None:
+        if self.roster.awaited is head:
+            self.roster.awaited = None
+
+    def close_unproven_links(self, keep: Link | None = None) -> None:
+        """Close the links that we cannot judge without the list that we lack."""
+        for link in [*self.links.by_id.values()]:
+            if link.is_open and link is not keep and self.roster.denial(link.peer, link.credentials) is Denial.UNPROVEN:
+                link.denial, link.is_denied_by_us = Denial.UNPROVEN, True
+                self.links.hang_up(link, Reason.NOT_ADMITTED)
 
     # --- downloading
 

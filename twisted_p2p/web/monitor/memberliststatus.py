@@ -74,6 +74,12 @@ class MemberListStatus:
                 entry = roster.entry(record.peer)
                 yield short_name(record.peer, entry.name if entry else "")
 
+    def loss(self) -> str:
+        """Return why the members refuse this peer although it is on their list, or "" if none has."""
+        if not (peer := queries.reporter_of_lost_list(self.node.shell.core)):
+            return ""
+        return f"{short_name(peer, '')} refuses this peer, because it has lost the member list that it used to enforce."
+
     def expulsion(self) -> str:
         """Return why this peer is no longer a member, or "" if it has received no such notice."""
         return describe_expulsion(self.node.shell.core)
