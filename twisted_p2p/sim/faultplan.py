@@ -48,6 +48,8 @@ class FaultPlan:
     """
     validation_steps: tuple[FaultStep, ...] = ()
     """The steps of a second phase with validators and bans, which starts once the network has settled."""
+    expulsion_steps: tuple[FaultStep, ...] = ()
+    """The steps of a last phase with a member list, expulsions and restores."""
 
 
 def describe(plan: FaultPlan) -> str:
@@ -63,6 +65,7 @@ def describe(plan: FaultPlan) -> str:
         f"  {', '.join(unusual)}",
         *(f"  {step}" for step in plan.steps),
         *(f"  with validators: {step}" for step in plan.validation_steps),
+        *(f"  with a member list: {step}" for step in plan.expulsion_steps),
     ]
     return "\n".join(lines)
 

@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.config import LAN
+from twisted_p2p.sim.expulsions import ExpulsionPhase, draw_expulsion_steps
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.faults import FAULTS, RECOVERY_FAULTS, inject_fault
 from twisted_p2p.sim.invariants import AT_REST, UNDER_FAULTS, Check, settles
@@ -92,6 +93,7 @@ def generate_plan(seed: int, peers: int = PEERS, with_recovery: bool = True) -> 
     """
     plan = _fault_plan(seed, peers)
     steps = sorted([*plan.steps, *(_recovery_steps(plan) if with_recovery else ())], key=lambda step: step.at)
+    plan = attrs.evolve(plan, expulsion_steps=draw_expulsion_steps(seed))
     return attrs.evolve(plan, steps=tuple(steps), validation_steps=draw_validation_steps(seed))
 
 
@@ -200,6 +202,8 @@ def play(plan: FaultPlan) -> FuzzResult:
         if unsettled and phase.resume_unreachable_offenders():
             unsettled = _wait_until_settled(world)
         found = [f"with validators: {each}" for each in (*unsettled, *phase.violations())]
+    if plan.expulsion_steps and not found:
+        found = ExpulsionPhase(playing).run()
     for name, counted in OUTCOMES.items():
         playing.happened[name] += counted(world)
     return FuzzResult(plan, found, playing.happened, world.events)
@@ -222,7 +226,9 @@ def _wait_until_settled(world: World, checks: Sequence[Check] = AT_REST) -> list
 
 def shrink(plan: FaultPlan) -> FaultPlan:
     """Return the plan without the steps that are not needed to violate the contract."""
-    return _shrink_steps(_shrink_steps(plan, "validation_steps"), "steps")
+    for field in ("expulsion_steps", "validation_steps", "steps"):
+        plan = _shrink_steps(plan, field)
+    return plan
 
 
 def _shrink_steps(plan: FaultPlan, field: str) -> FaultPlan:
