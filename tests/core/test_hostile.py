@@ -235,10 +235,9 @@ class InventedStreamsTests(StageCase):
         line = self.stage.meet(Puppet(0x10), baseline=False)
         line.become_neighbour()
         line.send(wire.Digest("streams", {"1": "0" * 16}))
-        for n in range(5):
+        for n in range(LAN.max_streams // 4_000 + 1):
             self.assertIsNone(line.ended)
-            line.send(wire.Positions(invented(200, n), [1], more=True))
-        line.send(wire.Positions(invented(200, 5), [1], more=True))
+            line.send(wire.Positions(invented(4_000, n), [1], more=True))
         assert line.ended is not None
         self.assertIs(line.ended.reason, Reason.BAD_FRAME)
         self.assertEqual(self.stage.core.antientropy._syncs, {})
@@ -248,8 +247,9 @@ class InventedStreamsTests(StageCase):
         self.stage.pass_time(1.3 * LAN.sync_interval)
         self.assertIn(line.number, self.stage.core.antientropy._comparisons)
         line.send(wire.Roots("0" * 16, "0" * 16))
-        for n in range(6):
-            line.send(wire.Positions(invented(200, n), [1], more=True))
+        for n in range(LAN.max_streams // 4_000 + 1):
+            self.assertIsNone(line.ended)
+            line.send(wire.Positions(invented(4_000, n), [1], more=True))
         assert line.ended is not None
         self.assertIs(line.ended.reason, Reason.BAD_FRAME)
         self.assertEqual(self.stage.core.antientropy._comparisons, {})
@@ -263,7 +263,9 @@ class InventedStreamsTests(StageCase):
         self.stage.pass_time(1.3 * LAN.sync_interval)
         later.send(wire.Roots("0" * 16, "0" * 16))
         for line in (first, later):
-            line.send(wire.Positions(invented(1001), [1]))
+            for n in range(LAN.max_streams // 4_000):
+                line.send(wire.Positions(invented(4_000, n + 1), [1], more=True))
+            line.send(wire.Positions(invented(1), [1]))
             assert line.ended is not None
             self.assertIs(line.ended.reason, Reason.BAD_FRAME)
         self.assertEqual((self.stage.core.catchup.wants, self.stage.core.overlay.active), ({}, {}))

@@ -22,6 +22,7 @@ from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.initialstatetransfer import Baseline, membership_frame
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
+from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.hashtree import BUCKETS, differing
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
@@ -304,8 +305,11 @@ class GossipAntiEntropy:
             self._apply_remote_positions(link, reported)
 
     def _is_bounded(self, link: Link, reported: dict[Stream, int]) -> bool:
-        """Return whether a peer has reported at most `max_streams` positions. Otherwise close its link."""
-        if len(reported) > self.turn.config.max_streams:
+        """Return whether a peer has reported at most `max_streams` positions. Otherwise close its link.
+
+        A lowered setting does not apply, because a correct peer with the default would be banned.
+        """
+        if len(reported) > max(self.turn.config.max_streams, LAN.max_streams):
             self.links.hang_up(link, Reason.BAD_FRAME)
             return False
         return True
