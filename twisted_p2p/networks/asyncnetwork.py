@@ -290,6 +290,10 @@ class AsyncNetwork(NetworkBase):
         delete: bool = False,
         dry_run: bool = False,
         newer_than: int | None = None,
+        only: Iterable[str] | None = None,
+        max_delete: int | None = None,
+        adopt: bool = False,
+        list_only: bool = False,
     ) -> Any:
         """Download a file or folder from the peers that have it. See `Network.fetch`.
 
@@ -301,7 +305,18 @@ class AsyncNetwork(NetworkBase):
         return await follow(
             lambda report: node_thread.call_async(
                 lambda node: node.fetch(
-                    file, path, timeout, report, overwrite, delete=delete, dry_run=dry_run, newer_than=newer_than
+                    file,
+                    path,
+                    timeout,
+                    report,
+                    overwrite,
+                    delete=delete,
+                    dry_run=dry_run,
+                    newer_than=newer_than,
+                    only=only,
+                    max_delete=max_delete,
+                    adopt=adopt,
+                    list_only=list_only,
                 )
             ),
             progress,

@@ -547,6 +547,10 @@ class Network(NetworkBase):
         delete: bool = False,
         dry_run: bool = False,
         newer_than: int | None = None,
+        only: Iterable[str] | None = None,
+        max_delete: int | None = None,
+        adopt: bool = False,
+        list_only: bool = False,
     ) -> Any:
         """Download a file or folder from all peers that have it, verifying the content. This peer then offers it too.
 
@@ -568,6 +572,12 @@ class Network(NetworkBase):
             delete: for a folder, delete the unchanged files that an earlier fetch wrote and this version lacks.
             dry_run: for a folder, report the changes without making them.
             newer_than: for a folder, first wait, without a timeout, for a version with a higher number than this.
+            only: for a folder, write and delete only the paths that match one of these gitignore patterns.
+            max_delete: with `delete`, fail without writing or deleting if more files than this would be deleted.
+            adopt: for a folder, continue the copy of another folder or publisher in `path`, or start a new copy
+                although the disk of the earlier one is missing.
+            list_only: for a folder, return its contents in `FolderResult.entries`, and change nothing. `path` is
+                optional.
 
         Returns:
             The path, the content as bytes, or for a folder a `FolderResult`.
@@ -584,7 +594,18 @@ class Network(NetworkBase):
         return follow(
             lambda report: node_thread.call_async(
                 lambda node: node.fetch(
-                    file, path, timeout, report, overwrite, delete=delete, dry_run=dry_run, newer_than=newer_than
+                    file,
+                    path,
+                    timeout,
+                    report,
+                    overwrite,
+                    delete=delete,
+                    dry_run=dry_run,
+                    newer_than=newer_than,
+                    only=only,
+                    max_delete=max_delete,
+                    adopt=adopt,
+                    list_only=list_only,
                 )
             ),
             progress,

@@ -32,11 +32,15 @@ class FetchFolderBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/folder-fetches`. `folder` may also be a bare name. The rest is as for `Node.fetch`."""
 
     folder: Any
-    path: str
+    path: str | None = None
     timeout: float = 60.0
     delete: bool = False
     dry_run: bool = False
     newer_than: int | None = None
+    only: list[str] | None = None
+    max_delete: int | None = None
+    adopt: bool = False
+    list_only: bool = False
 
 
 def folder_routes(node: Node) -> dict[str, ApiEndpoint]:
@@ -107,6 +111,10 @@ def _fetch(node: Node, body: FetchFolderBody, request: Request) -> Any:
         delete=body.delete,
         dry_run=body.dry_run,
         newer_than=body.newer_than,
+        only=body.only,
+        max_delete=body.max_delete,
+        adopt=body.adopt,
+        list_only=body.list_only,
     )
     reports.follow(fetching.addCallbacks(describe, describe_incomplete), lambda event: event)
     return NOT_DONE_YET

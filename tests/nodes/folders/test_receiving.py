@@ -1,0 +1,311 @@
+"""Tests for fetches from live trees, and to targets that are reused, nearly full, unplugged or without power."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import random
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest import mock
+
+from tests.nodes.files.peers import intercept
+from tests.nodes.folders.power import VolatileTree
+from tests.nodes.folders.test_sharing import LARGE, FolderCase
+from tests.nodes.folders.trees import apply_tree, finish, read_files, read_tree, write_tree
+from tests.systems import posix_only
+from twisted_p2p import FileError, FolderIncomplete
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
+from twisted_p2p.store.folders import target_disks
+from twisted_p2p.store.folders.filehashing import hash_path
+from twisted_p2p.store.folders.pathrules import PathRules
+from twisted_p2p.store.folders.safefileupdates import TargetEditor
+from twisted_p2p.store.folders.target_disks import TargetDisks
+
+
+def flip(content: bytes, offset: int) -> bytes:
+    """Change one byte."""
+    return content[:offset] + bytes([content[offset] ^ 1]) + content[offset + 1 :]
+
+
+class DurabilityTests(FolderCase):
+    """What a power failure leaves behind. `histories` also cuts the power in the middle of a fetch."""
+
+    @posix_only("Windows cannot sync a directory")
+    def test_finished_fetch_survives_the_loss_of_all_unsynced_writes(self) -> None:
+        write_tree(self.source, {"large": LARGE, "sub/large": LARGE})
+        write_tree(self.root, {"disk": None})
+        self.target, tree = self.root / "disk" / "copy", VolatileTree(self.root / "disk")
+        with tree.recording():
+            # This file has the right content, but only in memory.
+            write_tree(self.target, {"a.txt": b"first"})
+            self.fetch(self.share())
+        tree.cut_power(random.Random(0), loss=1.0)
+        self.assert_equal_trees()
+        write_tree(self.source, {"large": b"second"})
+        self.assertEqual(self.fetch(self.share()).conflicts, {})
+
+    def test_stamps_of_a_release_that_did_not_sync_are_not_trusted(self) -> None:
+        self.fetch(self.share())
+        write_tree(self.target, {"a.txt": bytes(5)})
+        path, found = self.target / ".p2p-sync" / "state", finish(hash_path(str(self.target / "a.txt")))
+        state = json.loads(path.read_bytes())
+        next(each for each in state["files"] if each[0] == "a.txt")[3][1] = found and found.stamp
+        path.write_text(json.dumps({"files": state["files"], "directories": state["directories"]}))
+        result = self.fetch()
+        self.assertEqual((result.written, result.warnings), (["a.txt"], []))
+
+
+class BindingTests(FolderCase):
+    """A target's records belong to one folder, and the target belongs to one disk."""
+
+    def share_other(self, name: str) -> dict[str, Any]:
+        write_tree(self.root / "other", {"a.txt": b"other", "new": b"new"})
+        descriptor: dict[str, Any] = self.network.result(self.join().share(self.root / "other", name))
+        return descriptor
+
+    def test_other_name_or_publisher_neither_overwrites_nor_deletes_the_first_folder(self) -> None:
+        for name in ("party", "project"):
+            self.setUp()
+            self.fetch(self.share())
+            result = self.fetch(self.share_other(name), delete=True)
+            self.assertEqual((result.conflicts, result.deleted), ({"a.txt": "a.conflict-1.txt"}, []))
+            self.assertIn(f"also holds the folder project@{self.ann.peer}", result.warnings[0])
+
+    def test_two_folders_in_one_target_keep_their_own_records(self) -> None:
+        self.fetch(self.share(exclude=["a.txt"]))
+        self.fetch(self.share_other("party"))
+        write_tree(self.source, {".hidden": b"second"})
+        shutil.rmtree(self.source / "sub")
+        result = self.fetch(self.share(exclude=["a.txt"]), delete=True)
+        self.assertEqual((result.conflicts, result.deleted), ({}, ["sub/deep/copy", "sub/empty"]))
+
+    def test_adopt_moves_a_target_to_a_new_publisher(self) -> None:
+        self.fetch(self.share())
+        result = self.fetch(self.share_other("project"), delete=True, adopt=True)
+        self.assertEqual((read_tree(self.target), result.warnings), (read_tree(self.root / "other"), []))
+
+    def test_target_whose_disk_is_unmounted_is_refused_until_it_is_adopted(self) -> None:
+        with mock.patch.object(target_disks, "listed_mount_points", lambda: {str(self.root)}):
+            self.fetch(self.share())
+        shutil.rmtree(self.target)
+        self.assertRaisesRegex(FileError, "no longer mounted", self.fetch)
+        self.assertFalse(self.target.exists())
+        self.fetch(adopt=True)
+        self.assert_equal_trees()
+
+    def test_deleted_target_on_the_same_disk_is_fetched_again(self) -> None:
+        self.fetch(self.share())
+        shutil.rmtree(self.target)
+        self.fetch(newer_than=0)
+        self.assert_equal_trees()
+
+    def test_follower_does_not_accept_another_disk_at_the_same_mount_point(self) -> None:
+        first = self.fetch(self.share())
+        shutil.rmtree(self.target)
+        write_tree(self.source, {"a.txt": b"second"})
+        self.share()
+        other = target_disks._TargetDisk.of(str(self.target))._replace(file_system=-1)
+        with mock.patch.object(target_disks._TargetDisk, "of", lambda root: other):
+            self.assertRaisesRegex(FileError, "no longer mounted", self.fetch, newer_than=first.version)
+            self.fetch()
+        self.assert_equal_trees()
+
+    def test_disk_of_a_target_is_remembered_across_restarts(self) -> None:
+        with mock.patch.object(target_disks, "listed_mount_points", lambda: {str(self.root)}):
+            TargetDisks(self.root / "folders").record(str(self.target))
+        restarted = TargetDisks(self.root / "folders")
+        self.assertRaisesRegex(FileError, "no longer mounted", restarted.check, str(self.target), False)
+
+
+class LiveTreeTests(FolderCase):
+    """Files change after the scan."""
+
+    def test_touched_restored_and_grown_large_files_arrive(self) -> None:
+        published = {name: flip(LARGE, number) for number, name in enumerate(["touched", "restored", "grown"])}
+        write_tree(self.source, published)
+        self.share()
+        os.utime(self.source / "touched", (1, 1))
+        os.replace(shutil.copy2(self.source / "restored", self.root / "backup"), self.source / "restored")
+        write_tree(self.source, {"grown": published["grown"] + b"more"})
+        self.fetch()
+        self.assertTrue(published.items() <= read_files(self.target).items())
+
+    def test_file_that_grows_while_it_is_hashed_is_accepted_unless_it_was_also_edited(self) -> None:
+        for grown, is_accepted in ((LARGE + b"more", True), (flip(LARGE, 0) + b"more", False)):
+            write_tree(self.source, {"log": LARGE})
+            expected, steps = finish(hash_path(str(self.source / "log"))), hash_path(str(self.source / "log"))
+            next(steps)
+            write_tree(self.source, {"log": grown})
+            self.assertEqual(finish(steps), expected if is_accepted else None)
+
+    def test_edited_files_fail_promptly_and_do_not_hold_up_the_others(self) -> None:
+        photos = {f"{number}.jpg": flip(LARGE, number) for number in range(6)}
+        write_tree(self.source, photos)
+        self.share()
+        edited = {name: flip(photos[name], MIN_PIECE_SIZE * number) for number, name in enumerate([*photos][:5])}
+        write_tree(self.source, edited)
+        error = self.assertRaises(FolderIncomplete, self.network.result, self.bob.fetch("project/", self.target), 10)
+        self.assertEqual(sorted(error.result.failed), sorted(edited))
+        self.assertIn("5.jpg", error.result.written)
+
+    def test_content_is_served_from_any_path_that_still_has_it(self) -> None:
+        write_tree(self.source, {"large": LARGE, "sub/large": LARGE})
+        published = self.share() and read_tree(self.source)
+        write_tree(self.source, {".hidden": b"edit", "sub/large": flip(LARGE, MIN_PIECE_SIZE)})
+        self.fetch()
+        self.assertTrue(read_tree(self.target) == published)
+
+    def fetch_while_changing(self, path: str) -> Any:
+        write_tree(self.source, {path: os.urandom(8)})
+        self.share()
+        write_tree(self.source, {path: b"changed again"})
+        return self.assertRaises(FolderIncomplete, self.fetch, delete=True).result
+
+    def test_changing_file_that_the_target_has_does_not_delay_deletions(self) -> None:
+        self.fetch(self.share())
+        (self.source / ".hidden").unlink()
+        self.assertEqual(self.fetch_while_changing("a.txt").deleted, [".hidden"])
+
+    def test_only_deletions_that_appear_with_an_absent_file_wait_for_it(self) -> None:
+        self.fetch(self.share())
+        (self.source / "a.txt").rename(self.source / "renamed")
+        self.assertIn("Not deleted yet: a.txt.", self.fetch_while_changing("renamed").warnings[0])
+        (self.source / ".hidden").unlink()
+        self.assertEqual(self.fetch_while_changing("renamed").deleted, [".hidden"])
+        self.assertEqual(self.fetch(self.share(), delete=True).deleted, ["a.txt"])
+
+
+class IncompleteCopyTests(FolderCase):
+    """An incomplete copy is served, but never confirmed."""
+
+    def fetch_without_permission_for(self, path: str) -> None:
+        place = TargetEditor.place
+
+        def place_or_deny(editor: TargetEditor, entry: Any, *arguments: Any) -> Any:
+            if entry.path == path:
+                raise PermissionError(errno.EACCES, "Permission denied")
+            return place(editor, entry, *arguments)
+
+        with mock.patch.object(TargetEditor, "place", place_or_deny):
+            self.assertRaises(FolderIncomplete, self.fetch)
+
+    def test_file_that_cannot_be_placed_is_not_confirmed_and_not_downloaded_again(self) -> None:
+        write_tree(self.source, {"large": LARGE})
+        folder = self.share()
+        self.fetch_without_permission_for("large")
+        self.assertEqual(self.network.result(self.ann.who_has(folder, 3)).has, ())
+        result = self.fetch()
+        self.assertEqual((result.written, result.transferred), (["large"], 0))
+        self.assertEqual(self.network.result(self.ann.who_has(folder, 3)).has, (self.bob.peer,))
+
+    def test_copy_that_has_lost_a_file_is_not_confirmed(self) -> None:
+        folder, carol = self.share(), self.join()
+        self.fetch()
+        self.assertIn(self.bob.peer, self.network.result(carol.who_has(folder, 3)).has)
+        (self.target / "a.txt").unlink()
+        self.assertNotIn(self.bob.peer, self.network.result(carol.who_has(folder, 3)).has)
+
+    def test_incomplete_copy_serves_the_files_that_it_has(self) -> None:
+        write_tree(self.source, {"large": LARGE})
+        self.share()
+        self.fetch_without_permission_for("a.txt")
+        self.network.result(self.ann.stopService())
+        fetching = self.join().fetch("project/", self.root / "late")
+        error = self.assertRaises(FolderIncomplete, self.network.result, fetching)
+        self.assertEqual([*error.result.failed], ["a.txt"])
+
+
+class ReuseTests(FolderCase):
+    """Local content saves transfers and space."""
+
+    def test_one_changed_byte_transfers_one_piece_even_if_the_file_is_also_renamed(self) -> None:
+        write_tree(self.source, {"large": LARGE})
+        self.fetch(self.share())
+        for number, name in enumerate(["large", "renamed"]):
+            (self.source / "large").unlink()
+            write_tree(self.source, {name: flip(LARGE, MIN_PIECE_SIZE + number)})
+            self.assertEqual(self.fetch(self.share(), delete=True).transferred, MIN_PIECE_SIZE)
+            self.assert_equal_trees()
+
+    def test_overwriting_a_single_file_requests_only_pieces_that_differ_and_are_not_zeros(self) -> None:
+        new = flip(LARGE[:-1], MIN_PIECE_SIZE) + bytes(MIN_PIECE_SIZE + 1)
+        write_tree(self.root, {"new": new, "old": LARGE})
+        file, requests = self.network.result(self.ann.share(self.root / "new")), intercept(self.ann)
+        self.network.result(self.bob.fetch(file, self.root / "old", overwrite=True))
+        self.assertEqual({each["part"] for each in requests if type(each.get("part")) is int}, {1})
+        self.assertTrue((self.root / "old").read_bytes() == new)
+
+    def test_renames_and_swaps_move_files_on_a_full_disk(self) -> None:
+        def inodes(*paths: str) -> list[int]:
+            return [(self.target / path).stat().st_ino for path in paths]
+
+        apply_tree(self.target, {"2024/photo": b"1", "a": b"2", "b": b"3"})
+        before, new = inodes("2024/photo", "a", "b"), {"Italy/photo": b"1", "b": b"2", "a": b"3"}
+        with mock.patch.object(shutil, "disk_usage", lambda _: SimpleNamespace(total=3, free=0)):
+            result = apply_tree(self.target, new, delete=True)
+        self.assertEqual((read_files(self.target), result.deleted), (new, ["2024/photo"]))
+        self.assertEqual(inodes(*new), before)
+
+    def test_rename_of_an_edited_file_keeps_the_edit(self) -> None:
+        apply_tree(self.target, {"old": b"1"})
+        write_tree(self.target, {"old": b"!"})
+        apply_tree(self.target, {"new": b"1"}, delete=True)
+        self.assertEqual(read_files(self.target), {"new": b"1", "old.conflict-1": b"!"})
+
+    def test_rename_that_changes_only_the_case_is_applied_where_case_is_ignored(self) -> None:
+        locate, rules = TargetEditor.locate, PathRules(ignores_case=True)
+
+        def ignore_case(editor: TargetEditor, path: str) -> str:
+            full = Path(locate(editor, path))
+            return str(next((each for each in full.parent.iterdir() if each.name.lower() == full.name.lower()), full))
+
+        apply_tree(self.target, {"readme": b"1"}, rules=rules)
+        with mock.patch.object(TargetEditor, "locate", ignore_case):
+            result = apply_tree(self.target, {"README": b"1"}, delete=True, rules=rules)
+        self.assertEqual((read_files(self.target), result.conflicts), ({"README": b"1"}, {}))
+
+
+class OptionTests(FolderCase):
+    """Tests for `list_only`, `only` and `max_delete`."""
+
+    def test_listing_needs_no_target(self) -> None:
+        os.utime(self.source / "a.txt", (5, 5))
+        self.share()
+        result = self.network.result(self.bob.fetch("project/", list_only=True, only=["*.txt"]))
+        self.assertEqual(result.entries, [{"path": "a.txt", "type": "file", "size": 5, "modified": 5.0}])
+        self.assertEqual(self.bob.shared_folders, [])
+
+    def test_only_writes_and_deletes_nothing_but_matching_paths(self) -> None:
+        folder = self.share()
+        self.fetch(only="deep/")
+        self.assertEqual([*read_tree(self.target)], ["sub", "sub/deep", "sub/deep/copy"])
+        self.assertEqual(self.network.result(self.ann.who_has(folder, 3)).has, ())
+        self.fetch()
+        shutil.rmtree(self.source / "sub")
+        write_tree(self.source, {"a.txt": b"second"})
+        result = self.fetch(self.share(), only=["empty"], delete=True)
+        self.assertEqual((result.written, result.deleted), ([], ["sub/empty"]))
+        self.assertEqual(result.warnings, ["No path in the folder matches empty."])
+
+    def test_fetch_beyond_max_delete_changes_nothing(self) -> None:
+        self.fetch(self.share())
+        shutil.rmtree(self.source / "sub")
+        write_tree(self.source, {"a.txt": b"second"})
+        before = self.share() and read_tree(self.target)
+        self.assertRaisesRegex(FileError, "would delete 2 .* limit is 1", self.fetch, delete=True, max_delete=1)
+        self.assertEqual(read_tree(self.target), before)
+        self.fetch(delete=True, max_delete=2)
+        self.assert_equal_trees()
+
+    def test_invalid_options_are_rejected(self) -> None:
+        self.assertRaisesRegex(ValueError, "delete, which is not set", self.fetch, max_delete=1)
+        self.assertRaisesRegex(ValueError, "0 or more", self.fetch, delete=True, max_delete=-1)
+        self.assertRaisesRegex(TypeError, "number of files", self.fetch, delete=True, max_delete=True)
+        self.assertRaisesRegex(TypeError, "list of patterns", self.fetch, only=5)
+        self.assertRaisesRegex(ValueError, "Invalid pattern", self.fetch, only=[""])
+        self.assertRaisesRegex(ValueError, "at least one pattern", self.fetch, only=[])
+        self.assertRaisesRegex(ValueError, "only to folders", self.fetch, "0" * 64, only=["a"])
