@@ -19,7 +19,7 @@ from twisted_p2p.settings import Settings
 from twisted_p2p.testing import MemoryNetwork
 
 MIB = 2**20
-_NAMES = [name for name in attrs.fields_dict(Config) if name not in ("message_max", "bundle_bytes")]
+_NAMES = [name for name in attrs.fields_dict(Config) if name != "bundle_bytes"]
 
 
 def correct(**settings: Any) -> tuple[Config, list[str]]:
@@ -32,8 +32,11 @@ class CorrectionTests(SynchronousTestCase):
             self.assertEqual(corrected(profile), (profile, []))
 
     def test_message_max_above_8_mib_needs_line_max(self) -> None:
-        error = self.assertRaises(ValueError, attrs.evolve, LAN, message_max=8 * MIB + 1)
-        self.assertIn("message_max must be at most 8388608 (8 MiB)", str(error))
+        """Release 1.2.0 ran with any value while the messages were small, so it is corrected and not refused."""
+        config, [warning] = correct(message_max=10**9)
+        self.assertEqual(config, correct(message_max=8 * MIB)[0])
+        self.assertIn("Using message_max=8,388,608 instead of 1,000,000,000", warning)
+        self.assertEqual(correct(message_max=10**9, line_max=16 * MIB)[0].message_max, 16 * MIB)
         self.assertEqual(correct(message_max=16 * MIB, line_max=32 * MIB)[1], [])
         self.assertGreater(correct(message_max=16 * MIB, line_max=16 * MIB)[0].line_max, 16 * MIB + 4_096)
 

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.wire import LARGEST_MESSAGE
-
 
 @attrs.frozen(kw_only=True)
 class Config:
@@ -408,7 +406,7 @@ class Config:
 
         Raises:
             TypeError: A setting is not a number, or not an integer where one is required.
-            ValueError: A setting is negative or NaN, or `message_max` is too high.
+            ValueError: A setting is negative or NaN.
         """
         for field in attrs.fields(Config):
             value, is_whole = getattr(self, field.name), isinstance(field.default, int)
@@ -416,11 +414,6 @@ class Config:
                 raise TypeError(f"{field.name} must be a {'whole ' * is_whole}number, not {value!r}.")
             if not value >= 0:
                 raise ValueError(f"{field.name} must be 0 or greater, not {value!r}.")
-        if self.message_max > max(LARGEST_MESSAGE, self.line_max):
-            raise ValueError(
-                f"message_max must be at most {LARGEST_MESSAGE} (8 MiB), not {self.message_max}, unless all peers "
-                "raise line_max above it. Share larger data as a file, or send it in parts."
-            )
 
 
 LAN = Config()

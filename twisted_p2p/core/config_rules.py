@@ -48,7 +48,12 @@ class Rule(NamedTuple):
     most: float | Callable[[Config], float] = math.inf
 
 
+def _largest_message(config: Config) -> int:
+    return max(LARGEST_MESSAGE, config.line_max)
+
+
 RULES = (
+    Rule(("message_max",), "a message above 8 MiB needs a higher line_max on all peers", most=_largest_message),
     Rule(("line_max",), f"other peers send lines of up to {LINE_MAX:,} bytes", least=LINE_MAX),
     Rule(
         ("line_max",),
@@ -110,8 +115,9 @@ def corrected(config: Config) -> tuple[Config, list[str]]:
 def _derived(config: Config) -> Config:
     """Replace infinities, and adapt the settings that still have their default to those that were changed."""
     changes: dict[str, Any] = {name: _LARGE_NUMBER for name, value in attrs.asdict(config).items() if value == math.inf}
-    if config.early_bytes == LAN.early_bytes < 2 * config.message_max:
-        changes["early_bytes"] = 2 * config.message_max
+    two_messages = 2 * min(config.message_max, _largest_message(config))
+    if config.early_bytes == LAN.early_bytes < two_messages:
+        changes["early_bytes"] = two_messages
     if config.active_max == LAN.active_max < config.active_target:
         changes["active_max"] = 2 * config.active_target
     if config.active_target == LAN.active_target > config.active_max:
