@@ -211,7 +211,7 @@ def read_config(value: object) -> Config:
         )
     config, warnings = corrected(value)
     for warning in warnings:
-        _log.warn("{warning}", warning=warning)
+        _log.warn("{text}", text=warning)  # trial takes an event with the key "warning" for a Python warning
     return config
 
 
