@@ -70,6 +70,19 @@ class FolderCommandTests(CommandCase):
         self.assertEqual(self.run_p2p("unshare", "docs"), EXIT_SUCCESS)
         self.assertEqual(self.ann.shared_folders, [])
 
+    def test_second_share_keeps_the_options_until_they_are_negated(self) -> None:
+        write_tree(self.source, {"patterns": b"sub\n", ".gitignore": b"a.txt"})
+        self.share("--exclude", "*.tmp", "--exclude-from", str(self.source / "patterns"), "--gitignore", "--watch")
+        self.assertIn("publishes each change", self.share())
+        self.assertEqual(self.share("--dry-run").splitlines()[:-1], [".gitignore", "patterns"])
+        self.assertIn("(5 files", self.share("--no-exclude", "--no-gitignore", "--no-watch"))
+        self.assertIn("'*.tmp' no longer applies", self.err.getvalue())
+        self.assertFalse(self.ann.shared_folders[0]["watch"])
+
+    def test_publisher_without_a_data_directory_is_warned(self) -> None:
+        self.share()
+        self.assertIn("a restart gives it a new id", self.err.getvalue())
+
     def test_options_that_cannot_be_honoured_are_rejected(self) -> None:
         for words in (
             ["share", "--watch"],

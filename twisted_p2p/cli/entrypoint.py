@@ -267,15 +267,30 @@ def make_parser(with_run: bool = False) -> _CommandParser:
     follow.add_argument("--own", action="store_true", help="include this peer's own messages")
     share = add("share", filecommands.share, "share files or folders with all peers, or list what is shared")
     share.add_argument("file", nargs="*", metavar="FILE", help="the files or folders to share")
-    share.add_argument("--watch", action="store_true", help="make the peer publish each later change to the folder")
+    share.add_argument(
+        "--watch",
+        action=argparse.BooleanOptionalAction,
+        help="make the peer publish each later change to the folder",
+    )
     share.add_argument(
         "--exclude",
         action="append",
-        default=[],
         type=parse_text,
         metavar="PATTERN",
-        help="leave out the folder's paths that match, such as '*.tmp' or /build/; may be repeated",
+        help="leave out the folder's paths that match, as in .gitignore: '*.tmp' or /build/; may be repeated",
     )
+    share.add_argument(
+        "--exclude-from",
+        action="append",
+        type=require_value,
+        metavar="FILE",
+        help="leave out the paths that match the patterns in this file; may be repeated",
+    )
+    share.add_argument("--no-exclude", action="store_true", help="drop the earlier --exclude and --exclude-from")
+    share.add_argument(
+        "--gitignore", action=argparse.BooleanOptionalAction, help="leave out what the .gitignore files ignore"
+    )
+    share.add_argument("--dry-run", action="store_true", help="list what would be published, and publish nothing")
     share.add_argument(
         "--name", type=parse_text, help="the name under which to publish the folder [default: its own name]"
     )

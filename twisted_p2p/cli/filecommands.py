@@ -34,21 +34,23 @@ def share(peer: ControlClient, screen: Screen, options: Namespace) -> int:
 
     Return 0 if every file was shared and, with --wait-all, all peers have downloaded them.
     """
+    request = foldercommands.share_request(options, _path_for_peer)
     if not options.file:
         if options.topic is not None or options.wait_all:
             raise CommandLineError("--topic and --wait-all require a file to share")
-        _check_share_options(options, [])
+        _check_share_options(options, request, [])
         return _show_shared(peer, screen, options)
     offered, names, result = list[dict[str, Any]](), dict[str, str](), EXIT_SUCCESS
     paths = [_path_for_peer(word) for word in options.file]
-    _check_share_options(options, paths)
+    _check_share_options(options, request, paths)
     for path in paths:
         try:
             if os.path.isdir(path) and options.topic is not None:
                 raise RequestRejected(f"{path} is a folder. Share it without --topic; other peers fetch it by name.")
             if os.path.isdir(path):
-                folder = foldercommands.share_folder(peer, screen, options, path)
-                offered.append({"file": folder["folder"].removeprefix("folder:"), "name": folder["name"]})
+                folder = foldercommands.share_folder(peer, screen, options, request | {"path": path})
+                if not options.dry_run:
+                    offered.append({"file": folder["folder"].removeprefix("folder:"), "name": folder["name"]})
                 continue
             file_info = peer.request(
                 "POST", "/api/files", {"path": path, "topic": options.topic}, server_timeout=HASH_TIMEOUT
@@ -80,15 +82,19 @@ def share(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     return result
 
 
-def _check_share_options(options: Namespace, paths: list[str]) -> None:
+def _check_share_options(options: Namespace, request: dict[str, Any], paths: list[str]) -> None:
     """Raise CommandLineError if an option for folders cannot be honoured, or RequestRejected if a folder is missing."""
-    if not (options.watch or options.exclude or options.name is not None):
+    if not request:
         return
+    if options.dry_run and options.wait_all:
+        raise CommandLineError("--wait-all cannot be combined with --dry-run")
     for path in paths:
         if not os.path.exists(path):
             raise RequestRejected(f"Cannot share {path}: it does not exist. Check that its disk is mounted.")
     if not paths or not all(map(os.path.isdir, paths)):
-        raise CommandLineError("--watch, --exclude and --name require a folder to share")
+        raise CommandLineError(
+            "--watch, --name, --dry-run and the options that exclude paths require a folder to share"
+        )
     if options.name is not None and len(paths) > 1:
         raise CommandLineError("--name requires exactly one folder")
 

@@ -6,11 +6,13 @@ import json
 import re
 import time
 from argparse import ArgumentTypeError, Namespace
+from collections.abc import Callable
 from typing import Any
 from urllib.parse import quote
 
 from twisted_p2p.cli.controlsocketclient import ControlClient, PeerStopped, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError, Screen
+from twisted_p2p.nodes.folders.statustext import folder_problems, path_summary
 from twisted_p2p.nodes.usertext import count, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine
@@ -51,9 +53,17 @@ def _full_name(folder: dict[str, Any]) -> str:
     return f"{name}@{publisher[:_PUBLISHER_DIGITS]}" if name else str(folder["folder"])
 
 
-def share_folder(peer: ControlClient, screen: Screen, options: Namespace, path: str) -> dict[str, Any]:
+def share_request(options: Namespace, full_path: Callable[[str], str]) -> dict[str, Any]:
+    """Return the options of `p2p share` for folders that the user has given. The peer keeps the others."""
+    files = options.exclude_from and [*map(full_path, options.exclude_from)]
+    lists = {"exclude": options.exclude, "exclude_from": files}
+    request = {name: value or ([] if options.no_exclude else None) for name, value in lists.items()}
+    flags = {"gitignore": options.gitignore, "watch": options.watch, "dry_run": options.dry_run or None}
+    return {name: value for name, value in ({"name": options.name} | request | flags).items() if value is not None}
+
+
+def share_folder(peer: ControlClient, screen: Screen, options: Namespace, request: dict[str, Any]) -> dict[str, Any]:
     """Publish a folder, print how to fetch it, and return its descriptor. Raises RequestRejected."""
-    request = {"path": path, "name": options.name, "exclude": options.exclude, "watch": options.watch}
     screen.bar.show_text("Scanning the folder.")
     try:
         folder: dict[str, Any] = peer.request("POST", "/api/folders", request, server_timeout=SCAN_TIMEOUT)
@@ -61,15 +71,27 @@ def share_folder(peer: ControlClient, screen: Screen, options: Namespace, path: 
         screen.bar.end()
     for skipped, reason in folder.get("skipped", {}).items():
         screen.print_error(f"Skipped {skipped}: {reason}.")
+    for warning in folder.get("warnings", ()):
+        screen.print_error(warning)
+    listed = [each for each in list_folders(peer) if "durable" in each and _full_name(each) == _full_name(folder)]
+    if listed and not listed[0]["durable"]:
+        screen.print_error(
+            "This peer has no data directory, so a restart gives it a new id, and copies stop receiving updates. "
+            "To prevent that, start it with --data-dir."
+        )
     if options.json:
         screen.print_json([folder])
         return folder
-    name = sanitise_text(folder["name"])
+    name, size = sanitise_text(folder["name"]), f"{count(folder['files'], 'file')}, {size_text(folder['size'])}"
+    if options.dry_run:
+        screen.print([*map(sanitise_text, folder["paths"]), f"Would share {name} ({size}); nothing was published."])
+        return folder
+    is_watched = listed[0]["watch"] if listed else bool(options.watch)
     words = "-- " * name.startswith("-") + f"{machine.quoted(_full_name(folder))} {machine.quoted(f'{name}/')}"
     screen.print(
         [
-            f"Sharing {name} ({count(folder['files'], 'file')}, {size_text(folder['size'])}) as {folder['folder']}.",
-            *["The peer publishes each change until you run p2p unshare."] * options.watch,
+            f"Sharing {name} ({size}) as {folder['folder']}.",
+            *["The peer publishes each change until you run p2p unshare."] * is_watched,
             "To download the current version on another peer:",
             f"p2p fetch {words}",
         ]
@@ -87,9 +109,11 @@ def list_folders(peer: ControlClient) -> list[dict[str, Any]]:
 
 
 def folder_line(folder: dict[str, Any]) -> str:
-    """Format a folder for the list of `p2p share`."""
-    size = f"{count(folder['files'], 'file')}, {size_text(folder['size'])}"
-    return f"{_full_name(folder)}  {size}  {sanitise_text(folder['path'])}" + "  (watched)" * bool(folder["watch"])
+    """Format a folder for the list of `p2p share`, with an indented line for each problem."""
+    size, status = f"{count(folder['files'], 'file')}, {size_text(folder['size'])}", folder.get("status")
+    line = f"{_full_name(folder)}  {size}  {sanitise_text(folder['path'])}" + "  (watched)" * bool(folder["watch"])
+    notes = [] if status is None else [*folder_problems(status), *path_summary("Skipped", status["skipped"])]
+    return "\n    ".join([line, *map(sanitise_text, notes)])
 
 
 def unshare_folder(peer: ControlClient, word: str, path: str) -> Any:

@@ -254,11 +254,29 @@ class AsyncNetwork(NetworkBase):
         )
 
     async def share(
-        self, file: AnyPath | bytes, name: str | None = None, *, exclude: Sequence[str] = (), watch: bool = False
+        self,
+        file: AnyPath | bytes,
+        name: str | None = None,
+        *,
+        exclude: Sequence[str] | None = None,
+        exclude_from: AnyPath | Sequence[AnyPath] | None = None,
+        gitignore: bool | None = None,
+        watch: bool | None = None,
+        dry_run: bool = False,
     ) -> dict[str, Any]:
         """Offer a file of any size, a folder, or bytes, for download by all peers. See `Network.share`."""
         return await outcome(
-            self.__node_thread().call_async(lambda node: node.share(file, name, exclude=exclude, watch=watch))
+            self.__node_thread().call_async(
+                lambda node: node.share(
+                    file,
+                    name,
+                    exclude=exclude,
+                    exclude_from=exclude_from,
+                    gitignore=gitignore,
+                    watch=watch,
+                    dry_run=dry_run,
+                )
+            )
         )
 
     @property

@@ -487,7 +487,15 @@ class Network(NetworkBase):
     # --- files
 
     def share(
-        self, file: AnyPath | bytes, name: str | None = None, *, exclude: Sequence[str] = (), watch: bool = False
+        self,
+        file: AnyPath | bytes,
+        name: str | None = None,
+        *,
+        exclude: Sequence[str] | None = None,
+        exclude_from: AnyPath | Sequence[AnyPath] | None = None,
+        gitignore: bool | None = None,
+        watch: bool | None = None,
+        dry_run: bool = False,
     ) -> dict[str, Any]:
         """Offer a file of any size, a folder, or bytes, for download. Other peers pass the result to `fetch`.
 
@@ -497,25 +505,38 @@ class Network(NetworkBase):
         data directory. Bytes are served until this peer stops.
 
         Sharing a folder publishes its current content as the newest version of its name. To publish changes, call
-        `share` again, or pass `watch`.
+        `share` again, or pass `watch`. An argument that is None keeps the folder's earlier setting.
 
         Args:
             file: a path, or bytes, of which up to 64 MiB are kept in memory.
             name: the name that other peers see; defaults to the name of the file or folder.
-            exclude: for a folder, shell patterns of the paths to leave out, such as "*.tmp" or "/build/".
+            exclude: for a folder, gitignore patterns of the paths to leave out, such as "*.tmp" or "/build/".
+            exclude_from: for a folder, files with further patterns. Each scan reads them again.
+            gitignore: for a folder, also leave out what its .gitignore files ignore.
             watch: for a folder, keep publishing its changes in the background, until `unshare` is called.
+            dry_run: for a folder, publish nothing, and return the "paths" that would be published, without an id.
 
         Returns:
             {"file": the file's id, "size": its size in bytes, "name": its name}, once the file has been hashed. For a
             folder: its id as "folder", "name", "publisher", "version", "signature", the number of "files", their total
-            "size", and, if links or special files were left out, "skipped" with the reason for each path.
+            "size", and, if there are any, "skipped" with the reason for each path, and "warnings" about the patterns.
 
         Raises:
             FileError: the file cannot be shared; the error message gives the cause.
             NotRunning
         """
         return outcome(
-            self.__peer.current().call_async(lambda node: node.share(file, name, exclude=exclude, watch=watch))
+            self.__peer.current().call_async(
+                lambda node: node.share(
+                    file,
+                    name,
+                    exclude=exclude,
+                    exclude_from=exclude_from,
+                    gitignore=gitignore,
+                    watch=watch,
+                    dry_run=dry_run,
+                )
+            )
         )
 
     @property
@@ -525,7 +546,10 @@ class Network(NetworkBase):
 
     @property
     def shared_folders(self) -> list[dict[str, Any]]:
-        """The published and fetched folders that this peer offers, each as from `share`, plus `path` and `watch`."""
+        """The published and fetched folders that this peer offers.
+
+        Each is described as by `share`, plus its `path`, its options such as `watch`, and its `status`.
+        """
         return self.__peer.current().node.shared_folders
 
     def unshare(self, file: Any) -> bool:

@@ -11,9 +11,12 @@ from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.files.resulttypes import Progress
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.nodes.folders.referenceparsing import parse_folder_reference
+from twisted_p2p.nodes.folders.statustext import folder_problems, path_summary
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
+from twisted_p2p.nodes.usertext import count
 from twisted_p2p.store.folders.changereport import FolderResult
+from twisted_p2p.store.folders.scanning import UNREADABLE
 from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, read_body
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskprogress import TaskEventStream
@@ -24,8 +27,11 @@ class ShareFolderBody(msgspec.Struct, forbid_unknown_fields=True):
 
     path: str
     name: str | None = None
-    exclude: list[str] = []
-    watch: bool = False
+    exclude: list[str] | None = None
+    exclude_from: list[str] | None = None
+    gitignore: bool | None = None
+    watch: bool | None = None
+    dry_run: bool = False
 
 
 class FetchFolderBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -65,11 +71,35 @@ def _sendable(path: str) -> str:
 
 
 def _list_folders(node: Node) -> list[JsonObject]:
-    return [folder | {"path": _sendable(folder["path"])} for folder in node.shared_folders]
+    folders = node.shared_folders
+    for folder in folders:
+        folder["path"], folder["status"]["error"] = _sendable(folder["path"]), _sendable(folder["status"]["error"])
+    return folders
+
+
+def check_folders(node: Node) -> list[JsonObject]:
+    """Return the results of `p2p doctor` for the held folders, like those of `run_checks`."""
+    folders, failures = _list_folders(node), list[JsonObject]()
+    for folder in folders:
+        status, is_source = folder["status"], "exclude" in folder
+        unreadable = {path: reason for path, reason in status["skipped"].items() if is_source and reason == UNREADABLE}
+        if status["error"] or unreadable:
+            text = " ".join([f"{folder['path']}:", *folder_problems(status), *path_summary("Skipped", unreadable)])
+            advice = f"Remove the cause and {'share' if is_source else 'fetch'} the folder again, or unshare it."
+            failures.append({"check": "folders", "ok": False, "text": text, "do": advice})
+    if failures or not folders:
+        return failures
+    # An offline publisher is no fault of this peer.
+    unconfirmed = sum(not folder["status"]["confirmed"] for folder in folders)
+    remark = f"; {unconfirmed:,} not confirmed by the publisher" if unconfirmed else ""
+    return [
+        {"check": "folders", "ok": True, "text": f"{count(len(folders), 'folder')} without errors{remark}", "do": ""}
+    ]
 
 
 async def _share(node: Node, body: ShareFolderBody) -> JsonObject:
-    return await node.share(body.path, body.name, exclude=body.exclude, watch=body.watch)
+    options = msgspec.structs.asdict(body)
+    return await node.share(options.pop("path"), **options)
 
 
 def _unshare(node: Node, folder: str) -> JsonObject:

@@ -14,7 +14,7 @@ from twisted_p2p.web.apibase import ApiEndpoint, ApiParentResource, read_body
 from twisted_p2p.web.dictionaryroutes import dictionary_routes
 from twisted_p2p.web.eventstream import serve_events
 from twisted_p2p.web.fileroutes import file_routes
-from twisted_p2p.web.folderroutes import folder_routes
+from twisted_p2p.web.folderroutes import check_folders, folder_routes
 from twisted_p2p.web.memberroutes import member_routes
 from twisted_p2p.web.messageroutes import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
 from twisted_p2p.web.monitor.doctor import run_checks
@@ -43,7 +43,7 @@ def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Reso
             {"POST": lambda request: send_messages(overview, read_body(request, MessagesRequestBody), pending)}
         ),
         "questions": ApiEndpoint({"POST": lambda request: ask(overview, read_body(request, QuestionRequestBody))}),
-        "doctor": ApiEndpoint({"GET": lambda request: run_checks(overview.findings)}),
+        "doctor": ApiEndpoint({"GET": lambda request: _diagnose(overview, is_owner=owner is not None)}),
         **dictionary_routes(overview.node),
         **member_routes(overview.node, is_owner=owner is not None),
         **({} if owner is None else {**owner.routes(), **file_routes(overview.node), **folder_routes(overview.node)}),
@@ -62,6 +62,11 @@ def make_root(overview: NodeOverview, owner: AdminHandlers | None = None) -> Res
     root.putChild(b"healthz", ApiEndpoint({"GET": lambda request: {"well": True}}))
     root.putChild(b"readyz", ApiEndpoint({"GET": lambda request: _readiness(overview, request)}))
     return root
+
+
+def _diagnose(overview: NodeOverview, is_owner: bool) -> list[dict[str, Any]]:
+    """Run the health checks. Only the owner may see local paths, and so the checks of folders."""
+    return run_checks(overview.findings) + (check_folders(overview.node) if is_owner else [])
 
 
 def _readiness(overview: NodeOverview, request: Request) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Plays a seeded history against a publisher and a receiver, and checks the outcome.
 
-A history has edits, renames, crashes, power failures, files that change during a transfer, and new inode numbers.
+A history has edits, renames, links, crashes, power failures, changes during a transfer, and new inode numbers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 from unittest import mock
 
 from tests.nodes.folders.power import VolatileTree
-from tests.nodes.folders.trees import metadata, read_files, read_tree
+from tests.nodes.folders.trees import LINK, metadata, read_files, read_tree
 from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
@@ -60,6 +60,8 @@ class FolderHistory:
         self.network.settle()
         self.source, self.target = root / "source", root / "target"
         self.edits: set[bytes] = set()
+        self.outside = root / "outside"
+        self.outside.mkdir()
         self.source.mkdir()
         self.target.mkdir()
         (self.source / "anchor").write_bytes(b"keeps the folder from becoming empty")
@@ -96,13 +98,17 @@ class FolderHistory:
 
     def _fetch_while_the_source_changes(self) -> None:
         """Every file must arrive whose content the source still has at one of its published paths."""
-        published, fetching, failed = read_files(self.source), self._fetch(), dict[str, str]()
+        published, fetching, failed = self._without_skipped(read_files(self.source)), self._fetch(), dict[str, str]()
         intact = dict(published)
         for _ in range(self.rng.randint(1, 4)):
             self.network.advance(self.rng.uniform(0.0, 0.02))
             self._change(self.source, self._published_content)
             now = read_files(self.source)
-            if self.rng.random() < 0.5 and (path := self.rng.choice(sorted(now))) != "anchor":
+            if (
+                self.rng.random() < 0.5
+                and (path := self.rng.choice(sorted(now))) != "anchor"
+                and not now[path].startswith(LINK)
+            ):
                 with (self.source / path).open("ab") as log:
                     log.write(b"appended")
             intact = {path: content for path, content in intact.items() if now.get(path, b"").startswith(content)}
@@ -154,14 +160,25 @@ class FolderHistory:
         """Make one random change. Only the publisher renames and makes directories, so the trees can become equal."""
         rng, is_source = self.rng, root == self.source
         paths = [root / path for path in read_tree(root) if path != "anchor"]
-        files = [path for path in paths if path.is_file()]
+        files = [path for path in paths if not path.is_symlink() and path.is_file()]
         new = root.joinpath(*rng.choices(NAMES, k=rng.randint(1, 3)))
         action = rng.choice(
             ["create", "edit", "edit", "delete", *["create", "rename", "swap", "mkdir", "chmod"] * is_source]
+            + ["link"] * (sys.platform != "win32")
         )
+        if any(path.is_symlink() for path in (new, *new.parents) if path.is_relative_to(root)):
+            new = root / "spare"
+            if new.is_symlink():
+                new.unlink()
         with contextlib.suppress(OSError):  # the random path may lead through a file
             if action == "mkdir":
                 new.mkdir(parents=True)
+            elif action == "link":
+                # The user's own links lead out of the target, so that a write through one is noticed.
+                target = rng.choice([*NAMES, "../a", "a/b", ".", self.outside]) if is_source else self.outside
+                path = rng.choice(paths) if paths and rng.random() < 0.5 else new
+                _remove(path)
+                path.symlink_to(target)
             elif action == "create" or len(files) < 2:
                 if is_source:
                     _remove(new)
@@ -186,16 +203,22 @@ class FolderHistory:
                 second.rename(first)
                 (root / "swap").rename(second)
 
+    def _without_skipped(self, tree: dict[str, Any]) -> dict[str, Any]:
+        skipped = tuple(f"{path}/" for path in self.publisher.shared_folders[0]["status"]["skipped"])
+        return {path: content for path, content in tree.items() if not f"{path}/".startswith(skipped)}
+
     def _check_no_edit_is_lost(self) -> None:
+        assert not os.listdir(self.outside), "a file was written through a link"
         lost = self.edits - {*read_files(self.target).values()}
         assert not lost, f"lost local edits: {lost}"
 
     def _check_trees_are_equal(self) -> None:
-        source, target = read_tree(self.source), read_tree(self.target)
+        source, target = self._without_skipped(read_tree(self.source)), self._without_skipped(read_tree(self.target))
         for path, content in source.items():
             assert path in target and target[path] == content, f"{path} differs"
-            assert content is None or metadata(self.source / path) == metadata(self.target / path), path
-        edited = [path for path, content in target.items() if content in self.edits]
+            is_file = content is not None and not content.startswith(LINK)
+            assert not is_file or metadata(self.source / path) == metadata(self.target / path), path
+        edited = [path for path, content in target.items() if content in {*self.edits, LINK + bytes(self.outside)}]
         for path in target.keys() - source.keys():
             is_local_work = any(each == path or each.startswith(f"{path}/") for each in edited)
             # A directory that became a conflict copy keeps its contents, also after the user has deleted the edit.
@@ -213,7 +236,7 @@ def _renumber_inodes(root: Path) -> None:
 
 
 def _remove(path: Path) -> None:
-    if path.is_dir():
+    if not path.is_symlink() and path.is_dir():
         shutil.rmtree(path)
     else:
         path.unlink(missing_ok=True)

@@ -17,6 +17,8 @@ from twisted_p2p.store.folders.targetstate import TargetState
 T = TypeVar("T")
 Tree = Mapping[str, bytes | None]
 """The content of each file by path. None is a directory."""
+LINK = b"link:"
+"""Followed by its target, this is the content of a symbolic link in `read_tree`."""
 
 
 def write_tree(root: Path, tree: Tree) -> None:
@@ -31,7 +33,11 @@ def read_tree(root: Path) -> dict[str, bytes | None]:
     """Return the files and directories below `root`, without the state directory."""
     paths = {path.relative_to(root).as_posix(): path for path in root.rglob("*")}
     return {
-        name: None if path.is_dir() else path.read_bytes()
+        name: LINK + os.fsencode(os.readlink(path))
+        if path.is_symlink()
+        else None
+        if path.is_dir()
+        else path.read_bytes()
         for name, path in sorted(paths.items())
         if STATE_DIRECTORY not in name.split("/")
     }

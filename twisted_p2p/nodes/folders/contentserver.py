@@ -80,12 +80,16 @@ class FolderOffers:
 
     def remove(self, key: tuple[str, bool]) -> None:
         """Stop serving all versions of a folder."""
-        self._unindex(self._previous.pop(key, None))
+        self.drop_previous(key)
         held = self.current.pop(key)
         if held.source is None:
             self.fetches.pop(held.root, None)
         self._unindex(held)
         self._persist(held, is_removal=True)
+
+    def drop_previous(self, key: tuple[str, bool]) -> None:
+        """Stop serving the version before the newest one."""
+        self._unindex(self._previous.pop(key, None))
 
     def _persist(self, held: HeldFolder, is_removal: bool) -> Deferred[None]:
         def change() -> None:

@@ -151,6 +151,8 @@ class FolderFetch:
         manifest = await disks.submit(
             queue, lambda: FolderManifest.parse(offer.data, earlier.manifest if earlier else None)
         )
+        if earlier and earlier.offer.manifest != offer.manifest and not (options.dry_run or options.list_only):
+            self.offers.drop_previous(earlier.key)  # Otherwise the update would have three versions in memory.
         result.skipped = {path: reason for path, reason in manifest.skipped.items() if _touches(selector, path)}
         result.folder, result.failed, result.unchanged = FOLDER_PREFIX + file, {}, 0
         if version is not None:
@@ -179,6 +181,8 @@ class FolderFetch:
             # After a cancellation, this runs behind the operation in progress, and before the next fetch here.
             closed = disks.submit(queue, state.close).addErrback(lambda _: None)
         await closed
+        # Reference cycles would keep these records until the next full collection, which may be several updates away.
+        state.files, state.known = {}, {}
         if not options.only:
             await self.offers.add(HeldFolder(self.root, manifest, offer, present, version))
             if not result.failed:

@@ -97,11 +97,8 @@ class FolderManager:
         options = {"exclude": [*source.exclude], "exclude_from": [*source.exclude_from], "gitignore": source.gitignore}
         return {"path": held.root, "watch": source.watch, **options, "durable": is_durable, "status": status}
 
-    def share(
-        self, file: AnyPath | bytes, name: str | None, exclude: Iterable[str], watch: bool
-    ) -> Deferred[dict[str, Any]]:
+    def share(self, file: AnyPath | bytes, name: str | None, options: ShareOptions) -> Deferred[dict[str, Any]]:
         """Share a folder, a file or bytes."""
-        options = read_share_options(exclude or None, None, None, watch or None, False)
         return self._files.start_operation(self._share(file, name, options))
 
     async def _share(self, file: AnyPath | bytes, name: str | None, options: ShareOptions) -> dict[str, Any]:

@@ -386,7 +386,8 @@ class FolderUpdate:
         """Return the bytes that will remain free. Raises FileError if the new content does not fit."""
         usage = shutil.disk_usage(self.state.root)
         # Staged content has its space already, apart from partial files, which check their own.
-        needed = self._needed_bytes - sum(each.stat().st_size for each in os.scandir(self.staging.directory))
+        staged = os.scandir(self.staging.directory)
+        needed = self._needed_bytes - sum(each.stat(follow_symlinks=False).st_size for each in staged)
         for file, sources in self._local_sources().items():
             if any(self._is_deleted(each, file) for each in sources):
                 needed -= self.manifest.entries[self.missing[file][0]].size

@@ -7,8 +7,9 @@ import hashlib
 import os
 import re
 import stat
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from itertools import islice
 from typing import NamedTuple, TypeVar
 
 import attrs
@@ -29,6 +30,7 @@ _JUNCTION_TAG = 0xA0000003
 _PEER_KEY = re.compile(rb"[0-9a-fA-F]{32}")
 """Half of the hex digits of a key."""
 _KEY_READ_BYTES = 4_096
+_RECORDS_PER_CHUNK = 1_000
 
 
 class FileStamp(NamedTuple):
@@ -167,11 +169,20 @@ def write_all(opened: int, data: bytes | memoryview) -> None:
         view = view[os.write(opened, view) :]
 
 
-def replace_file(path: str, data: bytes, is_durable: bool) -> None:
+def encode_in_chunks(items: Iterable[T], collect: Callable[[Iterable[T]], object], separator: bytes) -> Iterator[bytes]:
+    """Encode the inside of a large JSON array or object bit by bit, to save memory. `collect` is `list` or `dict`."""
+    remaining, before = iter(items), b""
+    while chunk := collect(islice(remaining, _RECORDS_PER_CHUNK)):
+        yield before + msgspec.json.encode(chunk)[1:-1]
+        before = separator
+
+
+def replace_file(path: str, data: bytes | Iterable[bytes], is_durable: bool) -> None:
     """Replace a private file atomically; with `is_durable`, fsync the new content first. Raises OSError."""
     opened = disk.open_file(f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC | disk.NO_LINK, 0o600)
     try:
-        write_all(opened, data)
+        for chunk in [data] if isinstance(data, bytes) else data:
+            write_all(opened, chunk)
         if is_durable:
             disk.sync(opened)
     finally:

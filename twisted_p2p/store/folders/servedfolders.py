@@ -6,6 +6,7 @@ import contextlib
 import hashlib
 import os
 from collections.abc import Iterator
+from itertools import chain
 from pathlib import Path
 
 import attrs
@@ -16,7 +17,7 @@ from twisted_p2p.core.folders.manifest import FolderManifest
 from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.datadir import make_durable_folder
-from twisted_p2p.store.folders.filehashing import HashedFile, LargeFolderFile, join, replace_file
+from twisted_p2p.store.folders.filehashing import HashedFile, LargeFolderFile, encode_in_chunks, join, replace_file
 from twisted_p2p.store.sharedfiles import BytesInMemory
 from twisted_p2p.system import disk
 
@@ -81,9 +82,13 @@ class _SavedFolder(msgspec.Struct):
     """The first line of a saved folder. The manifest follows."""
 
     root: bytes
-    files: dict[str, HashedFile]
     version: FolderVersion | None
     source: SourceSettings | None
+    files: dict[str, msgspec.Raw]
+    """Each is a `HashedFile`. They are encoded and decoded bit by bit, to save memory."""
+
+
+_decode_hashed = msgspec.json.Decoder(HashedFile).decode
 
 
 @attrs.frozen
@@ -99,8 +104,9 @@ class HeldFolderStore:
     def save(self, held: HeldFolder) -> None:
         """Save a folder. Only a source is fsynced, because the next fetch recreates a target's file."""
         make_durable_folder(self.directory)
-        head = msgspec.json.encode(_SavedFolder(os.fsencode(held.root), held.files, held.version, held.source))
-        replace_file(str(self._path(held)), b"\n".join([head, held.manifest.data]), held.source is not None)
+        head = msgspec.json.encode(_SavedFolder(os.fsencode(held.root), held.version, held.source, {}))[: -len(b"}}")]
+        chunks = chain([head], encode_in_chunks(held.files.items(), dict, b","), [b"}}\n", held.manifest.data])
+        replace_file(str(self._path(held)), chunks, held.source is not None)
         if held.source is not None:
             disk.sync_folder(self.directory)
 
@@ -118,9 +124,16 @@ class HeldFolderStore:
 
 def _read(path: Path) -> HeldFolder | None:
     with contextlib.suppress(OSError, FileError, ValueError, RecursionError, msgspec.DecodeError):
-        head, _, data = path.read_bytes().partition(b"\n")
+        with path.open("rb") as file:
+            head, data = file.readline(), file.read()
         saved, offer = msgspec.json.decode(head, type=_SavedFolder), BytesInMemory.of(data)
         if saved.source is None if saved.version is None else saved.version.file == offer.manifest.id:
             manifest = FolderManifest.parse(data)
-            return HeldFolder(os.fsdecode(saved.root), manifest, offer, saved.files, saved.version, saved.source)
+            files = dict[str, HashedFile]()
+            for entry in manifest.entries:
+                if entry.path in saved.files:
+                    hashed = _decode_hashed(saved.files.pop(entry.path))
+                    is_shared = hashed.file == entry.file
+                    files[entry.path] = msgspec.structs.replace(hashed, file=entry.file) if is_shared else hashed
+            return HeldFolder(os.fsdecode(saved.root), manifest, offer, files, saved.version, saved.source)
     return None

@@ -14,7 +14,7 @@ import contextlib
 import os
 import shutil
 from collections.abc import Iterable, Mapping
-from typing import Any
+from itertools import chain
 
 import attrs
 import msgspec
@@ -24,7 +24,14 @@ from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.file_access import remove_default_acl
 from twisted_p2p.store.folders.batchsync import sync_directories, sync_files
-from twisted_p2p.store.folders.filehashing import HashedFile, is_real_directory, join, replace_file, write_all
+from twisted_p2p.store.folders.filehashing import (
+    HashedFile,
+    encode_in_chunks,
+    is_real_directory,
+    join,
+    replace_file,
+    write_all,
+)
 from twisted_p2p.store.folders.pathrules import PathRules
 from twisted_p2p.system import disk
 
@@ -59,19 +66,18 @@ class _FolderRecords(msgspec.Struct):
     directories: list[str]
 
 
-class _TargetSnapshot(msgspec.Struct):
+class _TargetSnapshot(_FolderRecords):
     """The fields are those of `TargetState`. Release 1.2.0 wrote no `owner`, and did not sync what it recorded."""
 
-    files: list[msgspec.Raw]
-    """Each is a `TrackedFile`. Decoding them all at once would double the memory of a large folder."""
-    directories: list[str]
     owner: str = ""
     others: dict[str, _FolderRecords] = {}
     absent: list[str] = []
     deferred: list[str] = []
 
 
-_decode_tracked = msgspec.json.Decoder(TrackedFile).decode
+_decode_tracked = msgspec.json.Decoder(list[TrackedFile]).decode
+_FILES_BEGIN, _FILES_END = b',"files":[\n', b"]}"
+"""A snapshot is one JSON object. Its files come last, in lines that can be decoded singly to save memory."""
 
 
 def _owner_of(version: FolderVersion | None) -> str:
@@ -144,14 +150,13 @@ class TargetState:
 
     def load(self) -> None:
         """Read the snapshot, and replay the journal."""
-        with contextlib.suppress(*_DAMAGE):
-            snapshot = msgspec.json.decode(self._read("state"), type=_TargetSnapshot)
-            files = [self._shared(_decode_tracked(each)) for each in snapshot.files]
+        with contextlib.suppress(FileNotFoundError, *_DAMAGE):
+            snapshot = self._read_snapshot()
             if not snapshot.owner:
                 # After a power failure, a file may have the recorded stamp and contain zeros.
-                files = [_without_stamp(each) for each in files]
+                snapshot.files = [_without_stamp(each) for each in snapshot.files]
             self.files, self.directories = {}, {}
-            self._add_records(_FolderRecords(files, snapshot.directories))
+            self._add_records(snapshot)
             self.owner, self._others = snapshot.owner, snapshot.others
             self.absent, self.deferred = {*snapshot.absent}, {*snapshot.deferred}
         for line in self._read("journal").splitlines():
@@ -164,6 +169,17 @@ class TargetState:
         version = read_version(self.root)
         if not self.owner and (version or self.files or self.directories):
             self.owner = _owner_of(version)
+
+    def _read_snapshot(self) -> _TargetSnapshot:
+        with open(self._path("state"), "rb") as file:
+            head = file.readline()
+            snapshot = msgspec.json.decode(
+                head + (_FILES_END if head.endswith(_FILES_BEGIN) else file.read()), type=_TargetSnapshot
+            )
+            for line in file:
+                if line != _FILES_END:
+                    snapshot.files += map(self._shared, _decode_tracked(b"[%s]" % line.rstrip(b",\n")))
+        return snapshot
 
     def _shared(self, tracked: TrackedFile) -> TrackedFile:
         known = self.known.get(tracked.path)
@@ -260,15 +276,22 @@ class TargetState:
     def sync_changes(self) -> None:
         """Make all noted changes survive a power failure."""
         sync_files([join(self.root, path) for path in self._unsynced_files])
-        sync_directories([join(self.root, path) for path in sorted(self._unsynced_directories)])
+        directories = (join(self.root, path) for path in sorted(self._unsynced_directories))
+        # A link may have replaced a directory, and may form a loop.
+        sync_directories([*filter(os.path.isdir, directories)])
         self._unsynced_files, self._unsynced_directories = [], set()
 
     def save(self) -> None:
         """Sync the changes, write the snapshot, and empty the journal."""
         self.sync_changes()
-        records: tuple[list[Any], list[str]] = [*self.files.values()], [*self.directories.values()]
-        snapshot = _TargetSnapshot(*records, self.owner, self._others, sorted(self.absent), sorted(self.deferred))
-        replace_file(self._path("state"), msgspec.json.encode(snapshot), is_durable=True)
+        directories, absent, deferred = [*self.directories.values()], sorted(self.absent), sorted(self.deferred)
+        fields = msgspec.structs.asdict(_TargetSnapshot([], directories, self.owner, self._others, absent, deferred))
+        del fields["files"]
+        head, files = (
+            msgspec.json.encode(fields)[:-1] + _FILES_BEGIN,
+            encode_in_chunks(self.files.values(), list, b",\n"),
+        )
+        replace_file(self._path("state"), chain([head], files, [b"\n" + _FILES_END]), is_durable=True)
         sync_directories([self._path("")])
         if os.fstat(self._journal).st_size:
             os.ftruncate(self._journal, 0)

@@ -1,0 +1,194 @@
+"""Tests for what a publisher leaves out, for the options that it keeps, and for the status of a folder."""
+
+from __future__ import annotations
+
+import errno
+import json
+import os
+import shutil
+from pathlib import Path
+from typing import Any
+
+from tests.nodes.folders.test_patterns import git, ignored_by_git
+from tests.nodes.folders.test_sharing import FolderCase
+from tests.nodes.folders.trees import finish, read_files, read_tree, write_tree
+from tests.systems import posix_only
+from twisted_p2p import FileError
+from twisted_p2p.nodes.folders.publishing import ShareOptions, watch_pause
+from twisted_p2p.store.folders import scanning
+from twisted_p2p.store.folders.exclusions import ExcludePatterns
+from twisted_p2p.store.folders.filehashing import hash_path
+from twisted_p2p.store.folders.scanning import FolderScan
+from twisted_p2p.store.folders.servedfolders import HeldFolderStore
+
+
+class ExclusionTests(FolderCase):
+    """Private files stay private."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        shutil.rmtree(self.source)
+        write_tree(self.source, dict.fromkeys([".env", "app/.env", "docs/a.pdf", "docs/old/b.pdf", "main"], b"x"))
+
+    def published(self, **options: Any) -> list[str]:
+        self.target = Path(self.mktemp()).resolve()
+        self.fetch(self.share(**options))
+        return [*read_files(self.target)]
+
+    def test_double_star_includes_the_top_level_and_a_star_stops_at_a_slash(self) -> None:
+        self.assertEqual(self.published(exclude=["**/.env", "./docs/*.pdf"]), ["docs/old/b.pdf", "main"])
+
+    def test_sharing_again_keeps_each_option_until_it_is_changed(self) -> None:
+        write_tree(self.root, {"patterns": b"# private\ndocs/\n"})
+        self.share(exclude=[".env"], exclude_from=self.root / "patterns", watch=True)
+        self.assertEqual((self.published(), self.ann.shared_folders[0]["watch"]), (["main"], True))
+        self.assertEqual(self.share(exclude=[])["warnings"], ["The earlier exclusion '.env' no longer applies."])
+        self.assertEqual(self.published(watch=False), [".env", "app/.env", "main"])
+        self.assertFalse(self.ann.shared_folders[0]["watch"])
+
+    def test_missing_or_undecodable_pattern_file_stops_the_publication(self) -> None:
+        self.assertRaisesRegex(FileError, "cannot read the patterns", self.share, exclude_from=self.root / "patterns")
+        write_tree(self.root, {"patterns": ".env".encode("utf-16")})
+        self.assertRaisesRegex(FileError, "not UTF-8", self.share, exclude_from=[self.root / "patterns"])
+        self.assertEqual(self.ann.shared_folders, [])
+
+    def test_new_share_warns_about_unmatched_patterns_and_paths_that_only_the_old_meaning_excluded(self) -> None:
+        unmatched, narrowed = self.share(exclude=["docs/*.pdf", "*.typo"])["warnings"]
+        self.assertEqual(unmatched, "The pattern '*.typo' matches nothing.")
+        self.assertIn("'docs/old/b.pdf' is not excluded", narrowed)
+
+    def test_pattern_that_starts_with_the_path_of_the_folder_is_refused(self) -> None:
+        for pattern in ("project/.env", "./project/.env", f"{self.source.as_posix()}/.env"):
+            self.assertRaisesRegex(FileError, "Use '/.env'", self.share, exclude=[pattern])
+        self.assertEqual(self.ann.shared_folders, [])
+
+    def test_patterns_that_release_1_2_has_stored_keep_their_meaning_also_when_repeated(self) -> None:
+        store = HeldFolderStore(self.root / "store")
+        old = {"exclude": ["docs/*.pdf"], "watch": True, "mounts": []}
+        self.share()
+        (held,) = self.ann._Node__parts.folders._offers.current.values()
+        store.save(held)
+        (path,) = store.directory.iterdir()
+        head, _, rest = path.read_bytes().partition(b"\n")
+        path.write_bytes(json.dumps(json.loads(head) | {"source": old}).encode() + b"\n" + rest)
+        (loaded,) = store.load()
+        self.ann._Node__parts.folders._offers.add(loaded)
+        self.assertEqual(self.published(), [".env", "app/.env", "main"])
+        self.assertEqual(self.published(exclude=["docs/*.pdf", ".env", "!b.pdf"]), ["main"])
+        self.assertEqual(ShareOptions(exclude=["*.o"]).apply_to(loaded.source).legacy, [])
+
+    def test_gitignore_leaves_out_what_git_ignores_in_a_repository_and_in_its_subdirectory(self) -> None:
+        git(self.source, "init", "-q", "--template=")
+        write_tree(self.source, {".gitignore": b".env\n*.pdf\nrefs\n", "docs/.gitignore": b"!/a.pdf\n"})
+        write_tree(self.source, {".git/info/exclude": b"main\n"})
+        for root in (self.source, self.source / "docs"):
+            paths, self.source = [*read_tree(root)], root
+            ignored = ignored_by_git(root, [path for path in paths if not path.startswith(".git/")])
+            listed = self.share(gitignore=True, dry_run=True)["paths"]
+            self.assertEqual({path.rstrip("/") for path in listed}, {*paths} - ignored)
+            self.assertTrue(ignored)
+
+    def test_dry_run_lists_the_paths_and_changes_neither_the_version_nor_the_options(self) -> None:
+        self.share(exclude=["docs"])
+        before = self.ann.shared_folders
+        preview = self.share(exclude=["docs", "/.env"], dry_run=True)
+        self.assertEqual(preview, {"name": "project", "files": 2, "size": 2, "paths": ["app/", "app/.env", "main"]})
+        self.assertEqual(self.ann.shared_folders, before)
+
+
+class StatusTests(FolderCase):
+    """A folder that is not up to date says so."""
+
+    def test_failing_watch_has_an_error_and_its_last_success_until_it_recovers(self) -> None:
+        self.share(watch=True)
+        healthy = self.ann.shared_folders[0]["status"]
+        self.source.rename(self.root / "away")
+        self.network.advance(3)
+        status = self.ann.shared_folders[0]["status"]
+        self.assertIn("Check that its disk is mounted", status["error"])
+        self.assertEqual(status["updated"], healthy["updated"])
+        (self.root / "away").rename(self.source)
+        self.network.advance(3)
+        status = self.ann.shared_folders[0]["status"]
+        self.assertEqual(status["error"], "")
+        self.assertGreater(status["updated"], healthy["updated"])
+
+    def test_file_without_permission_does_not_stop_other_changes(self) -> None:
+        def deny(path: str) -> Any:
+            if os.path.basename(path) == "root-only":
+                raise PermissionError(errno.EACCES, "Permission denied")
+            return hash_path(path)
+
+        self.patch(scanning, "hash_path", deny)
+        self.share(watch=True)
+        write_tree(self.source, {"root-only": b"1", "new": b"2"})
+        self.network.advance(3)
+        self.assertIn("new", self.fetch().written)
+        self.assertEqual(self.ann.shared_folders[0]["status"]["skipped"], {"root-only": scanning.UNREADABLE})
+
+    @posix_only("Only Linux lists bind mounts.")
+    def test_bind_mount_that_has_gone_is_refused(self) -> None:
+        for path, point in (("sub", self.source / "sub"), ("", self.source)):
+            self.patch(scanning, "listed_mount_points", lambda point=point: {str(point)})
+            scan = FolderScan(str(self.source), ExcludePatterns([]))
+            finish(scan.run())
+            self.assertEqual(scan.mounts, [path])
+            self.patch(scanning, "listed_mount_points", set)
+            again = FolderScan(str(self.source), ExcludePatterns([]), previous_mounts=scan.mounts)
+            self.assertRaisesRegex(FileError, "no longer mounted", finish, again.run())
+
+    def test_slow_scan_of_a_small_folder_does_not_lengthen_the_pause(self) -> None:
+        pauses = [watch_pause(60.0, 10), watch_pause(2.0, 200_000), watch_pause(60.0, 10**6)]
+        self.assertEqual(pauses, [1.0, 40.0, 300.0])
+
+    def test_fetch_warns_once_the_publisher_no_longer_confirms_the_version(self) -> None:
+        self.share()
+        self.assertEqual((self.fetch().warnings, self.fetch().unconfirmed), ([], False))
+        self.network.result(self.join().fetch("project/", self.root / "mirror"))
+        self.network.result(self.ann.stopService())
+        self.assertIn("may be outdated", self.fetch().warnings[0])
+        self.assertFalse(self.bob.shared_folders[0]["status"]["confirmed"])
+
+    def test_failed_fetch_is_in_the_status_of_the_copy(self) -> None:
+        self.share()
+        write_tree(self.source, {"a.txt": b"changed"})
+        self.assertRaises(FileError, self.fetch)
+        self.assertEqual([*self.bob.shared_folders[0]["status"]["failed"]], ["a.txt"])
+
+
+class RestoreTests(FolderCase):
+    """The publisher's state goes back to an earlier version, while the follower has a later one."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.share()
+        self.folders = self.ann._Node__parts.folders
+        (backup,) = self.folders._offers.current.values()
+        self.before = (self.source / "a.txt").stat()
+        write_tree(self.source, {"a.txt": b"broken"})
+        self.share()
+        self.fetch()
+        self.folders._offers.add(backup)
+        self.folders._publisher.statuses.clear()
+
+    def restore_source(self) -> None:
+        write_tree(self.source, {"a.txt": b"first"})
+        os.utime(self.source / "a.txt", ns=(self.before.st_atime_ns, self.before.st_mtime_ns))
+
+    def test_first_share_after_the_start_signs_a_new_version(self) -> None:
+        self.restore_source()
+        self.share()
+        self.assertEqual(self.fetch().written, ["a.txt"])
+
+    def test_look_up_by_the_follower_makes_the_publisher_sign_a_new_version(self) -> None:
+        self.restore_source()
+        self.assertIn("restored from a backup", self.fetch().warnings[0])
+        self.network.advance(1)
+        self.assertEqual(self.fetch().warnings, [])
+        self.assert_equal_trees()
+
+    def test_restored_state_that_does_not_match_the_folder_is_reported_instead_of_signed(self) -> None:
+        version = self.fetch().version
+        self.network.advance(1)
+        self.assertEqual(self.fetch().version, version)
+        self.assertIn("share it again", self.ann.shared_folders[0]["status"]["error"])
