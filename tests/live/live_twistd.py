@@ -90,6 +90,21 @@ def test_wildcard_peer_that_advertises_ipv6_accepts_both_families(peers: Peers) 
         genesis.wait("joined", peer=other.peer)
 
 
+@pytest.mark.parametrize(
+    ("interface", "web", "serves_ipv6"), [("::", "0.0.0.0", False), ("::", "[::]", True), ("0.0.0.0", "0.0.0.0", True)]
+)
+def test_ipv4_wildcard_of_the_web_page_includes_ipv6_only_if_that_of_the_peer_does(
+    peers: Peers, interface: str, web: str, serves_ipv6: bool
+) -> None:
+    """A peer with a public IPv6 address may keep its unencrypted page on a private IPv4 network."""
+    if not socket.has_ipv6 or not Path("/proc/net/if_inet6").exists():
+        pytest.skip("IPv6 is not available")
+    port = free_port()
+    peers.genesis("--interface", interface, "--advertise", "::1", "--web", f"{web}:{port}").wait_output(f":{port}/")
+    with socket.socket(socket.AF_INET6) as client:
+        assert (client.connect_ex(("::1", port)) == 0) == serves_ipv6
+
+
 def test_peer_runs_under_twist(peers: Peers) -> None:
     genesis = peers.genesis(program=("twist",))
     other = peers.peer(join=genesis, program=("twist",))
