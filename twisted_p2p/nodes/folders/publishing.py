@@ -94,7 +94,7 @@ class FolderPublisher:
         self.stop_watching(root)
         self.start_watching(held)
         for warning in warnings[:MAX_LOGGED_WARNINGS]:
-            self.log.warn("Sharing {root}: {warning}", root=root, warning=warning)
+            self.log.warn("Sharing {root}: {text}", root=root, text=warning)
         return describe_folder(held) | _remarks(held.manifest, warnings)
 
     def note_own_version(self, version: FolderVersion) -> str | None:
