@@ -85,8 +85,9 @@ class EncodedValue:
 class PendingDelivery(Deferred[Any]):
     """The result of a handler that only queues its work, for example for another thread.
 
-    A direct message is not confirmed while it waits in that queue, where it could still be lost. It is confirmed when
-    `on_started` is called or this Deferred succeeds. An earlier failure is reported to the sender.
+    A direct message is confirmed when `on_started` is called or this Deferred succeeds. An earlier failure is reported
+    to the sender. The blocking and asyncio APIs call `on_started` when the handler starts, or once the message has
+    waited 50 ms in their queue; see `networks.confirmation`.
     """
 
     def __init__(self, canceller: Callable[[Deferred[Any]], None] | None = None) -> None:
@@ -94,7 +95,7 @@ class PendingDelivery(Deferred[Any]):
         self.started: Deferred[None] = Deferred()
 
     def on_started(self) -> None:
-        """Record that the application has received the message. Call this at most once, in the reactor thread."""
+        """Confirm the message, which must not be dropped afterwards. Call this at most once, in the reactor thread."""
         self.started.callback(None)
 
 
