@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from tests.nodes.folders.trees import apply_manifest, manifest_for, write_tree
-from twisted_p2p.core.folders.manifest import HEADER
+from twisted_p2p.core.folders.manifest import EXTENDED_HEADER, HEADER, FolderManifest
 from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES, parse_batch
 from twisted_p2p.errors import FileError
 
@@ -19,7 +19,7 @@ _ENTRIES = manifest_for({f"{number}": bytes(2**19 * (number % 2)) for number in 
 
 
 def fuzz_folder(data: bytes) -> None:
-    """Apply each part of the input, up to a form feed, as a manifest: as it is, and as a list of paths."""
+    """Apply each part of the input, up to a form feed, as a manifest: as it is, as paths, and as links."""
     batch = parse_batch(_ENTRIES, data.decode("latin-1"))
     assert batch is None or sum(entry.size for entry in batch) <= MAX_BATCH_BYTES
     with tempfile.TemporaryDirectory() as name:
@@ -32,10 +32,13 @@ def fuzz_folder(data: bytes) -> None:
         for part in data.split(b"\f")[:3]:
             paths = part.decode(errors="replace").splitlines()
             listed = manifest_for({path: CONTENTS[len(path) % 2] for path in paths}).data
-            for encoded in (HEADER + part, listed):
+            directories = manifest_for(dict.fromkeys(filter(None, (path.rpartition("/")[0] for path in paths[::2]))))
+            linked = FolderManifest.of(directories.entries, dict(zip(paths[::2], paths[1::2], strict=False))).data
+            for encoded in (HEADER + part, EXTENDED_HEADER + part, linked, listed):
                 with contextlib.suppress(FileError):
                     apply_manifest(target, encoded, CONTENTS, delete=True)
         assert sorted(os.listdir(base)) == ["outside", "target"]
         assert os.listdir(outside) == ["file"] and (outside / "file").read_bytes() == b"outside"
-        kept = {Path(folder, file).read_bytes() for folder, _, files in os.walk(target) for file in files}
+        found = [Path(folder, file) for folder, _, files in os.walk(target) for file in files]
+        kept = {path.read_bytes() for path in found if not path.is_symlink()}
         assert kept >= {*LOCAL.values()}

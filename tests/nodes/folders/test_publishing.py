@@ -13,7 +13,7 @@ from tests.nodes.folders.test_patterns import git, ignored_by_git
 from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import finish, read_files, read_tree, write_tree
 from tests.systems import posix_only
-from twisted_p2p import FileError
+from twisted_p2p import FileAbsent, FileError
 from twisted_p2p.nodes.folders.publishing import ShareOptions, watch_pause
 from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.exclusions import ExcludePatterns
@@ -76,6 +76,13 @@ class ExclusionTests(FolderCase):
         self.assertEqual(self.published(), [".env", "app/.env", "main"])
         self.assertEqual(self.published(exclude=["docs/*.pdf", ".env", "!b.pdf"]), ["main"])
         self.assertEqual(ShareOptions(exclude=["*.o"]).apply_to(loaded.source).legacy, [])
+
+    def test_edit_of_a_pattern_file_withdraws_the_previous_version(self) -> None:
+        write_tree(self.source, {".gitignore": b"*.o"})
+        old = self.share(gitignore=True)
+        write_tree(self.source, {".gitignore": b".env"})
+        self.share()
+        self.assertRaises(FileAbsent, self.fetch, old, timeout=2)
 
     def test_gitignore_leaves_out_what_git_ignores_in_a_repository_and_in_its_subdirectory(self) -> None:
         git(self.source, "init", "-q", "--template=")
@@ -147,6 +154,14 @@ class StatusTests(FolderCase):
         self.network.result(self.join().fetch("project/", self.root / "mirror"))
         self.network.result(self.ann.stopService())
         self.assertIn("may be outdated", self.fetch().warnings[0])
+        self.assertFalse(self.bob.shared_folders[0]["status"]["confirmed"])
+
+    def test_waiting_fetch_updates_the_confirmation(self) -> None:
+        self.share()
+        self.bob.fetch("project/", self.target, newer_than=self.fetch().version).addErrback(lambda _: None)
+        self.assertTrue(self.bob.shared_folders[0]["status"]["confirmed"])
+        self.ann.unshare("project/")
+        self.network.advance(10)
         self.assertFalse(self.bob.shared_folders[0]["status"]["confirmed"])
 
     def test_failed_fetch_is_in_the_status_of_the_copy(self) -> None:

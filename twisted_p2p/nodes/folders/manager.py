@@ -12,7 +12,6 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.errors import FileError, NotRunning
-from twisted_p2p.nodes.argumentchecks import read_flag
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.resulttypes import Progress
@@ -22,6 +21,7 @@ from twisted_p2p.nodes.folders.publishing import FolderPublisher, ScanStatus, Sh
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference, check_folder_name, parse_folder_reference
 from twisted_p2p.nodes.folders.versionlookup import FolderNames
 from twisted_p2p.nodes.waiters import Waiters
+from twisted_p2p.settings import read_flag
 from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult
 from twisted_p2p.store.folders.exclusions import normalise_pattern
 from twisted_p2p.store.folders.patterns import PatternList
@@ -86,12 +86,20 @@ class FolderManager:
         return [describe_folder(held) | self._local_details(held) for held in self._offers.current.copy().values()]
 
     def _local_details(self, held: HeldFolder) -> dict[str, Any]:
-        status = {"updated": None, "error": "", "skipped": {**held.manifest.skipped}, "failed": {}, "confirmed": True}
+        status: dict[str, Any] = {
+            "updated": None,
+            "error": "",
+            "skipped": {**held.manifest.skipped},
+            "failed": {},
+            "confirmed": True,
+        }
         if (source := held.source) is None:
             fetch = self._offers.fetches.get(held.root, FetchStatus())
             error = fetch.error or ("" if is_complete(held) else "The copy is incomplete. Fetch the folder again.")
             status |= {"updated": fetch.fetched or None, "error": error, "failed": {**fetch.failed}}
-            return {"path": held.root, "watch": False, "status": status | {"confirmed": not fetch.unconfirmed}}
+            # A waiting fetch keeps looking up the name, so this is more recent than the last result.
+            status["confirmed"] = held.version is None or not self._names.doubt(held.version)
+            return {"path": held.root, "watch": False, "status": status}
         scan, is_durable = self._publisher.statuses.get(held.root, ScanStatus()), self._offers.store is not None
         status |= {"updated": scan.scanned, "error": scan.error}
         options = {"exclude": [*source.exclude], "exclude_from": [*source.exclude_from], "gitignore": source.gitignore}

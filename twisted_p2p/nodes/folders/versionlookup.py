@@ -46,15 +46,15 @@ class FolderNames:
     puller: Puller
     offers: FolderOffers
     _confirmed: dict[tuple[str, str], int] = attrs.field(factory=dict)
-    """By name and publisher, the version number that the publisher itself gave in the last look-up."""
+    """By name and publisher, the version number that the publisher itself gave in the last look-up, or 0."""
 
     def doubt(self, version: FolderVersion) -> str:
-        """Return why a version from `resolve` may not be the publisher's current one, or ""."""
+        """Return why the last look-up suggests that a version is not the publisher's current one, or ""."""
         if version.publisher == self.shell.peer:
             return ""
-        confirmed = self._confirmed.get((version.name, version.publisher))
+        confirmed = self._confirmed.get((version.name, version.publisher), version.version)
         publisher = f"The publisher {version.publisher[:8]} of {version.name!r}"
-        if confirmed is None:
+        if not confirmed:
             return (
                 f"{publisher} is offline or no longer shares it, so this version may be outdated. If it has a new id, "
                 "fetch NAME@NEW_ID."
@@ -116,6 +116,7 @@ class FolderNames:
             # If no other peer has replied, a local version may be outdated.
             is_confirmed = bool(found) or state in (None, PollState.FINISHED)
             if current is not None and is_confirmed and current.version > (newer_than or 0):
+                self._confirmed.setdefault((current.name, current.publisher), 0)
                 return current
             if current is not None:
                 wanted = attrs.evolve(wanted, publisher=current.publisher)
@@ -157,11 +158,10 @@ class FolderNames:
         senders = {version: peer for peer, reply in replies.items() for version in reply if wanted.matches(version)}
         found = _newest(filter(self.is_authentic, senders))
         for key in [key for key in self._confirmed if key[0] == wanted.name and key[1].startswith(wanted.publisher)]:
-            del self._confirmed[key]
+            self._confirmed[key] = 0
         for version in found:
             own = [each for each in replies.get(version.publisher, ()) if each.publisher == version.publisher]
-            if own:
-                self._confirmed[version.name, version.publisher] = own[0].version
+            self._confirmed[version.name, version.publisher] = own[0].version if own else 0
             self.puller.sources.promote(FEATURE, senders[version])
         return found
 

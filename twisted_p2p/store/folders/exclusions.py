@@ -120,7 +120,7 @@ class ExcludePatterns:
         path = self._prefix + path
         for directory in reversed(["", *ancestry(path)[:-1]]):
             patterns = self._gitignores.get(directory)
-            decision = patterns and patterns.decide(path[len(directory) :].lstrip("/"), is_directory)
+            decision = None if patterns is None else patterns.decide(path[len(directory) :].lstrip("/"), is_directory)
             if decision is not None:
                 return decision
         return False

@@ -78,12 +78,14 @@ class HeldFolder:
         return self.root, self.source is not None
 
 
-class _SavedFolder(msgspec.Struct):
+class _SavedFolder(msgspec.Struct, kw_only=True):
     """The first line of a saved folder. The manifest follows."""
 
     root: bytes
     version: FolderVersion | None
-    source: SourceSettings | None
+    source: SourceSettings | msgspec.UnsetType | None = msgspec.UNSET
+    settings: SourceSettings | msgspec.UnsetType = msgspec.UNSET
+    """Replaces `source` if release 1.2 would misread the exclusions. After a downgrade, it then ignores the file."""
     files: dict[str, msgspec.Raw]
     """Each is a `HashedFile`. They are encoded and decoded bit by bit, to save memory."""
 
@@ -104,7 +106,12 @@ class HeldFolderStore:
     def save(self, held: HeldFolder) -> None:
         """Save a folder. Only a source is fsynced, because the next fetch recreates a target's file."""
         make_durable_folder(self.directory)
-        head = msgspec.json.encode(_SavedFolder(os.fsencode(held.root), held.version, held.source, {}))[: -len(b"}}")]
+        saved, source = _SavedFolder(root=os.fsencode(held.root), version=held.version, files={}), held.source
+        if source and (source.gitignore or source.exclude_from or source.legacy not in (None, source.exclude)):
+            saved.settings = source
+        else:
+            saved.source = source
+        head = msgspec.json.encode(saved).removesuffix(b"}}")
         chunks = chain([head], encode_in_chunks(held.files.items(), dict, b","), [b"}}\n", held.manifest.data])
         replace_file(str(self._path(held)), chunks, held.source is not None)
         if held.source is not None:
@@ -127,7 +134,8 @@ def _read(path: Path) -> HeldFolder | None:
         with path.open("rb") as file:
             head, data = file.readline(), file.read()
         saved, offer = msgspec.json.decode(head, type=_SavedFolder), BytesInMemory.of(data)
-        if saved.source is None if saved.version is None else saved.version.file == offer.manifest.id:
+        source = saved.settings or saved.source or None
+        if source is None if saved.version is None else saved.version.file == offer.manifest.id:
             manifest = FolderManifest.parse(data)
             files = dict[str, HashedFile]()
             for entry in manifest.entries:
@@ -135,5 +143,5 @@ def _read(path: Path) -> HeldFolder | None:
                     hashed = _decode_hashed(saved.files.pop(entry.path))
                     is_shared = hashed.file == entry.file
                     files[entry.path] = msgspec.structs.replace(hashed, file=entry.file) if is_shared else hashed
-            return HeldFolder(os.fsdecode(saved.root), manifest, offer, files, saved.version, saved.source)
+            return HeldFolder(os.fsdecode(saved.root), manifest, offer, files, saved.version, source)
     return None
