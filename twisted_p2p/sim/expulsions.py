@@ -13,6 +13,7 @@ from twisted_p2p.core.memberlist.enrolment import Enrolment
 from twisted_p2p.core.memberlist.listeditor import ListEditor
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.memberlist.signedlist import MemberList
+from twisted_p2p.core.wire import LIST_PAGE_MAX
 from twisted_p2p.sim.fakesignatures import CheapSigner
 from twisted_p2p.sim.faultplan import FaultStep, PlanRunner
 from twisted_p2p.sim.faults import inject_fault
@@ -23,6 +24,7 @@ PLAN_SHARE = 0.3
 """The share of plans that have this phase."""
 _DURATION, _SPREAD_LIMIT, _SETTLE_LIMIT = 15.0, 10.0, 300.0
 _MIN_MEMBERS = 3
+_BURST_TICKS, _BURST_INTERVAL = 20, 0.25
 _EXPEL, _RESTORE, _LOSE_LIST, _LOSE_ALL = "expel", "restore a member", "lose the list", "restore only the key"
 _STEPS = (_EXPEL, _RESTORE, _RESTORE, _RESTORE, _LOSE_LIST, _LOSE_ALL, "power failure", "power failure of many", "cut")
 _SECRET = re.compile(rb"secret from (\d+)")
@@ -114,7 +116,14 @@ class ExpulsionPhase:
                 self._backups[peer.peer] = peer.snapshot(), peer.roster.enrolment, peer.roster.lists
         expelled = self._members.pop(rng.randrange(1, len(self._members)))
         self._expelled.append(expelled)
-        self._edit(lambda editor: editor.remove([editor.entries[expelled.peer]]))
+        # A change of several pages cannot be pushed, and takes an outdated peer several round trips.
+        absent = {f"{rng.getrandbits(256):064x}": "absent" for _ in range(rng.choice((0, 0, 3 * LIST_PAGE_MAX)))}
+
+        def change(editor: ListEditor) -> None:
+            editor.add_members(absent)
+            editor.remove([editor.entries[expelled.peer]])
+
+        self._edit(change)
         self.play.happened["peers expelled"] += 1
         self.play.world.run_until(lambda: not self._outdated(), _SPREAD_LIMIT)
 
@@ -144,7 +153,11 @@ class ExpulsionPhase:
             world.heal([peer], [expelled])
         others = [each for each in self._members if each is not peer]
         world.partition([peer], others)
-        self.play.later(rng.uniform(0, 4), lambda: world.heal([peer], others))
+        delay = rng.uniform(0, 4)
+        self.play.later(delay, lambda: world.heal([peer], others))
+        # An outdated peer would leak only during the round trips of its first link to a member.
+        for tick in range(_BURST_TICKS):
+            self.play.later(delay + tick * _BURST_INTERVAL, lambda: self._send_secret(contact))
         peer.join([contact.address])
 
     def _replace(self, old: SimPeer, contact: SimPeer, rng: random.Random) -> SimPeer:
@@ -170,8 +183,11 @@ class ExpulsionPhase:
     def _send_secrets(self) -> None:
         self._established = max(self._established, min(map(self._known_expulsions, self._members)))
         for peer in self._members:
-            if count := min(self._established, self._known_expulsions(peer)):
-                broadcast_from([peer], text=f"secret from {count}")
+            self._send_secret(peer)
+
+    def _send_secret(self, peer: SimPeer) -> None:
+        if count := min(self._established, self._known_expulsions(peer)):
+            broadcast_from([peer], text=f"secret from {count}")
 
     def _leaks(self) -> list[str]:
         """Check that no peer has received a secret from the first so many expelled peers, if it is one of them."""

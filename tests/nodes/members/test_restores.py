@@ -9,6 +9,24 @@ from twisted_p2p.core.overlay.memberlistgossip import OUTDATED_TIMEOUT
 from twisted_p2p.core.wire import LIST_PAGE_MAX
 
 
+class SlowDownloads:
+    """Delays each requested page of a list by two seconds, so that messages overtake it."""
+
+    def __init__(self, peer):
+        self.peer, self.released = peer, set()
+
+    def out(self, link, lines):
+        return lines
+
+    def into(self, link, lines):
+        held = [line for line in lines if b"#MEMBER_PAGE" in line and b"pushed" not in line]
+        held = [line for line in held if (link, line) not in self.released]
+        for line in held:
+            self.released.add((link, line))
+            self.peer.world.callLater(2, self.peer.receive, link, [line])
+        return [line for line in lines if line not in held]
+
+
 class RestoreCase(ClubCase):
     """Ann has expelled Eve, who keeps running. `backup` holds the lists from before that."""
 
@@ -34,6 +52,7 @@ class RestoreCase(ClubCase):
 
     def assert_heals_without_leak(self, name):
         club = self.club
+        club.peers[name].mask = SlowDownloads(club.peers[name])
         club.network.heal()
         for _ in range(400):
             club["carl"].broadcast("secret")
