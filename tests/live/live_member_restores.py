@@ -53,6 +53,7 @@ def test_founder_from_before_the_list_is_refused_until_it_follows_the_advice(
     restore(named, "ann", tmp_path)
     named.run("carl", "send", "while ann is away")
     named.start("ann", "--genesis").wait_output("has lost the member list")
+    wait_until(lambda: "plain p2p invite" in named.run("ann", "status").stdout, "the advice in the status")
     assert "already has a member list" in named.run("ann", "invite", "dora").stderr
     named.stop("ann")
     shutil.copy(key, tmp_path / "ann")

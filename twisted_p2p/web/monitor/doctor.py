@@ -18,7 +18,7 @@ CHECKS = {
     "disk": ("log-failed", "disk-full", "disk-slow", "archive-stuck"),
     "machine": ("busy",),
     "keys": ("no-key", "key-copied", "wrong-key"),
-    "members": ("list-not-enforced",),
+    "members": ("list-not-enforced", "list-lost"),
 }
 """The warning codes that each check covers."""
 _AT_ONCE = ("not-joined", "list-not-enforced")

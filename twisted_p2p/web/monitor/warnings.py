@@ -16,6 +16,7 @@ from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
     ENFORCEMENT_ADVICE,
     EXPULSION_ADVICE,
+    LOST_LIST_ADVICE,
     behind_text,
     explain_join_failure,
     ipv6_advice,
@@ -33,6 +34,7 @@ WARNING_DELAYS = {
     "not-joined": 10.0,
     "alone": 10.0,
     "expelled": 0.0,
+    "list-lost": 0.0,
     "banned": 0.0,
     "app-failed": 0.0,
     "behind": 30.0,
@@ -190,6 +192,8 @@ class HealthMonitor:
             # The other warnings would be its symptoms, with advice about firewalls and addresses.
             yield "expelled", expulsion, EXPULSION_ADVICE
             return
+        if loss := self.member_list.loss():
+            yield "list-lost", loss, LOST_LIST_ADVICE
         yield from self._check_bans(state)
         yield from self._check_network(state)
         yield from self._check_jobs()

@@ -14,6 +14,7 @@ const CAUSES = {
   busy: ["overloaded", "Another program is using the CPU there, or a callback is slow."],
   clock: ["using a wrong clock", "Synchronise that machine's clock with NTP."],
   expelled: ["reported as expelled", "It is still connected through a member that does not enforce the member list."],
+  "list-lost": ["without its member list", "It has lost the list, so members refuse it. Run p2p status there."],
   gap: ["permanently missing messages", "The peer was offline for longer than other peers retain messages."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "no-key": ["running without a network key", "The network had a key. Restart the peer with --network-key-file."],
