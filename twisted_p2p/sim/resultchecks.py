@@ -19,8 +19,10 @@ from twisted_p2p.sim.world import World
 
 RESPONSE_TIMEOUT = 10.0
 """Virtual seconds within which every peer must respond to a receipt query or a poll."""
-_QUERIES_PER_TIMEOUT = WAVE_RATE // 2
-"""How many simultaneous receipt queries stay within the rate limit. Each first repeats its wave twice a second."""
+_QUERIES_AT_ONCE = int(WAVE_RATE) // 5
+"""How many simultaneous receipt queries stay well within the rate limit. Each repeats its wave twice a second."""
+_PEERS_PER_TIMEOUT = 25
+"""The network size for which one `RESPONSE_TIMEOUT` suffices for a receipt."""
 
 
 def receipts_accurate(world: World, members: Sequence[SimPeer]) -> list[str]:
@@ -51,20 +53,29 @@ def receipts_accurate(world: World, members: Sequence[SimPeer]) -> list[str]:
 def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that each member soon gets a complete receipt for its last broadcast since it last started.
 
-    This holds only once the network has settled. All members ask at once, and each wave crosses most links, so in a
-    large network they exceed the rate limit on waves and get more time.
+    This holds only once the network has settled. Each wave crosses most links, so the members ask in batches that stay
+    within the rate limit on waves. A large network gets more time, and so does one with packet loss, where a
+    single retransmission can make a wave expire.
     """
     senders = [peer for peer in members if peer.sent]
-    timeout = RESPONSE_TIMEOUT * max(1, ceil(len(senders) / _QUERIES_PER_TIMEOUT))
+    timeout = RESPONSE_TIMEOUT * max(1, ceil(len(senders) / _PEERS_PER_TIMEOUT)) * (2 if world.loss else 1)
+    batches = [senders[first : first + _QUERIES_AT_ONCE] for first in range(0, len(senders), _QUERIES_AT_ONCE)]
+    found = [violation for batch in batches for violation in _incomplete_receipts(world, batch, timeout)]
+    return found + receipts_accurate(world, members)
+
+
+def _incomplete_receipts(world: World, senders: Sequence[SimPeer], timeout: float) -> list[str]:
     asked = {peer: peer.ask_who_has(peer.sent[-1][1], timeout) for peer in senders}
     lives = {peer: peer.lives for peer in asked}
-    world.run(timeout)
-    # A commit failure that was scheduled earlier can still restart a peer, which ends its open `who_has` calls.
-    receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items() if peer.lives == lives[peer]}
-    found = [
-        f"receipts: {peer} has {receipt}" for peer, receipt in receipts.items() if receipt and not receipt.complete
-    ]
-    return found + receipts_accurate(world, members)
+    found = list[str]()
+    for _ in range(ceil(timeout)):
+        world.run(1)
+        # A commit failure that was scheduled earlier can still restart a peer, which ends its open `who_has` calls.
+        receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items() if peer.lives == lives[peer]}
+        found = [f"receipts: {peer} has {each}" for peer, each in receipts.items() if each and not each.complete]
+        if not found:
+            break
+    return found
 
 
 def all_members_respond(world: World, members: Sequence[SimPeer]) -> list[str]:
