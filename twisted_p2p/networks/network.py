@@ -387,8 +387,9 @@ class Network(NetworkBase):
     def send(self, peer: str, value: Any, topic: str = "") -> None:
         """Send a JSON value to one peer, and wait until that peer's `on_direct` handler has started with it.
 
-        Messages to the same peer arrive in the order of the calls, each after the handler for the previous message has
-        returned. They are not stored for an offline peer.
+        The wait also ends once the message has spent 50 ms in the queue for that peer's handler thread or event loop,
+        from which it is not dropped. Messages to the same peer arrive in the order of the calls, each after the handler
+        for the previous message has returned. They are not stored for an offline peer.
 
         Args:
             peer: the recipient's id, such as `message.origin`.
@@ -407,8 +408,9 @@ class Network(NetworkBase):
     def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> Any:
         """Send a request to one peer, and return the response of its `on_direct` handler (RPC).
 
-        The request and the response are JSON values of up to 256 KiB each. Requests to the same peer arrive in the
-        order of the calls. Up to 64 of them can be outstanding, and further requests are queued.
+        The request and the response are JSON values, each limited by its sender's `message_max`, by default 256 KiB.
+        Requests to the same peer arrive in the order of the calls. Up to 64 of them can be outstanding, and further
+        requests are queued.
 
         Args:
             timeout: in seconds; None means no limit.
@@ -417,7 +419,8 @@ class Network(NetworkBase):
             NoAnswer: the request timed out. This is also a TimeoutError.
             AskError: the handler failed, and the remote peer's log has the cause; or the handler raised an AskError,
                 whose message is passed on; or the peer has no handler for this topic, has just restarted, or is busy. A
-                peer accepts 64 outstanding requests per sender, and 1,000 in total.
+                peer accepts 64 outstanding requests per sender, and 1,000 in total. It is also busy if those requests
+                and their responses exceed 64 MiB; the handler may then have run.
             PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
         return outcome(self.__peer.current().call_async(lambda node: node.ask(peer, value, topic, timeout)))
@@ -428,8 +431,9 @@ class Network(NetworkBase):
             for block in peer.ask_stream(other, height, topic="chain"):
                 ...
 
-        Each item is a JSON value of up to 256 KiB, and their number is unlimited. The handler's iterator runs at most
-        two pages of 256 KiB ahead of your loop. If the handler returns any other value, that is the only item.
+        Each item is a JSON value of up to that peer's `message_max`, by default 256 KiB, and their number is unlimited.
+        The handler's iterator runs at most two pages ahead of your loop; a page holds 256 KiB, or one larger item. If
+        the handler returns any other value, that is the only item.
 
         The loop ends normally only after the last item; a broken stream raises. To cancel the stream, call the
         iterator's `close`, use it in a `with` statement, or drop it. The other peer closes a stream for which it gets
