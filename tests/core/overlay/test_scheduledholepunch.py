@@ -101,6 +101,14 @@ class PunchSchedulerTests(PunchingCase):
             self.stage.fail(dial)
         self.assertNotIn(self.bob.peer, self.stage.core.detection.suspicions)
 
+    def test_timer_that_fires_just_before_its_slot_schedules_the_next_slot(self) -> None:
+        """With a clock that is years behind, the rest of the slot can be too short to add to the monotonic time."""
+        self.to_relay.close()
+        turn, scheduler = self.stage.core.turn, self.stage.core.scheduled_punches
+        turn.set_ahead(50 * SLOT_SECONDS - turn.now - 1e-6)
+        scheduler._punch()
+        self.assertAlmostEqual(scheduler._timer.when - turn.now, SLOT_SECONDS, places=3)
+
     def test_sybil_records_that_name_one_host_cause_few_dials_to_it(self) -> None:
         for number in range(0x81, 0xF0):
             liar = NATPuppet(number, self.relay.peer)

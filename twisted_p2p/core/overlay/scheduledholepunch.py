@@ -79,8 +79,9 @@ class PunchScheduler:
         self._timer = None
         if not self._is_needed:
             return
-        self.schedule()
         own, slot = self.membership.own.peer, round(self.turn.date / SLOT_SECONDS)
+        # Rounding can leave the date just before this slot, which must not be scheduled again.
+        self._timer = self.turn.timers.after((slot + 1) * SLOT_SECONDS - self.turn.date, self._punch)
         gone = {record.peer: record for record in self.membership.departed()}
         live = {record.peer: record for record in self.membership.live_peers.draw_hidden()}
         wanted = gone | live if self.direct_links.link_count < DIRECT_LINKS_TARGET else gone
