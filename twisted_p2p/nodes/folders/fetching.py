@@ -143,6 +143,8 @@ class FolderFetch:
             self._check_not_own_source(file, version)
         disks, queue, options = self.offers.disks, disk_queue(self.root), self.options
         earlier = self.offers.current.get((self.root, False))
+        if earlier and earlier.offer.manifest.id != file and not (options.dry_run or options.list_only):
+            self.offers.drop_previous(earlier.key)  # Otherwise the update would have three versions in memory.
         offer, holders = await download_manifest(
             self.files, file, earlier.offer.data if earlier else b"", options.timeout
         )
@@ -151,8 +153,6 @@ class FolderFetch:
         manifest = await disks.submit(
             queue, lambda: FolderManifest.parse(offer.data, earlier.manifest if earlier else None)
         )
-        if earlier and earlier.offer.manifest != offer.manifest and not (options.dry_run or options.list_only):
-            self.offers.drop_previous(earlier.key)  # Otherwise the update would have three versions in memory.
         result.skipped = {path: reason for path, reason in manifest.skipped.items() if _touches(selector, path)}
         result.folder, result.failed, result.unchanged = FOLDER_PREFIX + file, {}, 0
         if version is not None:

@@ -7,6 +7,7 @@ piece shows by how much: its last line is looked up in the earlier version.
 from __future__ import annotations
 
 import contextlib
+import io
 from collections.abc import Iterable
 
 from twisted.internet.defer import Deferred, TimeoutError
@@ -14,7 +15,7 @@ from twisted.internet.defer import Deferred, TimeoutError
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.folders.manifest import MAX_MANIFEST_BYTES
 from twisted_p2p.errors import FileError
-from twisted_p2p.nodes.files.filemanager import FileManager, MemoryTarget
+from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.piecerequests import DownloadTarget
 from twisted_p2p.nodes.files.resulttypes import FileDescriptor
 from twisted_p2p.nodes.pull.sourcefailures import SourceError
@@ -28,6 +29,24 @@ PROBE_TIMEOUT = 15.0
 """Seconds for all of these requests together, so that one slow holder cannot delay the download for long."""
 
 
+class _ManifestBuffer:
+    """A `DownloadTarget` in memory. Unlike a bytearray, `io.BytesIO` gives its content as bytes without a copy."""
+
+    place = ""
+
+    def __init__(self, manifest: Manifest) -> None:
+        self.manifest, self.held, self.content = manifest, 0, io.BytesIO(bytes(manifest.size))
+
+    def write(self, number: int, data: bytes | bytearray) -> None:
+        self.content.seek(self.manifest.extent(number)[0])
+        self.content.write(data)
+        self.held |= 1 << number
+
+    def read(self, offset: int, length: int) -> bytes | None:
+        self.content.seek(offset)
+        return self.content.read(length)
+
+
 async def download_manifest(
     files: FileManager, file: str, earlier: bytes, timeout: float | None
 ) -> tuple[BytesInMemory, dict[str, None]]:
@@ -36,7 +55,7 @@ async def download_manifest(
     async def open_buffer(manifest: Manifest) -> DownloadTarget:
         if manifest.size > MAX_MANIFEST_BYTES:
             raise FileError(f"The folder's manifest is larger than the limit of {MAX_MANIFEST_BYTES >> 20} MiB.")
-        target = MemoryTarget(manifest)
+        target = _ManifestBuffer(manifest)
         if earlier and manifest.count > 1:
             reusing = Deferred.fromCoroutine(_reuse(files, target, earlier, download.used_holders))
             with contextlib.suppress(SourceError, TimeoutError):
@@ -45,14 +64,15 @@ async def download_manifest(
 
     download = files.download(FileDescriptor(file), timeout, open_buffer, lambda _: None)
     target = await download.run()
-    assert isinstance(target, MemoryTarget)
-    # The buffer is released at once, because the download's reference cycles would keep it until the next collection.
-    offer, target.data = BytesInMemory(bytes(target.data), target.manifest), bytearray()
+    assert isinstance(target, _ManifestBuffer)
+    offer = BytesInMemory(target.content.getvalue(), target.manifest)
+    # The download's reference cycles would keep the buffer until the next full collection.
+    target.content = io.BytesIO()
     # A manifest that the local peer holds is read from memory, and no other peer is asked.
     return offer, dict.fromkeys(download.used_holders or [files.shell.peer])
 
 
-async def _reuse(files: FileManager, target: MemoryTarget, earlier: bytes, holders: list[str]) -> None:
+async def _reuse(files: FileManager, target: _ManifestBuffer, earlier: bytes, holders: list[str]) -> None:
     manifest = target.manifest
 
     def copy(numbers: Iterable[int], shift: int) -> Deferred[None]:
@@ -78,7 +98,7 @@ async def _reuse(files: FileManager, target: MemoryTarget, earlier: bytes, holde
                 await copy(range(number + 1, manifest.count), found - begin - start)
 
 
-def _copy(target: MemoryTarget, earlier: bytes, numbers: Iterable[int], shift: int) -> Steps[None]:
+def _copy(target: _ManifestBuffer, earlier: bytes, numbers: Iterable[int], shift: int) -> Steps[None]:
     """Copy pieces from `shift` bytes further on in the earlier version, until one of them is not there."""
     for number in numbers:
         begin, length = target.manifest.extent(number)

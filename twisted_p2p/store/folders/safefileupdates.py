@@ -82,7 +82,10 @@ class TargetEditor:
     def track(self, entry: FolderEntry, hashes: bytes, is_written: bool) -> None:
         """Record that a file has the content of `entry`."""
         full = join(self.state.root, entry.path)
-        hashed = HashedFile(entry.file, FileStamp.of(full, os.lstat(full)), hashes)
+        stamp = FileStamp.of(full, os.lstat(full))
+        if stamp[:2] == (entry.size, entry.modified):
+            stamp = FileStamp(entry.size, entry.modified, *stamp[2:])  # Sharing the numbers saves 80 bytes per file.
+        hashed = HashedFile(entry.file, stamp, hashes)
         self.state.files[self.state.rules.key(entry.path)] = TrackedFile(entry.path, (entry.file,), is_written, hashed)
 
     def place(self, entry: FolderEntry, staged: str, hashes: bytes) -> Steps[None]:

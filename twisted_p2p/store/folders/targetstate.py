@@ -176,16 +176,19 @@ class TargetState:
             snapshot = msgspec.json.decode(
                 head + (_FILES_END if head.endswith(_FILES_BEGIN) else file.read()), type=_TargetSnapshot
             )
+            paths = {path: path for path in self.known}
             for line in file:
                 if line != _FILES_END:
-                    snapshot.files += map(self._shared, _decode_tracked(b"[%s]" % line.rstrip(b",\n")))
+                    records = _decode_tracked(b"[%s]" % line.rstrip(b",\n"))
+                    snapshot.files += (self._shared(each, paths) for each in records)
         return snapshot
 
-    def _shared(self, tracked: TrackedFile) -> TrackedFile:
+    def _shared(self, tracked: TrackedFile, paths: Mapping[str, str]) -> TrackedFile:
+        """Return an equal record that consists of objects from `known`, where possible."""
         known = self.known.get(tracked.path)
         if known is None or (known, (known.file,)) != (tracked.hashed, tracked.ids):
             return tracked
-        return TrackedFile(tracked.path, (known.file,), tracked.is_written, known)
+        return TrackedFile(paths[tracked.path], (known.file,), tracked.is_written, known)
 
     def _add_records(self, records: _FolderRecords) -> None:
         for each in records.files:
