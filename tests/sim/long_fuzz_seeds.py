@@ -23,6 +23,10 @@ class SeedTests(SynchronousTestCase):
         """Their gap timeouts still end."""
         self.check(47000207, with_recovery=True)
 
+    def test_hole_is_requested_again_after_later_bundles_were_served(self) -> None:
+        """The neighbour is not penalised for a broken promise."""
+        self.check(47000327, with_recovery=True)
+
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""
         self.check(1488438)

@@ -49,6 +49,19 @@ class GraftServerTests(SynchronousTestCase):
         self.stage.pass_time(0)
         self.assertEqual(self.line.take_seqs(), [1, 2, 3, 4, 5, 6])
 
+    def test_request_for_a_hole_always_gets_a_floor_although_later_bundles_were_served(self) -> None:
+        """Silence would count as a broken promise at the neighbour."""
+        carol, push = Puppet(0x30), self.stage.core.eager_push
+        push.begin_at(carol.stream, 2)
+        self.stage.befriend(Puppet(0x20)).send_lines(carol.bundle(2))
+        self.line.send(wire.Graft([(*carol.stream, 2)]))
+        self.stage.pass_time(0)
+        self.line.take_all()
+        for _ in range(2 * LAN.grafts_again):
+            self.line.send(wire.Graft([(*carol.stream, 1)]))
+            self.stage.pass_time(0)
+            self.assertEqual(self.line.take_all(), [wire.Floor(*carol.stream, 1, 2, 3)])
+
     def test_too_many_refused_grafts_close_link(self) -> None:
         self.line.send(*[wire.Graft([(*self.own, 1)])] * 2)
         self.stage.pass_time(0)

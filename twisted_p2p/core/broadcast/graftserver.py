@@ -57,7 +57,9 @@ class GraftServer:
             if position == ours:
                 flow.mark_level(stream)
                 continue
-            if position < flow.served.get(stream, 1) and not self._may_repeat(flow, stream):
+            # A request for a hole in our log gets only a FLOOR, which repeats no bundle.
+            is_repeat = position < flow.served.get(stream, 1) and self.push.log.floor(stream, position) == position
+            if is_repeat and not self._may_repeat(flow, stream):
                 is_refused = True
                 continue
             if position < ours and not self._may_serve(link.peer, flow.cursor.get(stream, ours) - position):
