@@ -138,7 +138,7 @@ class ReceivedMessageTests(PairCase):
             self.assertTrue(self.alice.lift(self.bob.peer))
             self.network.settle()
         self.assertEqual((self.received, len(self.flushLoggedErrors(TypeError))), ([], MAX_LINES))
-        self.assertEqual(self.alice.shell.core.validation.rejected, 2 * (MAX_LINES + 3))  # again in each backlog
+        self.assertEqual(self.alice.shell.core.validation.rejected, MAX_LINES + 3)  # not again in each backlog
 
     def test_removed_validator_leaves_no_check_in_the_core(self) -> None:
         self.alice.validate(is_positive)

@@ -69,6 +69,7 @@ class OriginBan:
         reported: For each stream, by epoch: the highest position that a neighbour has reported.
         backlog: For each resumed stream, by epoch: the position at which its backlog ends.
         invalid: The number of invalid bundles that the backlog has contained so far.
+        cause: The epoch and seq of the invalid bundle that has caused the ban, if that is known.
     """
 
     kind: BanKind
@@ -78,6 +79,7 @@ class OriginBan:
     reported: dict[int, int] = attrs.field(factory=dict)
     backlog: dict[int, int] = attrs.field(factory=dict)
     invalid: int = 0
+    cause: tuple[int, int] | None = None
 
 
 @attrs.define(eq=False, repr=False)
@@ -117,7 +119,7 @@ class OriginBans:
         self._begin(origin, OriginBan(BanKind.EXPLICIT, self.penalties.ban(origin, reason, seconds)))
         self._set_pending(origin, reason)
 
-    def on_invalid_message(self, origin: str) -> None:
+    def on_invalid_message(self, origin: str, cause: tuple[int, int] | None = None) -> None:
         """Ban the broadcasts of an origin that has signed an invalid message."""
         now = self.turn.now
         if self.penalties.is_banned(origin):
@@ -131,6 +133,7 @@ class OriginBans:
             self.turn.notify(Banned(origin, end + self.turn.ahead, INVALID_MESSAGE))
         else:
             self._begin(origin, OriginBan(BanKind.VALIDATOR, now + self.turn.config.ban_time, is_listed=False))
+        self.by_origin[origin].cause = cause
 
     def take_recent(self) -> dict[str, None]:
         """Return the origins that were banned since the last call."""
@@ -198,6 +201,11 @@ class OriginBans:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return True
         return any(group.time < ban.end + self.turn.ahead for group in groups)
+
+    def is_cause(self, frame: Broadcast) -> bool:
+        """Return whether a bundle has caused the last ban of its origin."""
+        ban = self.by_origin.get(frame.origin)
+        return ban is not None and ban.cause == (frame.epoch, frame.seq)
 
     def excuse(self, frame: Broadcast) -> bool:
         """Count an invalid bundle, and return whether it belongs to the backlog of a validator's ban."""

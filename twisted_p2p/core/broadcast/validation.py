@@ -26,12 +26,12 @@ class ValidationRule:
     check: Callable[[Bundle], bool] | None = None
     rejected: int = 0
 
-    def accepts(self, bundle: Bundle) -> bool:
-        """Return whether a bundle with a verified signature is valid."""
+    def accepts(self, bundle: Bundle, is_counted: bool = False) -> bool:
+        """Return whether a bundle with a verified signature is valid. `is_counted`: it was rejected before."""
         check = self.check
         if check is None or check(bundle):
             return True
-        self.rejected += 1
+        self.rejected += not is_counted
         return False
 
 
@@ -60,11 +60,12 @@ class BundleFilter:
             return FilterOutcome.STALL
         self.bans.resume(frame)
         if not self.bans.predates_end(frame):
-            if self.rule.accepts(Bundle(frame.origin, frame.epoch, frame.seq, frame.messages)):
+            bundle = Bundle(frame.origin, frame.epoch, frame.seq, frame.messages)
+            if self.rule.accepts(bundle, is_counted=self.bans.is_cause(frame)):
                 self.report_gaps()
                 return FilterOutcome.ACCEPT
             if not self.bans.excuse(frame):
-                self.bans.on_invalid_message(frame.origin)
+                self.bans.on_invalid_message(frame.origin, (frame.epoch, frame.seq))
                 return FilterOutcome.STALL
         self.turn.counts["bundles_skipped"] += 1
         self.skipped[frame.stream] = self.skipped.get(frame.stream, (frame.seq,))[0], frame.seq
