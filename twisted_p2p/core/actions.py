@@ -84,6 +84,10 @@ class RefusalReason(str, enum.Enum):
     NOT_A_MEMBER = "it is not on the member list, and has no valid invitation"
     EXPELLED = "it was expelled, or its invitation was revoked"
     UNPROVEN_MEMBER = "it has not proven that it is on the member list, which this peer has not received yet"
+    LIST_UNCHECKED = (
+        "this peer was restored or moved, and first compares its member list with those of several members. It "
+        "connects by itself within a minute"
+    )
     LOST_LIST = "it has lost the member list that it used to enforce; give it the line from a plain p2p invite"
     LOST_OWN_LIST = (
         "this peer has lost the member list that it used to enforce. Unless it reconnects by itself, start it once "

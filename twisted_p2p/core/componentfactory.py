@@ -61,6 +61,7 @@ from twisted_p2p.core.overlay.membershipflood import MembershipFlood
 from twisted_p2p.core.overlay.networkmerge import NetworkMerge
 from twisted_p2p.core.overlay.reachabilitycheck import ReachabilityMonitor
 from twisted_p2p.core.overlay.relayserver import RelayServer
+from twisted_p2p.core.overlay.restore_check import RestoreCheck
 from twisted_p2p.core.overlay.scheduledholepunch import PunchScheduler
 from twisted_p2p.core.overlay.shuffle import Shuffler
 from twisted_p2p.core.restartstate import RestartState
@@ -121,6 +122,7 @@ class CoreComponents:
         self.network_merge = NetworkMerge(turn, links, overlay, events)
         self.member_gossip = MemberListGossip(turn, roster, links, overlay, events)
         self.member_enforcer = MemberListEnforcer(turn, roster, membership, links, self.member_gossip)
+        self.restore_check = RestoreCheck(turn, roster, log, self.member_gossip, self.detection)
 
         # --- broadcast
         positions = self.positions = StreamPositions()

@@ -58,6 +58,9 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
     def is_clock_in_doubt(self) -> bool:
         return self._core.restart_state.downtime.is_clock_in_doubt
 
+    def on_authenticated(self, link: Link) -> bool:
+        return self._core.restore_check.on_authenticated(link)
+
     def on_opened(self, link: Link) -> None:
         core = self._core
         if link.attempt.is_arranged and link.attempt.peer != link.peer:
@@ -210,6 +213,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
     def on_log_loaded(self, values: Mapping[str, int]) -> None:
         self._core.receipts.waves.delivered.load(values)
         self._core.origin_bans.load(values)
+        self._core.restore_check.load(values)
 
     def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         self._core.receipts.on_published(stream, seq, groups)

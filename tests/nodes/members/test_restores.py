@@ -2,10 +2,12 @@
 
 from tests.nodes.members.club import Club, ClubCase
 from twisted_p2p import Kind
+from twisted_p2p.core.interfaces import COPIED_KEY
 from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.memberlist.listeditor import ListEditor
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.overlay.memberlistgossip import OUTDATED_TIMEOUT
+from twisted_p2p.core.overlay.restore_check import CHECK_TIMEOUT
 from twisted_p2p.core.wire import LIST_PAGE_MAX
 
 
@@ -107,6 +109,80 @@ class OutdatedListTests(RestoreCase):
         club.kill("ann")
         club.run(OUTDATED_TIMEOUT + 120)
         self.assertIn("carl", club.receivers("bob", 30))
+
+
+class RecognisedCopyTests(RestoreCase):
+    """The restored member knows that its data directory is a copy."""
+
+    def start_copy(self, name, lists=None):
+        club, peer = self.club, self.club.peers[name]
+        club.kill(name)
+        disk, old = peer.snapshot(), peer.roster
+        disk.log.saved.values[COPIED_KEY] = 1
+        peer.restore(disk)
+        peer.roster = Roster(peer.peer, peer.verifier, old.enrolment, old.stored_key, lists or old.lists)
+        club.restart(name)
+
+    def meet_only_eve(self, seconds):
+        club = self.club
+        club["bob"].broadcast("secret")
+        club["eve"].join_network(*club.peers["bob"].address).addErrback(lambda failure: None)
+        club.run(seconds)
+        self.assertEqual(club.linked("eve"), set())
+
+    def test_expelled_peer_that_connects_first_reads_neither_stored_nor_new_messages(self):
+        club = self.begin()
+        club["carl"].broadcast("secret")
+        club.run()
+        club.partition("bob eve", "ann carl")
+        self.start_copy("bob", self.backup)
+        self.meet_only_eve(10)
+        self.assert_heals_without_leak("bob")
+
+    def test_check_survives_a_restart_and_a_long_time_offline(self):
+        club = self.begin()
+        club.partition("bob", "ann carl eve")
+        self.start_copy("bob", self.backup)
+        club.run(1)
+        club.kill("bob")
+        club.restart("bob")
+        club.run(3 * CHECK_TIMEOUT)
+        club.network.heal()
+        club.partition("bob eve", "ann carl")
+        self.meet_only_eve(10)
+        self.assert_heals_without_leak("bob")
+
+    def test_single_member_with_the_current_list_keeps_the_expelled_peer_out_after_the_timeout(self):
+        self.club = club = Club()
+        club.add("bob", "carl", "dora", "eve")
+        backup = club.peers["bob"].roster.lists
+        club["ann"].expel("eve")
+        club.run()
+        club.kill("ann", "dora")
+        self.start_copy("bob", backup)
+        self.meet_only_eve(CHECK_TIMEOUT + 5)
+        self.assert_heals_without_leak("bob")
+
+    def test_moved_member_reconnects_without_the_timeout_and_checks_only_once(self):
+        club = self.begin()
+        self.start_copy("bob")
+        self.assertIn("carl", club.receivers("bob", 3))
+        club.kill("ann", "bob")
+        club.restart("bob")
+        self.assertIn("carl", club.receivers("bob", 3))
+
+    def test_network_restarts_when_all_members_are_restored(self):
+        club = self.begin()
+        for name in ("ann", "bob", "carl"):
+            self.start_copy(name)
+        self.assertEqual(club.receivers("bob", 15), {"ann", "carl"})
+
+    def test_restored_members_without_a_quorum_reconnect_after_the_timeout(self):
+        club = self.begin()
+        club.kill("ann")
+        for name in ("bob", "carl"):
+            self.start_copy(name)
+        self.assertEqual(club.receivers("bob", CHECK_TIMEOUT + 10), {"carl"})
 
 
 class LostListTests(RestoreCase):

@@ -22,6 +22,9 @@ class ConnectionEvents(Protocol):
     def is_clock_in_doubt(self) -> bool:
         """Return whether the wall clock may be far ahead, so that only a peer with a similar clock may confirm it."""
 
+    def on_authenticated(self, link: Link) -> bool:
+        """A peer that the member list admits has proven its identity. Return whether its link may open."""
+
     def on_opened(self, link: Link) -> None:
         """Handle a link whose handshake has authenticated both ends."""
 

@@ -547,6 +547,13 @@ class LinkManager:
         # Without TLS, the list may have changed since the HELLO, or another peer may have used the same invitation.
         if not self._passes_member_list(link, link.peer):
             return
+        if not self.events.on_authenticated(link):
+            link.denial, link.is_denied_by_us = Denial.UNPROVEN, True
+            self._refuse(link, RefusalReason.LIST_UNCHECKED)
+            return
+        # That event may have revealed a newer list.
+        if self.roster.is_outdated and not self._passes_member_list(link, link.peer):
+            return
         self._redeem(link)
         link.is_open, link.line_limit = True, self.long_lines.limit_for(link)
         self.inbound.on_opened(link)

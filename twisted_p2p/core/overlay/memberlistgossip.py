@@ -191,12 +191,12 @@ class MemberListGossip:
         is_first, state.announced, state.tried = state.announced is None, frame, set()
         self._reconcile_redemptions(state)
         if is_first and link.credentials and link.credentials.proof:
-            self._await_if_missed(link.credentials.proof.head)
+            self.await_if_missed(link.credentials.proof.head)
         self._download_next()
 
     # --- missed lists
 
-    def _await_if_missed(self, head: ListHead) -> None:
+    def await_if_missed(self, head: ListHead) -> None:
         """Stop trusting our own lists if a new link shows a list that we have missed, and that was not pushed."""
         roster = self.roster
         is_newcomer = not roster.lists and roster.enrolment.redemption is not None
