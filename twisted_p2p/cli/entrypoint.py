@@ -47,6 +47,8 @@ from twisted_p2p.system import machine
 
 _COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir", "--config")
 """The options that take a value and are common to all subcommands."""
+_NEWER_OPTIONS = ("--config", "--dry-run", "--exclude-from", "--no-exclude", "--no-gitignore", "--no-watch", "--only")
+"""Options that share a prefix with an older option of a subcommand. The prefix keeps meaning the older option."""
 SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 
 COMMANDS = (
@@ -122,6 +124,12 @@ class _CommandParser(argparse.ArgumentParser):
             self.prog = parser.prog
             self.error(_describe_unknown_arguments(rest, options, [*parser._option_string_actions]))
         return options
+
+    def _get_option_tuples(self, option_string: str) -> Any:
+        """Return the options that an abbreviation can mean, so that a released abbreviation stays unambiguous."""
+        found = super()._get_option_tuples(option_string)
+        older = [each for each in found if each[1] not in _NEWER_OPTIONS]
+        return older if len(older) == 1 else found
 
     def _parser_of(self, command: str | None) -> argparse.ArgumentParser:
         """Return the parser of a subcommand, or this parser if `command` is None."""
