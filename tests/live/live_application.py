@@ -89,12 +89,14 @@ def test_tac_example_has_a_page_and_metrics_and_obeys_the_p2p_command(peers: Pee
 
 ENDING_APPLICATION = """
 import atexit, sys
+from twisted.internet import reactor
 
 async def setup(node):
     global unflushed
     unflushed = open("result", "w")
     unflushed.write("saved")
     atexit.register(lambda: unflushed.write(" at exit"))
+    reactor.addSystemEventTrigger("after", "shutdown", atexit.register, lambda: unflushed.write(" once"))
     await node.when_ready()
     print("application is ready", flush=True)
     async for message in node.messages():
@@ -130,7 +132,7 @@ def test_sys_exit_leaves_the_network_and_sets_the_exit_code(peers: Peers, runner
         wait_until(lambda: "left" in kinds, "the peer to leave")
     assert "Traceback" not in peer.output
     if runner != "run":  # the process ends without Python's own clean-up
-        assert (peers.folder / "result").read_text() == "saved at exit"
+        assert (peers.folder / "result").read_text() == "saved once at exit"
 
 
 @pytest.mark.real_start
