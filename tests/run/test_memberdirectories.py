@@ -163,6 +163,15 @@ class MemberDirectoryTests(SynchronousTestCase):
             self.assertEqual((options["data-dir"], options["retention"], options["lan"]), (folder, 16 << 20, 0))
         self.assertIsNone(parsed("--app", "another:b")["data-dir"])
 
+    @posix_only("Windows has no numeric owners")
+    def test_options_of_another_user_are_not_repeated(self) -> None:
+        folder = self.join(line(1), "--app", "coin:setup")
+        try:
+            os.chown(Path(folder, "options"), os.geteuid() + 1, -1)
+        except OSError:
+            self.skipTest("only root can change the owner of a file")
+        self.assertIn("belongs to another user", str(self.assertRaises(UsageError, parsed, "--data-dir", folder)))
+
     def test_damaged_options_prevent_the_start_and_the_error_names_the_remedy(self) -> None:
         file = Path(self.join(line(1))) / "options"
         for text in ("", "[]", '{"options": {"web": 1}}'):

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import tempfile
 from pathlib import Path
 
 import msgspec
@@ -10,7 +12,7 @@ import msgspec
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.run.optionhints import negation_of
 from twisted_p2p.store.datadir import data_dir_errors, write_file
-from twisted_p2p.system import machine
+from twisted_p2p.system import disk, machine
 
 OPTIONS_FILE = "options"
 
@@ -33,7 +35,10 @@ class SavedOptions(msgspec.Struct):
         """Return the options in a data directory, which are empty if it has none. Raises DataDirError."""
         file = data_dir / OPTIONS_FILE
         try:
-            return msgspec.convert(json.loads(file.read_bytes()), cls)
+            with file.open("rb") as opened:
+                if _is_foreign(os.fstat(opened.fileno()).st_uid, data_dir):
+                    raise ValueError("it belongs to another user, who could use it to run code with --app")
+                return msgspec.convert(json.loads(opened.read()), cls)
         except (FileNotFoundError, NotADirectoryError):
             return cls()
         except (OSError, ValueError, RecursionError, msgspec.ValidationError) as error:
@@ -58,3 +63,12 @@ class SavedOptions(msgspec.Struct):
         """Return the shell command that starts the peer of `data_dir` with these options, from any folder."""
         command = f"p2p run --data-dir {machine.quoted(data_dir)} {self.arguments()}".rstrip()
         return f"cd {machine.quoted(self.app_folder)} && {command}" if self.app_folder else command
+
+
+def _is_foreign(owner: int, folder: Path) -> bool:
+    """Return whether the owner of a file in `folder` is neither this user nor root. Raises OSError."""
+    if owner in (0, disk.user_id()):
+        return False
+    # Some network file systems show one fixed owner for all files.
+    with tempfile.TemporaryFile(dir=folder) as probe:
+        return os.fstat(probe.fileno()).st_uid != owner

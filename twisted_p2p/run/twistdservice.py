@@ -172,7 +172,8 @@ class PeerProcess(Service):
     def _save_options(self) -> None:
         """Store a member's options for its next start. The peer has started with them, so they are usable."""
         folder = self._options["data-dir"]
-        if folder is not None and is_member_directory(folder):
+        # The options of an archive are not restored, and must not replace those of the member.
+        if folder is not None and is_member_directory(folder) and not self._options.role:
             try:
                 self._options.saved.save(Path(folder))
             except DataDirError as error:
