@@ -311,10 +311,10 @@ class StreamedReplyTests(SynchronousTestCase):
         self.alice.on_direct(alarms)
         stream = self.open()
         self.next(stream)
-        self.assertEqual(self.alice.directs.count_streams(), {"open": 1, "abandoned": 0})
+        self.assertEqual(self.alice.reply_streams, {"open": 1, "abandoned": 0})
         stream.close()
         self.network.settle()
-        self.assertEqual(self.alice.directs.count_streams(), {"open": 0, "abandoned": 0})
+        self.assertEqual(self.alice.reply_streams, {"open": 0, "abandoned": 0})
 
     def test_close_signal_runs_every_callback_once_even_if_one_fails(self) -> None:
         requests, calls = list[Direct](), list[str]()

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.run.test_options import parsed
 from twisted_p2p.run.apploader import ApplicationError, ApplicationExit, EntryPoint, HostedApplication
 
-NODE: Any = SimpleNamespace(puller=SimpleNamespace(is_stopped=False))
+NODE: Any = SimpleNamespace(is_stopped=False)
 
 
 class EntryPointTests(SynchronousTestCase):
@@ -88,11 +88,11 @@ class HostedApplicationTests(SynchronousTestCase):
         self.assertEqual(application.problem(), "The application failed: KeyError: 'coin'")
 
     def test_stopped_node_is_a_problem_unless_the_process_is_stopping(self) -> None:
-        node: Any = SimpleNamespace(puller=SimpleNamespace(is_stopped=False))
+        node: Any = SimpleNamespace(is_stopped=False)
         application = HostedApplication(lambda node: None)
         application.start(node)
         self.assertEqual(application.problem(), "")
-        node.puller.is_stopped = True
+        node.is_stopped = True
         self.assertIn("stopped its node", application.problem())
         self.successResultOf(application.stop())
         self.assertEqual(application.problem(), "")

@@ -86,7 +86,6 @@ class NodeComponents:
             self.directs.log_failure,
         )
         self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
-        self.directs.count_streams = self.stream_server.counts
         self.async_handlers = AsyncHandlers(self.callbacks.call)
         self.files = FileManager(shell, self.puller, call, self.serving)
         self.folders = FolderManager(self.files, self.date, settings.data_dir)
@@ -98,7 +97,7 @@ class NodeComponents:
         self.catching_up = CatchingUp(shell, self.directs, self.puller, self.readers, neighbours)
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
-        self.is_listening = self._is_stopping = False
+        self.is_listening = self.is_stopping = False
         self._runs_in_parent = False
         """Whether this process is a forked child, and the node runs in the parent."""
         shell.listeners.append(self.on_shell_event)
@@ -135,7 +134,7 @@ class NodeComponents:
             # Stopping anything here would affect the parent's connections.
             return succeed(None)
         # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
-        self._is_stopping = True
+        self.is_stopping = True
         self.outbox.close()
         self.async_handlers.end()
         self.stream_server.end()
@@ -171,7 +170,7 @@ class NodeComponents:
     def check_not_stopped(self) -> None:
         """Raise NotRunning if the node has been stopped. A node that has not started yet passes."""
         self.check_not_forked()
-        if self._is_stopping:
+        if self.is_stopping:
             raise NotRunning()
 
     def check_running(self) -> None:

@@ -170,8 +170,6 @@ class DirectMessaging:
         """The incoming requests that are being handled, by peer id and request number."""
         self._queues: dict[str, _SenderQueue] = {}
         self._failures = TokenBuckets(*FAILURE_LOG_LIMIT)
-        self.count_streams: Callable[[], dict[str, int]] = dict
-        """Returns the numbers of streamed replies that this peer serves: see `StreamServer.counts`."""
 
     def _encode(self, value: Any, topic: str) -> bytes:
         """Encode a request or response. The protocol's own pages keep their size if `message_max` is lowered."""

@@ -44,7 +44,7 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
     membership = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
-    if node.puller.is_stopped:
+    if node.is_stopped:
         return
     if not state.is_member:
         membership = "suspended until the log is writable again"

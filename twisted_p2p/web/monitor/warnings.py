@@ -186,7 +186,7 @@ class HealthMonitor:
             yield "app-failed", problem, "Check the peer's log, correct the cause, and restart the peer."
 
     def _check_connectivity(self, state: PeerSnapshot) -> Iterator[Finding]:
-        if self.vitals.node.puller.is_stopped:
+        if self.vitals.node.is_stopped:
             return
         if expulsion := self.member_list.expulsion():
             # The other warnings would be its symptoms, with advice about firewalls and addresses.
