@@ -1,14 +1,15 @@
-"""Restoring the backups of earlier releases in a network with an expelled peer, with real processes."""
+"""Restoring the backups, also those of earlier releases, in a network with an expelled peer, with real processes."""
 
 from __future__ import annotations
 
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
 
-from tests.live.live_members import NamedPeers
-from tests.live.processes import Host, Peers, wait_until
+from tests.live.live_members import P2P, NamedPeers
+from tests.live.processes import HERE, Host, Peers, wait_until
 from tests.released import RELEASES, unpack
 
 
@@ -88,4 +89,35 @@ def test_backups_with_an_outdated_list_catch_up_under_both_releases(peers: Peers
     named.start("ann", "--genesis").wait_messages("secret")
     named["bob"].wait_messages("secret")
     named.assert_shut_out("eve", "carl", "bob")
+    assert not named["eve"].find("message")
+
+
+@pytest.mark.parametrize("options", [(), ("--plaintext",)], ids=["tls", "plaintext"])
+def test_expelled_peer_that_reaches_a_restored_member_first_reads_nothing(
+    peers: Peers, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    named = NamedPeers(peers)
+    named.begin(HERE, *options)
+    for name in ("bob", "carl", "eve"):
+        named.start(name, "--join", named.invite(name), *options).wait("ready")
+    wait_until(lambda: len(named.members("bob")) == 4, "the complete list at bob")
+    back_up(named, "bob", tmp_path)
+    named.start("bob", *options)
+    expel_eve(named)
+
+    restore(named, "bob", tmp_path)
+    for name in ("ann", "carl", "eve"):
+        named[name].send_signal(signal.SIGSTOP)
+    bob = named.start("bob", "--join", named["eve"].address, *options)
+    bob.wait_output("Listening on")
+    wait_until(lambda: named.run("bob", "status", "--json").stdout, "bob to accept commands")
+    sending = peers.process(*P2P, "send", "secret", "--data-dir", "bob")
+    named["eve"].send_signal(signal.SIGCONT)
+    bob.wait_output("first compares its member list")
+    for name in ("ann", "carl"):
+        named[name].send_signal(signal.SIGCONT)
+    named.wait_linked("bob", "carl")
+    sending.wait_end()
+    named["carl"].wait_messages("secret")
+    named.assert_shut_out("eve", "bob", "carl")
     assert not named["eve"].find("message")
