@@ -430,8 +430,15 @@ def _restart_with_a_wrong_clock(play: PlanRunner, rng: random.Random) -> None:
 
 
 def _wrong_clock(play: PlanRunner, rng: random.Random, peer: SimPeer) -> None:
-    """Set the peer's clock behind or ahead by between one second and 30 years, and correct it soon after."""
-    peer.clock_error = rng.choice((-1, 1)) * 10 ** rng.uniform(0, 9)
+    """Set the peer's clock behind or ahead by between one second and 30 years, and correct it soon after.
+
+    Two clocks that are far ahead by about the same amount confirm a false downtime, which the contract excludes.
+    """
+    config, error = play.world.config, rng.choice((-1, 1)) * 10 ** rng.uniform(0, 9)
+    others = [other.clock_error for other in play.world.peers if other is not peer and other.clock_error > 0]
+    while any(max(error, other) > config.clock_ahead >= abs(error - other) for other in others):
+        error += config.clock_ahead
+    peer.clock_error = error
     play.later(rng.uniform(0, 30), lambda: setattr(peer, "clock_error", 0.0))
 
 
