@@ -246,3 +246,42 @@ def test_confirmed_direct_messages_are_in_the_events_file(
         ann.send(written("ready")[0]["peer"], number)
     machine.lose_power()
     assert [event["message"] for event in written("direct")] == [*range(5)]
+
+
+OPEN_BOTH = """
+import sys
+from pathlib import Path
+from twisted_p2p.core.config import LAN
+from twisted_p2p.errors import LogError
+from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_sqlite
+from twisted_p2p.store.log.sqlitelog import SqliteLog
+
+def write_log():
+    log = SqliteLog(Path(sys.argv[1], "log"), LAN)
+    log.load()
+    log.close()
+
+def write_archive():
+    open_sqlite(f"{sys.argv[1]}/archive", "p2p").page(0, 1, None)
+
+for write in (write_log, write_archive):
+    try:
+        write()
+    except (LogError, DatabaseUnavailable):
+        pass
+"""
+
+
+def test_databases_on_a_full_disk_with_small_blocks_do_not_kill_the_process(machine: Machine) -> None:
+    """A file system of this size has 1 KiB blocks, so SQLite's shared memory is allocated only in part."""
+    command = [sys.executable, "-c", OPEN_BOTH, machine.disk]
+    system(*command)
+    filler = machine.disk / "filler"
+    for free in (8, 24):
+        for shared_memory in machine.disk.glob("*-shm"):
+            shared_memory.unlink()
+        for _ in range(2):
+            subprocess.run(["dd", "if=/dev/zero", f"of={filler}", "bs=1k", "oflag=append", "conv=notrunc,fsync"])
+        os.truncate(filler, filler.stat().st_size - free * 1024)
+        system("sync", "-f", filler)
+        system(*command)

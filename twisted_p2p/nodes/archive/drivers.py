@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
@@ -12,6 +13,7 @@ import attrs
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.schema import DATABASE_TIMEOUT, POSTGRESQL, SQLITE, SqlDialect
+from twisted_p2p.store.log.indexdatabase import has_room_for_wal_index
 from twisted_p2p.store.pathvalidation import full_path
 
 
@@ -74,6 +76,8 @@ def sqlite_driver(path: str) -> DatabaseDriver:
     def connect() -> sqlite3.Connection:
         if not os.path.isdir(os.path.dirname(path) or "."):
             raise DatabaseUnavailable(f"the folder {os.path.dirname(path)} does not exist")
+        if path != ":memory:" and not has_room_for_wal_index(Path(path)):
+            raise DatabaseUnavailable("its disk is full")
         connection = sqlite3.connect(path, timeout=DATABASE_TIMEOUT, isolation_level=None, check_same_thread=False)
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import shutil
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
@@ -103,6 +104,8 @@ _ADVICE = (
         "Cannot open the log {path}. Check that its folder exists and that this program has access to it.",
     ),
 )
+_WAL_INDEX_ROOM = 131_072
+"""The free bytes needed to open a database with shared memory: four times the size of its first region."""
 _NO_SHARED_MEMORY = ("unable to open", "disk I/O error", "locking protocol", "readonly database")
 """Fragments of the errors that SQLite may report on a file system without shared memory."""
 _ERRNO_MESSAGES = {
@@ -171,13 +174,23 @@ def connect(path: Path, journal: int = JOURNAL_BYTES) -> sqlite3.Connection:
     """
     _make_private(path)
     try:
-        return _connect(path, "NORMAL", journal)
+        if has_room_for_wal_index(path):
+            return _connect(path, "NORMAL", journal)
     except sqlite3.OperationalError as error:
         if not any(words in str(error) for words in _NO_SHARED_MEMORY):
             raise
     # Some file systems, such as network file systems, do not support shared memory. SQLite still reports "wal" there,
     # and fails at the first use of the WAL. Exclusive locking needs no shared memory.
     return _connect(path, "EXCLUSIVE", journal)
+
+
+def has_room_for_wal_index(path: Path) -> bool:
+    """Return whether the disk of a database has room for the shared memory that SQLite maps when it connects.
+
+    SQLite allocates that file by writing one byte per 4 KiB. With smaller blocks, as on an ext4 file system below
+    512 MB, the rest is allocated on first access, and a full disk then kills the process with SIGBUS.
+    """
+    return shutil.disk_usage(path.parent).free >= _WAL_INDEX_ROOM
 
 
 def _connect(path: Path, locking: str, journal: int) -> sqlite3.Connection:
