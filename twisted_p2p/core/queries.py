@@ -115,6 +115,11 @@ def reporter_of_lost_list(core: PeerCore) -> str:
     return core.member_enforcer.reporter_of_loss
 
 
+def is_comparing_lists(core: PeerCore) -> bool:
+    """Return whether this peer was restored, and refuses members until it has compared its member list."""
+    return core.restore_check.is_refusing
+
+
 def holder_of_missing_list(core: PeerCore) -> str:
     """Return a peer that enforces a member list although this peer enforces none, or ""."""
     return "" if core.roster.is_enforcing else core.member_enforcer.evidence_of_list()

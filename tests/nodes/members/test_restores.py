@@ -9,6 +9,7 @@ from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.overlay.memberlistgossip import OUTDATED_TIMEOUT
 from twisted_p2p.core.overlay.restore_check import CHECK_TIMEOUT
 from twisted_p2p.core.wire import LIST_PAGE_MAX
+from twisted_p2p.web.monitor.overview import NodeOverview
 
 
 class SlowDownloads:
@@ -146,7 +147,7 @@ class RecognisedCopyTests(RestoreCase):
         club.run(1)
         club.kill("bob")
         club.restart("bob")
-        club.run(3 * CHECK_TIMEOUT)
+        club.run(600)
         club.network.heal()
         club.partition("bob eve", "ann carl")
         self.meet_only_eve(10)
@@ -182,7 +183,11 @@ class RecognisedCopyTests(RestoreCase):
         club.kill("ann")
         for name in ("bob", "carl"):
             self.start_copy(name)
-        self.assertEqual(club.receivers("bob", CHECK_TIMEOUT + 10), {"carl"})
+        club.run(5)
+        findings = NodeOverview(club["bob"], club.world.seconds, None).findings
+        findings.check()
+        self.assertIn("was restored", findings.warnings(at_once=["not-joined"])[0]["text"])
+        self.assertEqual(club.receivers("bob", 20), {"carl"})  # within the default timeout of join_network
 
 
 class LostListTests(RestoreCase):

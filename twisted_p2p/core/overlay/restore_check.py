@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import attrs
 
 from twisted_p2p.core.interfaces import COPIED_KEY, IMessageLog
-from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 from twisted_p2p.core.memberlist.admissionrules import listing_denial
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.overlay.failuredetector import FailureDetector
@@ -21,8 +21,13 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import ListHead
 
-CHECK_TIMEOUT = 30.0
-"""Seconds from the first handshake until the check ends without a quorum. A peer that is offline keeps waiting."""
+CHECK_TIMEOUT = 15.0
+"""Seconds from the first handshake until the check ends without a quorum. A peer that is offline keeps waiting.
+
+It leaves time for a join within the default timeout of `Network.join_network`.
+"""
+_SEARCH_INTERVAL, _SEARCH_WIDTH = 3.0, 8
+"""How often the check dials further members, in seconds, and how many."""
 _QUORUM_MAX = 3
 _UNCHECKED_KEY = "list unchecked"
 """Log key: the check has not ended, so it continues after a restart."""
@@ -44,6 +49,11 @@ class RestoreCheck:
     """The newest list that a peer has shown, and that we lack."""
     _timer: Timer | None = None
 
+    @property
+    def is_refusing(self) -> bool:
+        """Whether the check has refused a peer, and is still running."""
+        return bool(self._quorum) and self._timer is not None
+
     def load(self, values: Mapping[str, int]) -> None:
         """Start the check if the log's values show that it is a copy."""
         if COPIED_KEY in values or _UNCHECKED_KEY in values:
@@ -63,6 +73,7 @@ class RestoreCheck:
             return True
         if self._timer is None:
             self._timer = self.turn.timers.after(CHECK_TIMEOUT, self._finish)
+            self.turn.timers.after(0.0, self._search)
         if link.credentials and (proof := link.credentials.proof):
             if (self._newest is None or proof.head.version > self._newest.version) and self.roster.wants(proof.head):
                 self._newest = proof.head
@@ -73,6 +84,20 @@ class RestoreCheck:
             self._timer.cancel()
             self._finish()
         return not self._quorum
+
+    def _search(self) -> None:
+        """Dial random members, also departed ones: the restored directory may be as outdated as the list."""
+        if not self._quorum:
+            return
+        links, known = self.detection.links, self.detection.membership.entries
+        links.dials.clear_backoffs()
+        others = (
+            each.record for peer, each in known.items() if peer != self.roster.peer and peer not in self._compared
+        )
+        records = [each for each in others if self._is_listed(each.peer) and links.may_dial(each)]
+        for record in self.turn.rng.sample(records, min(_SEARCH_WIDTH, len(records))):
+            links.dial(LinkPurpose.PROBE, (record.ip_addr, record.port), record.peer)
+        self.turn.timers.after(_SEARCH_INTERVAL, self._search)
 
     def _finish(self) -> None:
         self._quorum = 0

@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.core.queries import is_expelled, observed_host
+from twisted_p2p.core.queries import is_comparing_lists, is_expelled, observed_host
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.net.banlist import describe_notice
 from twisted_p2p.nodes.peernameresolution import short_name
@@ -220,7 +220,13 @@ class HealthMonitor:
         if self._log_failure is not None:
             # The peer has left its network because of a disk error, which is reported separately.
             return
-        if not state.is_member:
+        if is_comparing_lists(self.vitals.node.shell.core):
+            yield (
+                "alone" if state.is_member else "not-joined",
+                "This peer was restored or moved, and first compares its member list with those of several members.",
+                "Start more members, or wait: it connects by itself within a minute.",
+            )
+        elif not state.is_member:
             yield (
                 "not-joined",
                 f"This peer has not joined the network {state.network}.",
