@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import re
 import shutil
 import signal
@@ -160,12 +161,13 @@ def test_files_example_delivers_edits_and_deletions_and_keeps_a_local_edit(peers
 
 
 def test_files_guide_program_exits_once_the_recipient_has_the_file(peers: Peers, tmp_path: Path) -> None:
-    (tmp_path / "film.mkv").write_bytes(bytes(1_000_000))
+    film = random.Random(0).randbytes(1_000_000)  # Pieces of zeros would not be transferred.
+    (tmp_path / "film.mkv").write_bytes(film)
     (tmp_path / "film.py").write_text(page_block(DOCS / "guides/files.md"))
     program = peers.process("env", "-C", tmp_path, sys.executable, "film.py", name="film")
     assert program.wait_end() == 0, program.output
     assert program.stdout.splitlines()[-1] == "1 of 1 has it"
-    assert (tmp_path / "films" / "film.mkv").read_bytes() == bytes(1_000_000)
+    assert (tmp_path / "films" / "film.mkv").read_bytes() == film
 
 
 def test_bot_example_replies_only_to_known_commands_and_exits_on_ctrl_c(peers: Peers) -> None:

@@ -52,7 +52,7 @@ with Network() as peer:
 def test_who_has_counts_a_released_downloader_and_skips_releases_without_files(tmp_path: Path, release: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
     with Network() as peer:
-        film = peer.share(bytes(1_000_000))
+        film = peer.share(os.urandom(1_000_000))
         command = [sys.executable, "-c", FETCH_PROGRAM, str(peer.port), film["file"]]
         with subprocess.Popen(
             command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

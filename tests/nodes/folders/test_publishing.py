@@ -8,6 +8,9 @@ import os
 import shutil
 from pathlib import Path
 from typing import Any
+from unittest import mock
+
+import attrs
 
 from tests.nodes.folders.test_patterns import git, ignored_by_git
 from tests.nodes.folders.test_sharing import FolderCase
@@ -19,7 +22,7 @@ from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.exclusions import ExcludePatterns
 from twisted_p2p.store.folders.filehashing import hash_path
 from twisted_p2p.store.folders.scanning import FolderScan
-from twisted_p2p.store.folders.servedfolders import HeldFolderStore
+from twisted_p2p.store.folders.servedfolders import HeldFolderStore, SourceSettings
 
 
 class ExclusionTests(FolderCase):
@@ -61,6 +64,38 @@ class ExclusionTests(FolderCase):
         for pattern in ("project/.env", "./project/.env", f"{self.source.as_posix()}/.env"):
             self.assertRaisesRegex(FileError, "Use '/.env'", self.share, exclude=[pattern])
         self.assertEqual(self.ann.shared_folders, [])
+
+    def test_pattern_for_a_subdirectory_with_the_name_of_the_folder_is_accepted(self) -> None:
+        write_tree(self.source, {"project/code": b"x"})
+        self.assertEqual(len(self.share(exclude=["/project/main", "**/project/docs"])["warnings"]), 2)
+
+    def test_invalid_pattern_is_refused_unless_release_1_2_has_stored_it(self) -> None:
+        write_tree(self.source, {"notes[": b"x"})
+        self.assertRaisesRegex(ValueError, "Invalid pattern", self.share, exclude=["notes["])
+        self.assertEqual(self.ann.shared_folders, [])
+        self.share()
+        offers, stored = self.ann._Node__parts.folders._offers, ["notes[", "!", "a\\", "project/main", "docs", ".env"]
+        offers.add(attrs.evolve(offers.current[str(self.source), True], source=SourceSettings(stored, True, [])))
+        self.assertEqual((self.published(), self.published(exclude=stored)), (["main"], ["main"]))
+
+    def test_exclusion_that_cannot_be_saved_is_an_error_until_it_is_saved(self) -> None:
+        store = self.ann._Node__parts.folders._offers.store = HeldFolderStore(self.root / "store")
+        self.share(watch=True)
+        with mock.patch.object(HeldFolderStore, "save", side_effect=OSError(errno.ENOSPC, "No space left")):
+            self.assertRaisesRegex(FileError, "restart", self.share, exclude=[".env"])
+            self.network.advance(3)
+            self.assertIn("No space left", self.ann.shared_folders[0]["status"]["error"])
+        self.network.advance(3)
+        self.assertEqual([held.exclude for held in store.load()], [[".env"]])
+        self.assertEqual(self.ann.shared_folders[0]["status"]["error"], "")
+
+    def test_watcher_does_not_publish_files_while_their_pattern_file_is_being_rewritten(self) -> None:
+        write_tree(self.root, {"patterns": b".env"})
+        self.share(exclude_from=self.root / "patterns", watch=True)
+        for content, files in ((b"", 3), (b".env", 3), (b"", 3), (b"", 5)):
+            write_tree(self.root, {"patterns": content})
+            self.network.advance(1.01)
+            self.assertEqual(self.ann.shared_folders[0]["files"], files)
 
     def test_patterns_that_release_1_2_has_stored_keep_their_meaning_also_when_repeated(self) -> None:
         store = HeldFolderStore(self.root / "store")

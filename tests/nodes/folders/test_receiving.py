@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import json
 import os
@@ -17,8 +18,9 @@ from tests.nodes.folders.power import VolatileTree
 from tests.nodes.folders.test_sharing import LARGE, FolderCase
 from tests.nodes.folders.trees import apply_tree, finish, read_files, read_tree, write_tree
 from tests.systems import posix_only
-from twisted_p2p import FileError, FolderIncomplete
+from twisted_p2p import FileAbsent, FileError, FolderIncomplete
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
+from twisted_p2p.nodes.folders.versionlookup import FolderNames
 from twisted_p2p.store.folders import target_disks
 from twisted_p2p.store.folders.filehashing import hash_path
 from twisted_p2p.store.folders.pathrules import PathRules
@@ -87,6 +89,49 @@ class BindingTests(FolderCase):
         self.fetch(self.share())
         result = self.fetch(self.share_other("project"), delete=True, adopt=True)
         self.assertEqual((read_tree(self.target), result.warnings), (read_tree(self.root / "other"), []))
+
+    def test_repeated_adopt_does_not_take_over_a_further_folder(self) -> None:
+        self.fetch(self.share(exclude=["a.txt"]))
+        self.fetch(self.share_other("party"))
+        successor = self.share_other("festival")
+        for _ in range(2):
+            self.assertEqual(self.fetch(successor, delete=True, adopt=True).deleted, [])
+
+    def test_adopt_prefers_the_folder_with_the_same_name_to_the_last_one(self) -> None:
+        self.fetch(self.share(exclude=["a.txt"]))
+        self.fetch(self.share_other("party"))
+        (self.source / ".hidden").unlink()
+        successor = self.network.result(self.join().share(self.source, exclude=["a.txt"]))
+        self.assertEqual(self.fetch(successor, delete=True, adopt=True).deleted, [".hidden"])
+
+    def test_publisher_with_a_new_id_and_the_same_content_continues_the_copy(self) -> None:
+        self.fetch(self.share())
+        self.ann = self.join()
+        self.assertEqual(self.fetch(self.share()).warnings, [])
+        (self.source / "a.txt").unlink()
+        self.assertEqual(self.fetch(self.share(), delete=True).deleted, ["a.txt"])
+
+    def test_fetches_by_id_and_by_name_can_be_mixed(self) -> None:
+        for number, is_by_id in enumerate([True, False, True, True, False]):
+            write_tree(self.source, {"a.txt": b"%d" % number})
+            descriptor = self.share()
+            result = self.fetch(descriptor["folder"] if is_by_id else descriptor)
+            self.assertEqual((result.conflicts, result.warnings), ({}, []))
+
+    def test_second_folder_by_id_does_not_overwrite_the_first_even_if_it_comes_from_a_copy(self) -> None:
+        self.fetch(self.share()["folder"])
+        write_tree(self.root / "party", {"a.txt": b"other"})
+        other = self.network.result(self.ann.share(self.root / "party"))
+        self.network.result(self.join().fetch(other["folder"], self.root / "mirror"))
+        self.ann.unshare(other)
+        result = self.fetch(other["folder"], delete=True)
+        self.assertEqual((result.conflicts, result.deleted), ({"a.txt": "a.conflict-1.txt"}, []))
+
+    def test_ids_that_no_holder_can_attribute_count_as_versions_of_one_folder(self) -> None:
+        for number, is_attributed in enumerate([False, True, False]):
+            write_tree(self.source, {"a.txt": b"%d" % number})
+            with contextlib.nullcontext() if is_attributed else mock.patch.object(FolderNames, "_tags", lambda *_: []):
+                self.assertEqual(self.fetch(self.share()["folder"]).conflicts, {})
 
     def test_target_whose_disk_is_unmounted_is_refused_until_it_is_adopted(self) -> None:
         with mock.patch.object(target_disks, "listed_mount_points", lambda: {str(self.root)}):
@@ -290,6 +335,26 @@ class OptionTests(FolderCase):
         result = self.fetch(self.share(), only=["empty"], delete=True)
         self.assertEqual((result.written, result.deleted), ([], ["sub/empty"]))
         self.assertEqual(result.warnings, ["No path in the folder matches empty."])
+
+    def test_partial_copy_has_a_status_until_it_is_unshared(self) -> None:
+        descriptor = self.share()
+        for reference in (self.target, descriptor):
+            self.fetch(only=["a.txt"])
+            (listed,) = self.bob.shared_folders
+            self.assertEqual((listed["name"], listed["served"], listed["status"]["error"]), ("project", False, ""))
+            self.assertIsNotNone(listed["status"]["updated"])
+            self.assertTrue(self.bob.unshare(reference))
+            self.assertEqual(self.bob.shared_folders, [])
+
+    def test_first_fetch_that_fails_has_a_status_unless_the_name_is_unknown(self) -> None:
+        self.share()
+        self.assertRaises(FileAbsent, self.fetch, "mistyped/")
+        self.assertEqual(self.bob.shared_folders, [])
+        with mock.patch.object(shutil, "disk_usage", lambda _: SimpleNamespace(total=9, free=0)):
+            self.assertRaises(FileError, self.fetch)
+        self.assertIn("Not enough disk space", self.bob.shared_folders[0]["status"]["error"])
+        self.fetch()
+        self.assertEqual([(each["served"], each["status"]["error"]) for each in self.bob.shared_folders], [(True, "")])
 
     def test_fetch_beyond_max_delete_changes_nothing(self) -> None:
         self.fetch(self.share())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from typing import Annotated
 
 import msgspec
@@ -40,6 +41,11 @@ class FolderVersion(msgspec.Struct, frozen=True):
         """The file id of the manifest."""
         return self.folder.removeprefix(FOLDER_PREFIX)
 
+    @property
+    def full_name(self) -> str:
+        """NAME@PUBLISHER, which identifies the folder across its versions."""
+        return f"{self.name}@{self.publisher}"
+
     def signed_bytes(self, network: str) -> bytes:
         """Return the bytes that the signature covers."""
         return f"p2p folder version\n{network}\n{self.publisher}\n{self.version}\n{self.file}\n{self.name}".encode()
@@ -47,6 +53,11 @@ class FolderVersion(msgspec.Struct, frozen=True):
     def is_authentic(self, network: str, verifier: IVerifier) -> bool:
         """Return whether the publisher has signed this version for `network`."""
         return is_folder_name(self.name) and verifier.verify(self.publisher, self.signed_bytes(network), self.signature)
+
+
+def folder_tag(full_name: str) -> str:
+    """Return a hash that identifies a folder without revealing its name, which gives access to all its versions."""
+    return hashlib.sha256(f"p2p folder tag\n{full_name}".encode()).hexdigest()
 
 
 def is_folder_name(name: str) -> bool:

@@ -18,7 +18,7 @@ from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.core.folders.smallfilebatches import parse_batch
 from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
-from twisted_p2p.store.folders.changereport import FetchStatus
+from twisted_p2p.store.folders.changereport import FetchStatus, UnservedCopy
 from twisted_p2p.store.folders.filehashing import LargeFolderFile, join, read_small_file
 from twisted_p2p.store.folders.servedfolders import HeldFolder, HeldFolderStore
 from twisted_p2p.store.folders.target_disks import TargetDisks
@@ -41,6 +41,8 @@ class FolderOffers:
         current: The newest version of each folder, by `HeldFolder.key`.
         downloading: The large files that running fetches are downloading, by file id.
         fetches: The outcome of the last fetch to each target since the node was started, by path.
+        unserved: The targets that have no served version, because of `only` or a failure, by path.
+        unsaved: Why the last change of a folder was not persisted, by `HeldFolder.key`.
     """
 
     log = Logger()
@@ -49,6 +51,8 @@ class FolderOffers:
     current: dict[tuple[str, bool], HeldFolder] = attrs.field(factory=dict)
     downloading: dict[str, Offer] = attrs.field(factory=dict)
     fetches: dict[str, FetchStatus] = attrs.field(factory=dict)
+    unserved: dict[str, UnservedCopy] = attrs.field(factory=dict)
+    unsaved: dict[tuple[str, bool], str] = attrs.field(factory=dict)
     target_disks: TargetDisks = attrs.field(init=False)
     _duplicates: _Duplicates = attrs.field(factory=WeakKeyDictionary)
     _checks: WeakKeyDictionary[HeldFolder, tuple[float, bool]] = attrs.field(factory=WeakKeyDictionary)
@@ -76,6 +80,8 @@ class FolderOffers:
     def add(self, held: HeldFolder) -> Deferred[None]:
         """Serve a version of a folder. The Deferred fires once it is persisted."""
         self._install(held)
+        if held.source is None:
+            self.unserved.pop(held.root, None)
         return self._persist(held, is_removal=False)
 
     def remove(self, key: tuple[str, bool]) -> None:
@@ -84,8 +90,13 @@ class FolderOffers:
         held = self.current.pop(key)
         if held.source is None:
             self.fetches.pop(held.root, None)
+        self.unsaved.pop(key, None)
         self._unindex(held)
         self._persist(held, is_removal=True)
+
+    def versions_with(self, file: str) -> list[HeldFolder]:
+        """Return the served versions whose manifest has this file id."""
+        return [*self._by_manifest.get(file, ())]
 
     def drop_previous(self, key: tuple[str, bool]) -> None:
         """Stop serving the version before the newest one."""
@@ -96,15 +107,26 @@ class FolderOffers:
             if self.store is not None:
                 (self.store.remove if is_removal else self.store.save)(held)
 
+        def on_saved(_: None) -> None:
+            self.unsaved.pop(held.key, None)
+
         def on_error(failure: Failure) -> None:
             failure.trap(OSError)
+            if not is_removal and held.source is not None:
+                is_reported = held.key in self.unsaved
+                self.unsaved[held.key] = (
+                    f"Cannot save the state of {held.root} in the data directory: {failure.value}. It is published, "
+                    "but a restart would undo changes to its options. Remove the cause, and share it again."
+                )
+                if is_reported:
+                    return
             self.log.warn(
                 "Cannot persist the state of the folder {root}; a restart will undo the last change: {error}",
                 root=held.root,
                 error=failure.value,
             )
 
-        return self.disks.submit("" if self.store is None else _STORE_QUEUE, change).addErrback(on_error)
+        return self.disks.submit("" if self.store is None else _STORE_QUEUE, change).addCallbacks(on_saved, on_error)
 
     def _install(self, held: HeldFolder) -> None:
         replaced, self.current[held.key] = self.current.get(held.key), held

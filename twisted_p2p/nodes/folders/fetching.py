@@ -18,6 +18,7 @@ from twisted_p2p.nodes.folders.contentdownload import FolderTransfer, disk_queue
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.folders.manifestdownload import download_manifest
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
+from twisted_p2p.nodes.folders.publishing import describe_folder
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference
 from twisted_p2p.nodes.folders.versionlookup import FolderNames
 from twisted_p2p.store.folders.applymanifest import (
@@ -28,10 +29,10 @@ from twisted_p2p.store.folders.applymanifest import (
     open_target,
     select_entries,
 )
-from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult
+from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult, UnservedCopy
 from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.servedfolders import HeldFolder
-from twisted_p2p.store.folders.targetstate import TargetState, read_version
+from twisted_p2p.store.folders.targetstate import TargetState, is_named, read_version
 from twisted_p2p.store.partialdownloads import file_errors
 
 MAX_VERSIONS_TRIED = 5
@@ -101,14 +102,18 @@ class FolderFetch:
         try:
             result = await self._run(wanted)
         except (FileError, NoAnswer) as error:
-            # Only held folders are listed, so a mistyped target leaves no record behind.
-            if (self.root, False) in self.offers.current:
+            if self._is_listed:
                 failed = error.result.failed if isinstance(error, FolderIncomplete) else {}
                 fetches[self.root] = FetchStatus(fetches.get(self.root, FetchStatus()).fetched, str(error), failed)
             raise
-        if (self.root, False) in self.offers.current:
+        if self._is_listed:
             fetches[self.root] = FetchStatus(self.date(), unconfirmed=result.unconfirmed)
         return result
+
+    @property
+    def _is_listed(self) -> bool:
+        """Whether the target has a status. A mistyped name or target leaves no record behind."""
+        return (self.root, False) in self.offers.current or self.root in self.offers.unserved
 
     async def _run(self, wanted: FolderReference) -> FolderResult:
         options, result, version = self.options, FolderResult(self.root), wanted.version
@@ -164,9 +169,13 @@ class FolderFetch:
             if options.list_only:
                 result.entries = _describe_entries(manifest, selected)
                 return True
+        tags = () if version else (*await self.names.identify(file, holders),)
         state = TargetState(self.root, known=earlier.files if earlier else {})
         try:
-            await disks.submit(queue, lambda: self._open_target(state, version, result))
+            await disks.submit(queue, lambda: self._open_target(state, version, tags, result))
+            if not options.dry_run and (self.root, False) not in self.offers.current:
+                descriptor = describe_folder(HeldFolder(self.root, manifest, offer, {}, version))
+                self.offers.unserved[self.root] = UnservedCopy(file, version, descriptor, result.skipped)
             # The limit applies to all versions that one fetch tries.
             limit = None if options.max_delete is None else max(0, options.max_delete - len(result.deleted))
             update = FolderUpdate(
@@ -184,7 +193,7 @@ class FolderFetch:
         # Reference cycles would keep these records until the next full collection, which may be several updates away.
         state.files, state.known = {}, {}
         if not options.only:
-            await self.offers.add(HeldFolder(self.root, manifest, offer, present, version))
+            await self.offers.add(HeldFolder(self.root, manifest, offer, present, version, tags=tags))
             if not result.failed:
                 self.files.notify_holders(file, [peer for peer in holders if peer != self.files.shell.peer])
         return not update.missing
@@ -197,11 +206,14 @@ class FolderFetch:
         check_target(self.root)
         return read_version(self.root)
 
-    def _open_target(self, state: TargetState, version: FolderVersion | None, result: FolderResult) -> None:
+    def _open_target(
+        self, state: TargetState, version: FolderVersion | None, tags: tuple[str, ...], result: FolderResult
+    ) -> None:
         """Open the target for one version. Blocks on the disk. Raises FileError."""
         self._check_target()  # The disk may have been unplugged during the wait for a new version.
-        if other := open_target(state, self.options.dry_run, version, self.options.adopt):
-            what = "a folder that was fetched by id" if other == FOLDER_PREFIX else f"the folder {other}"
+        file = result.folder.removeprefix(FOLDER_PREFIX)
+        if other := open_target(state, self.options.dry_run, version, self.options.adopt, file, tags):
+            what = f"the folder {other}" if is_named(other) else "a folder that was fetched by id"
             result.warnings.append(
                 f"The target also holds {what}, whose files are treated as yours. If this folder replaces it, fetch "
                 "with --adopt or adopt=True."

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
+from twisted_p2p.core.folders.signedversions import FolderVersion
 from twisted_p2p.errors import FileError, NotRunning
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.filemanager import FileManager
@@ -23,8 +24,6 @@ from twisted_p2p.nodes.folders.versionlookup import FolderNames
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import read_flag
 from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult
-from twisted_p2p.store.folders.exclusions import normalise_pattern
-from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.servedfolders import HeldFolder, HeldFolderStore
 from twisted_p2p.store.pathvalidation import AnyPath, BadPath, full_path
 from twisted_p2p.store.userfiles import user_files
@@ -82,26 +81,40 @@ class FolderManager:
 
     @property
     def shared(self) -> list[dict[str, Any]]:
-        """The descriptors of the held folders, with their local paths. Safe to read from any thread."""
-        return [describe_folder(held) | self._local_details(held) for held in self._offers.current.copy().values()]
+        """The descriptors of the shared and fetched folders, with their local paths. Safe to read from any thread."""
+        held = [describe_folder(each) | self._local_details(each) for each in self._offers.current.copy().values()]
+        return held + [
+            copy.descriptor | self._copy_details(root, copy.version, copy.skipped, "") | {"served": False}
+            for root, copy in self._offers.unserved.copy().items()
+            if root in self._offers.fetches
+        ]
+
+    def _copy_details(
+        self, root: str, version: FolderVersion | None, skipped: Mapping[str, str], problem: str
+    ) -> dict[str, Any]:
+        fetch = self._offers.fetches.get(root, FetchStatus())
+        status = {
+            "updated": fetch.fetched or None,
+            "error": fetch.error or problem,
+            "skipped": {**skipped},
+            "failed": {**fetch.failed},
+            # A waiting fetch keeps looking up the name, so this is more recent than the last result.
+            "confirmed": version is None or not self._names.doubt(version),
+        }
+        return {"path": root, "watch": False, "served": True, "status": status}
 
     def _local_details(self, held: HeldFolder) -> dict[str, Any]:
-        status: dict[str, Any] = {
-            "updated": None,
-            "error": "",
+        if (source := held.source) is None:
+            problem = "" if is_complete(held) else "The copy is incomplete. Fetch the folder again."
+            return self._copy_details(held.root, held.version, held.manifest.skipped, problem)
+        scan, is_durable = self._publisher.statuses.get(held.root, ScanStatus()), self._offers.store is not None
+        status = {
+            "updated": scan.scanned,
+            "error": scan.error or self._offers.unsaved.get(held.key, ""),
             "skipped": {**held.manifest.skipped},
             "failed": {},
             "confirmed": True,
         }
-        if (source := held.source) is None:
-            fetch = self._offers.fetches.get(held.root, FetchStatus())
-            error = fetch.error or ("" if is_complete(held) else "The copy is incomplete. Fetch the folder again.")
-            status |= {"updated": fetch.fetched or None, "error": error, "failed": {**fetch.failed}}
-            # A waiting fetch keeps looking up the name, so this is more recent than the last result.
-            status["confirmed"] = held.version is None or not self._names.doubt(held.version)
-            return {"path": held.root, "watch": False, "status": status}
-        scan, is_durable = self._publisher.statuses.get(held.root, ScanStatus()), self._offers.store is not None
-        status |= {"updated": scan.scanned, "error": scan.error}
         options = {"exclude": [*source.exclude], "exclude_from": [*source.exclude_from], "gitignore": source.gitignore}
         return {"path": held.root, "watch": source.watch, **options, "durable": is_durable, "status": status}
 
@@ -137,23 +150,22 @@ class FolderManager:
 
     def unshare(self, file: Any) -> bool:
         """Stop offering a folder or a file, and return whether it was offered."""
-        matches = self._held_at(file)
-        if not matches:
+        folders, copies, root = self._offers.current.values(), self._offers.unserved, _path_in(file)
+        matches, unserved = [held for held in folders if held.root == root], [each for each in copies if each == root]
+        if not (matches or unserved):
             wanted = parse_folder_reference(file)
             if wanted is None:
                 return self._files.unshare(file)
-            matches = [held for held in self._offers.current.values() if _is_referred_to(held, wanted)]
+            matches = [held for held in folders if _refers_to(wanted, held.offer.manifest.id, held.version)]
+            unserved = [each for each, copy in copies.items() if _refers_to(wanted, copy.file, copy.version)]
         for held in matches:
             if held.source is not None:
                 self._publisher.forget(held.root)
             self._offers.remove(held.key)
-        return bool(matches)
-
-    def _held_at(self, path: Any) -> list[HeldFolder]:
-        root: Any = path.get("path") if isinstance(path, dict) and "file" not in path else path
-        with contextlib.suppress(BadPath, TypeError):
-            return [held for held in self._offers.current.values() if held.root == full_path(root)]
-        return []
+        for each in unserved:
+            del copies[each]
+            self._offers.fetches.pop(each, None)
+        return bool(matches or unserved)
 
     def fetch(
         self,
@@ -211,7 +223,6 @@ def read_share_options(
         raise TypeError(f"exclude must be a list of patterns such as '*.tmp', not {exclude!r}.")
     if not all(pattern.strip("/") and pattern.isprintable() for pattern in patterns or ()):
         raise ValueError(f"Invalid exclude patterns {patterns!r}: each must be printable, and not empty.")
-    PatternList(map(normalise_pattern, patterns or ()))
     paths: Any = [exclude_from] if isinstance(exclude_from, str | bytes | os.PathLike) else exclude_from
     try:
         files = None if paths is None else [full_path(path) for path in paths]
@@ -228,7 +239,15 @@ def read_share_options(
     )
 
 
-def _is_referred_to(held: HeldFolder, wanted: FolderReference) -> bool:
+def _path_in(argument: Any) -> str | None:
+    """Return the absolute path in an argument of `unshare`, if it has one."""
+    path: Any = argument.get("path") if isinstance(argument, dict) and "file" not in argument else argument
+    with contextlib.suppress(BadPath, TypeError):
+        return full_path(path)
+    return None
+
+
+def _refers_to(wanted: FolderReference, file: str, version: FolderVersion | None) -> bool:
     if wanted.name:
-        return held.version is not None and wanted.matches(held.version)
-    return held.offer.manifest.id == wanted.file
+        return version is not None and wanted.matches(version)
+    return file == wanted.file

@@ -19,8 +19,9 @@ from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import FileError
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
 from twisted_p2p.nodes.timedwaits import pause
-from twisted_p2p.store.folders.exclusions import ExcludePatterns
+from twisted_p2p.store.folders.exclusions import ExcludePatterns, normalise_pattern
 from twisted_p2p.store.folders.filehashing import Steps
+from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.scanning import FolderScan
 from twisted_p2p.store.folders.servedfolders import HeldFolder, SourceSettings
 from twisted_p2p.store.sharedfiles import BytesInMemory
@@ -84,15 +85,22 @@ class FolderPublisher:
     _watchers: dict[str, Deferred[None]] = attrs.field(factory=dict)
     _superseded: dict[str, int] = attrs.field(factory=dict)
     """For each root, the highest version number of the local peer that another peer has shown."""
+    _file_patterns: dict[str, set[tuple[str, str]]] = attrs.field(factory=dict)
+    """For each root, the `ExcludePatterns.from_files` of its last scan."""
 
     async def share(self, root: str, name: str | None, options: ShareOptions) -> dict[str, Any]:
         """Publish the current content of a folder, and return its descriptor. Raises FileError."""
         async with self._locked(root):
             if options.dry_run:
                 return await self._preview(root, name, options)
+            changes_options = (root, True) in self.offers.current and options != ShareOptions()
             held, warnings = await self._publish(root, name, options)
         self.stop_watching(root)
         self.start_watching(held)
+        if problem := self.offers.unsaved.get(held.key):
+            if changes_options:
+                raise FileError(problem)  # After a restart, the watcher would publish what was just excluded.
+            warnings.append(problem)
         for warning in warnings[:MAX_LOGGED_WARNINGS]:
             self.log.warn("Sharing {root}: {text}", root=root, text=warning)
         return describe_folder(held) | _remarks(held.manifest, warnings)
@@ -129,6 +137,7 @@ class FolderPublisher:
         self.stop_watching(root)
         self.statuses.pop(root, None)
         self._superseded.pop(root, None)
+        self._file_patterns.pop(root, None)
 
     def stop(self) -> None:
         """Stop scanning all folders."""
@@ -170,6 +179,7 @@ class FolderPublisher:
         self._check_name(root, name)
         source = options.apply_to(None if old is None else old.source)
         added = [pattern for pattern in source.exclude if old is None or pattern not in old.exclude]
+        PatternList(map(normalise_pattern, added))  # Release 1.2 has stored invalid patterns too, which stay usable.
         exclude = ExcludePatterns(source.exclude, source.exclude_from, source.gitignore, source.legacy or (), added)
         scan = FolderScan(root, exclude, published_as=(name, self.shell.peer), is_dry_run=options.dry_run)
         if old is not None:
@@ -205,12 +215,17 @@ class FolderPublisher:
             ):
                 self.statuses[root] = attrs.evolve(self.statuses.get(root, ScanStatus()), error=str(error))
             raise
+        earlier, self._file_patterns[root] = self._file_patterns.get(root, set()), scan.exclude.from_files
+        if options is None and source.watch and old is not None and not earlier <= scan.exclude.from_files:
+            # An editor or Git may be rewriting the file, so the next scan must confirm that a pattern is gone.
+            return old, []
         # Another folder may have taken the name during the scan.
         self._check_name(root, name)
         version = self._next_version(root, name, offer.manifest.id, None if old is None else old.version)
         source = msgspec.structs.replace(source, mounts=scan.mounts)
         self.statuses[root] = ScanStatus(self.date())
-        if old is not None and (old.version, old.source, old.files) == (version, source, scan.files):
+        is_saved = (root, True) not in self.offers.unsaved
+        if old is not None and is_saved and (old.version, old.source, old.files) == (version, source, scan.files):
             return old, scan.warnings
         held = HeldFolder(root, manifest, offer, scan.files, version, source, withdraws=scan.has_withdrawn)
         await self.offers.add(held)

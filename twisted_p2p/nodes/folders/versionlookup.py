@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterable
 from typing import Annotated, Any
 
@@ -9,7 +10,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.folders.signedversions import FolderVersion
+from twisted_p2p.core.folders.signedversions import FolderVersion, folder_tag
 from twisted_p2p.core.queries import verifier_of
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import AskError, FileError, NoAnswer
@@ -27,6 +28,8 @@ FOLDER_TOPIC = "p2p-folder"
 NAME_UNKNOWN = "The peer has no folder with this name."
 MAX_VERSIONS_PER_REPLY = 4
 """Keeps a reply within the size limit of polls."""
+MAX_TAG_REQUESTS = 3
+"""How many holders are asked which folder an id belongs to."""
 CHECK_INTERVAL = 1.0
 """Seconds between look-ups while a caller waits for a new version from a live publisher."""
 MAX_POLL_INTERVAL = 15.0
@@ -36,6 +39,8 @@ NAME_LOOKUP = PullJob(
     FEATURE, "folder name", FOLDER_TOPIC, {NAME_UNKNOWN: NotHeld}, is_lookup=True, retries=False, request_timeout=3.0
 )
 _Versions = Annotated[list[FolderVersion], msgspec.Meta(max_length=MAX_VERSIONS_PER_REPLY)]
+_Tag = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
+_Tags = Annotated[list[_Tag], msgspec.Meta(max_length=MAX_VERSIONS_PER_REPLY)]
 
 
 @attrs.define(eq=False, repr=False)
@@ -80,6 +85,8 @@ class FolderNames:
     def answer(self, direct: Direct) -> Any:
         """Reply with the newest known version from each matching publisher, the local peer first. Raises AskError."""
         request = direct.message if isinstance(direct.message, dict) else {}
+        if tags := self._tags(request.get("manifest")):
+            return tags
         name, publisher = request.get("name"), request.get("publisher", "")
         is_valid = isinstance(name, str) and isinstance(publisher, str)
         found = _newest(self._local(FolderReference(name=str(name), publisher=publisher))) if is_valid else []
@@ -87,6 +94,20 @@ class FolderNames:
             raise AskError(NAME_UNKNOWN)
         found.sort(key=lambda version: version.publisher != self.shell.peer)
         return msgspec.to_builtins(found[:MAX_VERSIONS_PER_REPLY])
+
+    def _tags(self, file: object) -> list[str]:
+        folders = self.offers.versions_with(file) if isinstance(file, str) else []
+        own = [folder_tag(held.version.full_name) for held in folders if held.version]
+        return [*dict.fromkeys([*own, *(tag for held in folders for tag in held.tags)])][:MAX_VERSIONS_PER_REPLY]
+
+    async def identify(self, file: str, holders: Iterable[str]) -> list[str]:
+        """Return the tags of the folders that have a manifest, or none if its holders do not know them."""
+        tags = self._tags(file)
+        for peer in [peer for peer in dict.fromkeys(holders) if peer != self.shell.peer][:MAX_TAG_REQUESTS]:
+            if not tags and self.puller.is_live(peer):
+                with contextlib.suppress(SourceError):
+                    tags = await self.puller.source(NAME_LOOKUP, peer).ask({"manifest": file}, _Tags)
+        return tags
 
     def _local(self, wanted: FolderReference) -> list[FolderVersion]:
         return [held.version for held in self.offers.current.values() if held.version and wanted.matches(held.version)]

@@ -45,7 +45,12 @@ PathSelector = Callable[[str, bool], bool]
 
 
 def open_target(
-    state: TargetState, is_dry_run: bool, version: FolderVersion | None = None, adopts: bool = False
+    state: TargetState,
+    is_dry_run: bool,
+    version: FolderVersion | None = None,
+    adopts: bool = False,
+    file: str = "",
+    tags: Sequence[str] = (),
 ) -> str:
     """Check a target, lock it except in a dry run, and load its state. See `TargetState.bind`. Raises FileError."""
     check_target(state.root)
@@ -53,7 +58,7 @@ def open_target(
         if not is_dry_run:
             state.lock()
         state.load()
-        return state.bind(version, adopts)
+        return state.bind(version, adopts, file, tags)
 
 
 def entries_and_links(manifest: FolderManifest) -> list[FolderEntry]:

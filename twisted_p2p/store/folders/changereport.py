@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from twisted_p2p.core.folders.signedversions import FolderVersion
+
 
 class FolderResult(msgspec.Struct):
     """What the fetch of a folder has done, or with `dry_run` would do. Paths are relative, and separated by "/".
@@ -48,6 +50,15 @@ class FolderResult(msgspec.Struct):
         counts = {"deleted": len(self.deleted), "in conflict": len(self.conflicts), "failed": len(self.failed)}
         others = "".join(f", {number:,} {what}" for what, number in counts.items() if number)
         return f"{len(self.written):,} written, {self.unchanged:,} unchanged{others}"
+
+
+class UnservedCopy(msgspec.Struct, frozen=True):
+    """What the list of folders shows about a target that is not served. `file` is the file id of the manifest."""
+
+    file: str
+    version: FolderVersion | None
+    descriptor: dict[str, Any]
+    skipped: dict[str, str]
 
 
 class FetchStatus(msgspec.Struct, frozen=True):

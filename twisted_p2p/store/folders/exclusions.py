@@ -44,6 +44,9 @@ class ExcludePatterns:
         gitignore: Also exclude what Git ignores.
         legacy: Patterns that also exclude what they match as `ShellPatterns`.
         reviewed: The patterns that the user has just given, and for which `review` reports likely mistakes.
+
+    Attributes:
+        from_files: The path of each pattern file that was read, with each of its patterns.
     """
 
     def __init__(
@@ -56,7 +59,8 @@ class ExcludePatterns:
     ) -> None:
         self._own = PatternList(map(normalise_pattern, patterns), is_lenient=True)
         self._files, self._uses_gitignore, self._legacy = files, gitignore, ShellPatterns(legacy)
-        self._from_files = PatternList(())
+        self.from_files = set[tuple[str, str]]()
+        self._listed = PatternList(())
         self._gitignores = dict[str, PatternList]()
         """By directory, relative to the repository."""
         self._prefix = ""
@@ -67,11 +71,14 @@ class ExcludePatterns:
 
     def begin(self, root: str) -> None:
         """Read the patterns that are not in the folder's directories. Raises FileError."""
-        self._from_files = _read_patterns(self._files)
+        self._listed = self._read(self._files)
         for key, pattern in self._unmatched.items():
             for own_path in (f"{root.replace(os.sep, '/')}/", f"/{os.path.basename(root)}/"):
-                if own_path in f"/{pattern}":
-                    self._corrections[key] = PatternList([f"/{f'/{pattern}'.partition(own_path)[2]}"], is_lenient=True)
+                before, found, rest = f"/{pattern}".partition(own_path)
+                # The folder may have a subdirectory with its own name.
+                is_meant = "*" in before or (pattern.startswith("/") and os.path.isdir(root + before + found))
+                if found and not is_meant:
+                    self._corrections[key] = PatternList([f"/{rest}"], is_lenient=True)
                     break
         if not self._uses_gitignore:
             return
@@ -92,7 +99,12 @@ class ExcludePatterns:
     def _read_gitignore(self, key: str, directory: str) -> None:
         paths = [os.path.join(directory, ".git", "info", "exclude"), os.path.join(directory, ".gitignore")]
         if found := [*filter(os.path.isfile, paths)]:
-            self._gitignores[key] = _read_patterns(found)
+            self._gitignores[key] = self._read(found)
+
+    def _read(self, paths: Sequence[str]) -> PatternList:
+        found = [(path, pattern) for path in paths for pattern in _read_patterns(path)]
+        self.from_files.update(found)
+        return PatternList((normalise_pattern(pattern) for _, pattern in found), is_lenient=True)
 
     def match(self, path: str, is_directory: bool) -> bool:
         """Return whether a path is excluded, given that its parent is not."""
@@ -101,7 +113,7 @@ class ExcludePatterns:
             self._unmatched.pop(pattern, None)
         if self._legacy.match(path, is_directory):
             return True
-        decision = not matching[0].startswith("!") if matching else self._from_files.decide(path, is_directory)
+        decision = not matching[0].startswith("!") if matching else self._listed.decide(path, is_directory)
         if decision is not None:
             return decision
         if self._is_ignored_by_git(path, is_directory):
@@ -148,17 +160,14 @@ def normalise_pattern(pattern: str) -> str:
     return re.sub(r"\A(!?)\./", r"\1/", pattern)
 
 
-def _read_patterns(paths: Sequence[str]) -> PatternList:
-    patterns = list[str]()
-    for path in paths:
-        try:
-            with opened_file(os.path.realpath(path)) as (opened, found):
-                if found.st_size > MAX_PATTERN_FILE_BYTES:
-                    raise FileError(f"the pattern file {path} is larger than {MAX_PATTERN_FILE_BYTES >> 20} MiB")
-                content = disk.read_at(opened, found.st_size, 0)
-        except OSError as error:
-            raise FileError(f"cannot read the patterns in {path}: {error.strerror}") from None
-        if b"\0" in content:
-            raise FileError(f"the pattern file {path} is not UTF-8 text")
-        patterns += parse_patterns(content)
-    return PatternList(map(normalise_pattern, patterns), is_lenient=True)
+def _read_patterns(path: str) -> list[str]:
+    try:
+        with opened_file(os.path.realpath(path)) as (opened, found):
+            if found.st_size > MAX_PATTERN_FILE_BYTES:
+                raise FileError(f"the pattern file {path} is larger than {MAX_PATTERN_FILE_BYTES >> 20} MiB")
+            content = disk.read_at(opened, found.st_size, 0)
+    except OSError as error:
+        raise FileError(f"cannot read the patterns in {path}: {error.strerror}") from None
+    if b"\0" in content:
+        raise FileError(f"the pattern file {path} is not UTF-8 text")
+    return parse_patterns(content)

@@ -47,6 +47,7 @@ class HeldFolder:
         version: The signed version, or None if the folder was fetched by id.
         source: None unless the local peer publishes the folder.
         withdraws: Whether the previous version must no longer be served, because some of it is now excluded.
+        tags: If the folder was fetched by id, the tags that its holders have given.
         large_files: The files that are too large for a batch.
     """
 
@@ -57,6 +58,7 @@ class HeldFolder:
     version: FolderVersion | None = None
     source: SourceSettings | None = None
     withdraws: bool = attrs.field(default=False, kw_only=True)
+    tags: tuple[str, ...] = attrs.field(default=(), kw_only=True)
     large_files: list[LargeFolderFile] = attrs.field(init=False)
 
     @large_files.default
@@ -86,6 +88,7 @@ class _SavedFolder(msgspec.Struct, kw_only=True):
     source: SourceSettings | msgspec.UnsetType | None = msgspec.UNSET
     settings: SourceSettings | msgspec.UnsetType = msgspec.UNSET
     """Replaces `source` if release 1.2 would misread the exclusions. After a downgrade, it then ignores the file."""
+    tags: tuple[str, ...] = ()
     files: dict[str, msgspec.Raw]
     """Each is a `HashedFile`. They are encoded and decoded bit by bit, to save memory."""
 
@@ -106,7 +109,8 @@ class HeldFolderStore:
     def save(self, held: HeldFolder) -> None:
         """Save a folder. Only a source is fsynced, because the next fetch recreates a target's file."""
         make_durable_folder(self.directory)
-        saved, source = _SavedFolder(root=os.fsencode(held.root), version=held.version, files={}), held.source
+        saved = _SavedFolder(root=os.fsencode(held.root), version=held.version, tags=held.tags, files={})
+        source = held.source
         if source and (source.gitignore or source.exclude_from or source.legacy not in (None, source.exclude)):
             saved.settings = source
         else:
@@ -143,5 +147,5 @@ def _read(path: Path) -> HeldFolder | None:
                     hashed = _decode_hashed(saved.files.pop(entry.path))
                     is_shared = hashed.file == entry.file
                     files[entry.path] = msgspec.structs.replace(hashed, file=entry.file) if is_shared else hashed
-            return HeldFolder(os.fsdecode(saved.root), manifest, offer, files, saved.version, source)
+            return HeldFolder(os.fsdecode(saved.root), manifest, offer, files, saved.version, source, tags=saved.tags)
     return None

@@ -13,14 +13,14 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
 
 import attrs
 import msgspec
 
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, path_problem
-from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion
+from twisted_p2p.core.folders.signedversions import FOLDER_PREFIX, FolderVersion, folder_tag
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.file_access import remove_default_acl
 from twisted_p2p.store.folders.batchsync import sync_directories, sync_files
@@ -64,6 +64,7 @@ class TrackedFile(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class _FolderRecords(msgspec.Struct):
     files: list[TrackedFile]
     directories: list[str]
+    has_adopted: bool = False
 
 
 class _TargetSnapshot(_FolderRecords):
@@ -80,9 +81,19 @@ _FILES_BEGIN, _FILES_END = b',"files":[\n', b"]}"
 """A snapshot is one JSON object. Its files come last, in lines that can be decoded singly to save memory."""
 
 
-def _owner_of(version: FolderVersion | None) -> str:
-    """Identify a folder across its versions. All fetches by id count as one folder, because an id has no name."""
-    return FOLDER_PREFIX if version is None else f"{version.name}@{version.publisher}"
+def _owner_of(version: FolderVersion | None, tags: Sequence[str] = ()) -> str:
+    """Identify a folder across its versions: by its full name, or else by `FOLDER_PREFIX` and its tag, if known."""
+    return FOLDER_PREFIX + "".join(tags[:1]) if version is None else version.full_name
+
+
+def is_named(owner: str) -> bool:
+    """Return whether a `TargetState.owner` is a full name."""
+    return "@" in owner
+
+
+def _tagged(owner: str) -> str:
+    """Return the form of an owner that is the same for fetches by name and by id."""
+    return FOLDER_PREFIX + folder_tag(owner) if is_named(owner) else owner
 
 
 def read_version(root: str) -> FolderVersion | None:
@@ -117,6 +128,7 @@ class TargetState:
     known: Mapping[str, HashedFile] = attrs.field(factory=dict, kw_only=True)
     _others: dict[str, _FolderRecords] = attrs.field(factory=dict)
     """The records of the other folders by owner, with the most recent last."""
+    _has_adopted: bool = False
     _unsynced_files: list[str] = attrs.field(factory=list)
     _unsynced_directories: set[str] = attrs.field(factory=set)
     _journal: int = -1
@@ -157,7 +169,7 @@ class TargetState:
                 snapshot.files = [_without_stamp(each) for each in snapshot.files]
             self.files, self.directories = {}, {}
             self._add_records(snapshot)
-            self.owner, self._others = snapshot.owner, snapshot.others
+            self.owner, self._others, self._has_adopted = snapshot.owner, snapshot.others, snapshot.has_adopted
             self.absent, self.deferred = {*snapshot.absent}, {*snapshot.deferred}
         for line in self._read("journal").splitlines():
             with contextlib.suppress(*_DAMAGE):
@@ -208,29 +220,39 @@ class TargetState:
         """Validate a stored path, because the state may have arrived with a copy of the target."""
         return not path_problem(path) and self.rules.is_legal(path)
 
-    def bind(self, version: FolderVersion | None, adopts: bool) -> str:
+    def bind(self, version: FolderVersion | None, adopts: bool, file: str = "", tags: Sequence[str] = ()) -> str:
         """Switch to the records of a folder, and record its version if the target is locked.
 
         This precedes the first change, so that an interrupted fetch also fixes the publisher.
 
         Args:
-            adopts: Take over the records of the other folder that was fetched last.
+            adopts: Take over the records of the folder's predecessor.
+            file: The file id of the manifest.
+            tags: Without a version, the `folder_tag` of each folder that is known to have this manifest.
 
         Returns:
             The previous owner if its records were set aside, and otherwise "".
         """
-        previous, owner, is_locked = self.owner, _owner_of(version), self._journal >= 0
+        previous, owner, is_locked = self.owner, _owner_of(version, tags), self._journal >= 0
         if is_locked and not previous:
             sync_directories([self.root, os.path.dirname(self.root)])
-        is_switch = previous not in ("", owner)
+        aliases = {_tagged(owner), *(FOLDER_PREFIX + tag for tag in tags)}
+        is_switch = bool(previous) and _tagged(previous) not in aliases and not self._is_continued_by(owner, file)
         if is_switch:
             if is_locked:
                 self.save()  # The journal must not be replayed for the new owner.
-            self._others[previous] = _FolderRecords([*self.files.values()], [*self.directories.values()])
+            self._others[previous] = _FolderRecords(
+                [*self.files.values()], [*self.directories.values()], self._has_adopted
+            )
             self.files, self.directories, self.absent, self.deferred = {}, {}, set(), set()
-            self._add_records(self._others.pop(owner, _FolderRecords([], [])))
-        if adopts and self._others:
-            self._add_records(self._others.popitem()[1])
+            self._has_adopted = False
+        elif previous and version is None and (not tags or _tagged(previous) in aliases):
+            owner = previous
+        for other in [other for other in self._others if _tagged(other) in aliases]:
+            self._has_adopted |= self._others[other].has_adopted
+            self._add_records(self._others.pop(other))
+        if adopts:
+            self._adopt_predecessor(version)
         self.owner, self._others = owner, dict([*self._others.items()][-MAX_OTHER_FOLDERS:])
         if is_locked and (adopts or previous != owner):
             self.save()
@@ -238,6 +260,23 @@ class TargetState:
             replace_file(self._path("version"), msgspec.json.encode(version), is_durable=True)
             sync_directories([self._path("")])
         return previous if is_switch and not adopts else ""
+
+    def _is_continued_by(self, owner: str, file: str) -> bool:
+        """Return whether another owner is the current folder nevertheless."""
+        if FOLDER_PREFIX in (owner, self.owner) and not (is_named(owner) or is_named(self.owner)):
+            return True  # Nothing distinguishes the id of another folder from that of a new version.
+        last = read_version(self.root)
+        return last is not None and (last.file, _tagged(last.full_name)) == (file, _tagged(self.owner))
+
+    def _adopt_predecessor(self, version: FolderVersion | None) -> None:
+        """Take over the last folder with the same name, or else the last one.
+
+        A folder does so only once. Otherwise, a script that always adopts would delete one more folder in each run.
+        """
+        if self._others and not self._has_adopted:
+            namesakes = [other for other in self._others if version and other.rpartition("@")[0] == version.name]
+            self._add_records(self._others.pop((namesakes or [*self._others])[-1]))
+        self._has_adopted = True
 
     def announce(self, entries: Iterable[FolderEntry]) -> None:
         """Record that these files and directories are about to be created."""
@@ -288,7 +327,8 @@ class TargetState:
         """Sync the changes, write the snapshot, and empty the journal."""
         self.sync_changes()
         directories, absent, deferred = [*self.directories.values()], sorted(self.absent), sorted(self.deferred)
-        fields = msgspec.structs.asdict(_TargetSnapshot([], directories, self.owner, self._others, absent, deferred))
+        snapshot = _TargetSnapshot([], directories, self._has_adopted, self.owner, self._others, absent, deferred)
+        fields = msgspec.structs.asdict(snapshot)
         del fields["files"]
         head, files = (
             msgspec.json.encode(fields)[:-1] + _FILES_BEGIN,
