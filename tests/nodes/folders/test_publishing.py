@@ -11,6 +11,7 @@ from typing import Any
 from unittest import mock
 
 import attrs
+from twisted.internet.defer import Deferred
 
 from tests.nodes.folders.test_patterns import git, ignored_by_git
 from tests.nodes.folders.test_sharing import FolderCase
@@ -129,6 +130,31 @@ class ExclusionTests(FolderCase):
             listed = self.share(gitignore=True, dry_run=True)["paths"]
             self.assertEqual({path.rstrip("/") for path in listed}, {*paths} - ignored)
             self.assertTrue(ignored)
+
+    def test_gitignore_in_a_linked_worktree_includes_the_exclusions_of_its_repository(self) -> None:
+        git(self.source, "init", "-q", "--template=")
+        git(self.source, "-c", "user.name=a", "-c", "user.email=a@b", "commit", "-q", "--allow-empty", "-m", "first")
+        git(self.source, "worktree", "add", "-q", "../linked")
+        write_tree(self.source, {".git/info/exclude": b".env"})
+        self.source = self.root / "linked"
+        write_tree(self.source, {".env": b"x", "main": b"x"})
+        self.assertEqual(ignored_by_git(self.source, [".env", "main"]), {".env"})
+        self.assertEqual(self.share(gitignore=True, dry_run=True)["paths"], [".git", "main"])
+
+    def test_folder_whose_saved_options_are_damaged_is_shared_only_with_explicit_exclusions(self) -> None:
+        offers = self.ann._Node__parts.folders._offers
+        offers.store = HeldFolderStore(self.root / "store")
+        self.share(exclude=[".env"])
+        (path,) = offers.store.directory.iterdir()
+        path.write_bytes(path.read_bytes()[:20])
+        self.ann = self.join()
+        restarted = self.ann._Node__parts.folders._offers
+        restarted.store = offers.store
+        self.network.result(Deferred.fromCoroutine(restarted.restore()))
+        self.assertRaisesRegex(FileError, "--no-exclude", self.share)
+        self.assertEqual(self.share(exclude=[".env"])["files"], 3)
+        self.ann.unshare(self.source)
+        self.assertEqual(self.share()["files"], 5)
 
     def test_dry_run_lists_the_paths_and_changes_neither_the_version_nor_the_options(self) -> None:
         self.share(exclude=["docs"])

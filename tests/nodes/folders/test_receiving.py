@@ -336,6 +336,9 @@ class OptionTests(FolderCase):
         self.assertEqual((result.written, result.deleted), ([], ["sub/empty"]))
         self.assertEqual(result.warnings, ["No path in the folder matches empty."])
 
+    def test_only_accepts_a_path_from_the_completion_of_a_shell(self) -> None:
+        self.assertEqual(self.fetch(self.share(), only=["./a.txt"]).written, ["a.txt"])
+
     def test_partial_copy_has_a_status_until_it_is_unshared(self) -> None:
         descriptor = self.share()
         for reference in (self.target, descriptor):

@@ -54,6 +54,7 @@ class FolderOffers:
     unserved: dict[str, UnservedCopy] = attrs.field(factory=dict)
     unsaved: dict[tuple[str, bool], str] = attrs.field(factory=dict)
     target_disks: TargetDisks = attrs.field(init=False)
+    _damaged: set[Path] = attrs.field(factory=set)
     _duplicates: _Duplicates = attrs.field(factory=WeakKeyDictionary)
     _checks: WeakKeyDictionary[HeldFolder, tuple[float, bool]] = attrs.field(factory=WeakKeyDictionary)
     """The time and the result of the last check of each copy on disk."""
@@ -74,12 +75,19 @@ class FolderOffers:
         for held in await self.disks.submit(_STORE_QUEUE, lambda: [*store.load()]):
             if isinstance(held, Path):
                 self.log.warn("{path} is unreadable or damaged. Share or fetch its folder again.", path=held)
+                self._damaged.add(held)
             else:
                 self._install(held)
+
+    def has_lost_options(self, root: str) -> bool:
+        """Return whether a folder was published before the last restart, with options that cannot be read."""
+        return self.store is not None and self.store.path(root, True) in self._damaged
 
     def add(self, held: HeldFolder) -> Deferred[None]:
         """Serve a version of a folder. The Deferred fires once it is persisted."""
         self._install(held)
+        if self.store is not None:
+            self._damaged.discard(self.store.path(*held.key))
         if held.source is None:
             self.unserved.pop(held.root, None)
         return self._persist(held, is_removal=False)

@@ -30,6 +30,7 @@ from twisted_p2p.store.folders.applymanifest import (
     select_entries,
 )
 from twisted_p2p.store.folders.changereport import FetchStatus, FolderResult, UnservedCopy
+from twisted_p2p.store.folders.exclusions import normalise_pattern
 from twisted_p2p.store.folders.patterns import PatternList
 from twisted_p2p.store.folders.servedfolders import HeldFolder
 from twisted_p2p.store.folders.targetstate import TargetState, is_named, read_version
@@ -53,7 +54,7 @@ class FolderFetchOptions:
     list_only: bool = False
 
     def __attrs_post_init__(self) -> None:
-        PatternList(self.only)
+        PatternList(map(normalise_pattern, self.only))
         if self.max_delete is None:
             return
         if type(self.max_delete) is not int:
@@ -66,7 +67,7 @@ class FolderFetchOptions:
     @property
     def selector(self) -> PathSelector | None:
         """The matcher for `only`, or None if the fetch applies to all paths."""
-        return PatternList(self.only).covers if self.only else None
+        return PatternList(map(normalise_pattern, self.only)).covers if self.only else None
 
 
 def read_only_patterns(only: Iterable[str] | None) -> tuple[str, ...]:

@@ -177,6 +177,12 @@ class FolderPublisher:
         old = self.offers.current.get((root, True))
         name = name or (old.version.name if old and old.version else os.path.basename(root))
         self._check_name(root, name)
+        exclusions = options.exclude, options.exclude_from, options.gitignore
+        if self.offers.has_lost_options(root) and exclusions == (None, None, None):
+            raise FileError(
+                f"Cannot share {root}: its saved options are damaged, and may have excluded private files. Give the "
+                "exclusions again, or --no-exclude or exclude=[]."
+            )
         source = options.apply_to(None if old is None else old.source)
         added = [pattern for pattern in source.exclude if old is None or pattern not in old.exclude]
         PatternList(map(normalise_pattern, added))  # Release 1.2 has stored invalid patterns too, which stay usable.

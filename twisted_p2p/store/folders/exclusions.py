@@ -97,7 +97,7 @@ class ExcludePatterns:
             self._read_gitignore((self._prefix + directory).rstrip("/"), join(root, directory))
 
     def _read_gitignore(self, key: str, directory: str) -> None:
-        paths = [os.path.join(directory, ".git", "info", "exclude"), os.path.join(directory, ".gitignore")]
+        paths = [os.path.join(_git_directory(directory), "info", "exclude"), os.path.join(directory, ".gitignore")]
         if found := [*filter(os.path.isfile, paths)]:
             self._gitignores[key] = self._read(found)
 
@@ -158,6 +158,16 @@ class ExcludePatterns:
 def normalise_pattern(pattern: str) -> str:
     """Accept the "./" of a shell's completion, which would match nothing in Git."""
     return re.sub(r"\A(!?)\./", r"\1/", pattern)
+
+
+def _git_directory(directory: str) -> str:
+    """Return the repository of a working tree. In a submodule or linked worktree, .git is a file with a path."""
+    path = os.path.join(directory, ".git")
+    if not os.path.isfile(path):
+        return path
+    path = os.path.join(directory, "".join(_read_patterns(path)[:1]).removeprefix("gitdir: "))
+    common = os.path.join(path, "commondir")
+    return os.path.join(path, *_read_patterns(common)[:1]) if os.path.isfile(common) else path
 
 
 def _read_patterns(path: str) -> list[str]:

@@ -14,13 +14,17 @@ _CHARACTER_CLASSES = {
     "alnum": "0-9A-Za-z",
     "alpha": "A-Za-z",
     "blank": " \t",
+    "cntrl": "\x01-\x1f\x7f",
     "digit": "0-9",
+    "graph": "0-~!-.",
     "lower": "a-z",
+    "print": "0-~ -.",
+    "punct": ":-@!-.[-`{-~",
     "space": " \t\n\r",
     "upper": "A-Z",
     "xdigit": "0-9A-Fa-f",
 }
-"""The POSIX classes, such as [[:digit:]], which pathspec lacks."""
+"""The POSIX classes, such as [[:digit:]], which pathspec lacks. None includes "/", or begins with a negation."""
 
 
 class _CompiledPattern(NamedTuple):

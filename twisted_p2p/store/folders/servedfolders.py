@@ -102,9 +102,10 @@ class HeldFolderStore:
 
     directory: Path
 
-    def _path(self, held: HeldFolder) -> Path:
-        name = hashlib.sha256(os.fsencode(held.root)).hexdigest()[:32]
-        return self.directory / f"{name}.{'target' if held.source is None else 'source'}"
+    def path(self, root: str, is_source: bool) -> Path:
+        """Return the file of the folder with this `HeldFolder.key`. This does not block."""
+        name = hashlib.sha256(os.fsencode(root)).hexdigest()[:32]
+        return self.directory / f"{name}.{'source' if is_source else 'target'}"
 
     def save(self, held: HeldFolder) -> None:
         """Save a folder. Only a source is fsynced, because the next fetch recreates a target's file."""
@@ -117,14 +118,14 @@ class HeldFolderStore:
             saved.source = source
         head = msgspec.json.encode(saved).removesuffix(b"}}")
         chunks = chain([head], encode_in_chunks(held.files.items(), dict, b","), [b"}}\n", held.manifest.data])
-        replace_file(str(self._path(held)), chunks, held.source is not None)
+        replace_file(str(self.path(*held.key)), chunks, held.source is not None)
         if held.source is not None:
             disk.sync_folder(self.directory)
 
     def remove(self, held: HeldFolder) -> None:
         """Forget a folder."""
         with contextlib.suppress(FileNotFoundError):
-            self._path(held).unlink()
+            self.path(*held.key).unlink()
             disk.sync_folder(self.directory)
 
     def load(self) -> Iterator[HeldFolder | Path]:
