@@ -27,6 +27,10 @@ class SeedTests(SynchronousTestCase):
         """The neighbour is not penalised for a broken promise."""
         self.check(47000327, with_recovery=True)
 
+    def test_predecessor_is_evicted_from_the_wanted_streams(self) -> None:
+        """The later streams do not overtake it."""
+        self.check(47000755, with_recovery=True)
+
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""
         self.check(1488438)

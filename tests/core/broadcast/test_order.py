@@ -141,6 +141,17 @@ class FullTableTests(OrderCase):
         self.assertEqual(found, [began] * 2)
 
 
+class EvictionTests(OrderCase):
+    config = attrs.evolve(LAN, max_wants=4)
+
+    def test_later_stream_is_not_requested_after_its_predecessor_was_evicted(self) -> None:
+        self.alice.send(wire.Frontier([(CAROL.peer, NEW, 2)]))
+        self.bob.send(wire.Frontier([(*Puppet(0x40).stream, 2), (*Puppet(0x41).stream, 2), (CAROL.peer, OLD, 3)]))
+        self.alice.send(wire.Frontier([(*Puppet(0x42).stream, 2)]))
+        self.stage.pass_time(2)
+        self.assertEqual(self.requested(self.alice), {EPOCH})
+
+
 class AnnouncedPredecessorTests(OrderCase):
     """Only a neighbour knows the end of the old stream: the sender has lost it, or runs an earlier release."""
 

@@ -186,7 +186,11 @@ class CatchUp:
         largest = max(self._raised.values(), key=len)
         if len(largest) <= len(self._raised.get(link_id, ())) + 1:
             return False
-        self._give_up(next(reversed(largest)))
+        evicted = next(reversed(largest))
+        # Its origin's later streams go too, because nothing else would hold them back.
+        while (later := self.push.order.next_wanted(evicted)) is not None and not self.push.order.is_open(later):
+            self._give_up(later)
+        self._give_up(evicted)
         return True
 
     def on_progress(self, link: Link | None, stream: Stream, position: int) -> None:
