@@ -39,6 +39,7 @@ class EncodedValueTests(SynchronousTestCase):
     """The encoder's spare buffer space is not retained."""
 
     def assert_compact(self, encode: Callable[[], object]) -> None:
+        _first = encode()  # A first call also fills caches, and may enlarge the table of interned strings.
         self.assertApproximates(retained_by(encode), SIZE, SIZE // 10)
 
     def test_value_of_a_message_request_or_local_dictionary_write(self) -> None:
