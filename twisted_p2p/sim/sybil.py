@@ -16,6 +16,7 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, Dial, Hangup, Reason, WriteLines
+from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.sim.fakesignatures import CheapSigner
 from twisted_p2p.sim.peer import Address, SimPeer, TrafficCounters
 
@@ -49,6 +50,7 @@ class SybilPeer:
     lives: int = 1
     is_slow: bool = False
     mask: None = None
+    config: Config = LAN
     connections: dict[int, SimConnection[SimPeer]] = attrs.field(factory=dict)
     traffic: TrafficCounters = attrs.field(factory=TrafficCounters)
     neighbours: int = 0
