@@ -96,7 +96,7 @@ class CatchUp:
     _raised: dict[int, dict[Stream, None]] = attrs.field(factory=dict)
     """For each link, the wanted streams that it announced first."""
     _to_review: dict[Stream, None] = attrs.field(factory=dict)
-    """The held streams that may be released at the end of this turn."""
+    """The held streams that may be released at the end of this turn, and the streams that are no longer wanted."""
     _timer: Timer | None = None
     _last_search: float = float("-inf")
     """When we last looked beyond our neighbours for missing bundles."""
@@ -291,6 +291,9 @@ class CatchUp:
         while self._to_review:
             stream, _ = self._to_review.popitem()
             want, order = self.wants.get(stream), self.push.order
+            if want is None:
+                # Bundles from a link that has closed may remain, and no neighbour has their predecessors.
+                self.push.reorder_buffer.drop(stream)
             if want is None or not want.is_held:
                 continue
             if not all(map(self._declared_end, order.unfinished(stream))):
@@ -532,6 +535,7 @@ class CatchUp:
         link_id = self.wants.pop(stream).raised_by
         self.push.new_streams.forget(stream)
         self.push.order.on_unwanted(stream)
+        self._to_review[stream] = None
         if (later := self.push.order.next_wanted(stream)) is not None:
             self._to_review[later] = None
         del self._raised[link_id][stream]
