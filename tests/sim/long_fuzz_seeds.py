@@ -31,6 +31,10 @@ class SeedTests(SynchronousTestCase):
         """The later streams do not overtake it."""
         self.check(47000755, with_recovery=True)
 
+    def test_false_gap_in_the_stream_of_a_peer_that_was_cut_off(self) -> None:
+        """Its later messages are delivered."""
+        self.check(47001323, with_recovery=True)
+
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""
         self.check(1488438)

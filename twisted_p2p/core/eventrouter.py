@@ -44,6 +44,9 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         if not (was_alive and parse_reachability(record.more).is_hidden):
             self._core.links.dials.on_peer_started(record)
 
+    def on_refuted(self) -> None:
+        self._core.eager_push.was_declared_gone = True
+
     def on_diverse(self) -> None:
         self._core.overlay.refill_soon()
 

@@ -141,6 +141,15 @@ class FullTableTests(OrderCase):
         self.assertEqual(found, [began] * 2)
 
 
+class LeftoverTests(OrderCase):
+    def test_buffered_bundle_of_a_closed_link_is_dropped_once_no_neighbour_is_ahead(self) -> None:
+        self.bob.send(wire.Frontier([(CAROL.peer, OLD, 3)]))
+        self.alice.send_lines(*bundles(OLD, 4))
+        self.alice.close()
+        self.bob.send_lines(*bundles(OLD, 2))
+        self.assertEqual((self.delivered, self.stage.core.eager_push.reorder_buffer.count), ([(OLD, 2)], 0))
+
+
 class EvictionTests(OrderCase):
     config = attrs.evolve(LAN, max_wants=4)
 
@@ -261,6 +270,17 @@ class OwnStreamTests(SynchronousTestCase):
             bundle = self.first_bundle()
             self.assertEqual((bundle.epoch, wire.message_groups(bundle.messages)), (lost + 1, [message("c")]))
             self.assertEqual(wire.predecessors_of(bundle.epoch, 1, bundle.messages), {self.epoch: 3})
+
+    def test_false_gap_in_our_stream_starts_a_new_one_only_if_we_were_declared_failed(self) -> None:
+        alice, epochs = self.stage.befriend(Puppet(0x11)), []
+        for is_accused in (False, True):
+            if is_accused:
+                self.stage.core.membership._refute(0)
+            for _ in range(int(2 * LAN.gap_patience)):
+                alice.send(wire.Floor(OWN, self.epoch, 3, 5_000, 5_000))
+                self.stage.pass_time(1)
+            epochs.append(self.stage.core.eager_push.epoch > self.epoch)
+        self.assertEqual(epochs, [False, True])
 
     def test_invented_streams_of_ours_cannot_exhaust_our_epochs(self) -> None:
         self.stage.befriend(Puppet(0x11), (OWN, 2**53 - 1, 5))

@@ -58,6 +58,9 @@ class DirectoryListener:
     def on_record_renewed(self, record: Record, was_alive: bool) -> None:
         pass
 
+    def on_refuted(self) -> None:
+        pass
+
     def on_diverse(self) -> None:
         pass
 

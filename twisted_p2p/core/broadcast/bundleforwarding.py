@@ -65,6 +65,8 @@ class EagerPush:
     """
     replay: dict[Stream, int] = attrs.field(factory=dict)
     """For each stream with history from before our join: the first seq that was broadcast after the join."""
+    was_declared_gone: bool = False
+    """Whether other peers may have considered us gone during our current stream."""
     _is_resumed: bool = False
     """Whether our stream predates this run, in which case the log may be a stale copy."""
     _full_until: float = float("-inf")
@@ -369,15 +371,16 @@ class EagerPush:
         """Start a new stream, because another process or a lost run has broadcast with our key."""
         self.turn.counts["own_forks"] += 1
         self.epoch = self._epoch_after(max(self.epoch, above))
-        self.unproven, self._is_resumed = 0, False
+        self.unproven, self._is_resumed, self.was_declared_gone = 0, False, False
 
     def on_own_stream_disputed(self) -> None:
         """Handle neighbours that claim to be ahead in our own stream, but hold no bundle that proves it.
 
         The log may be a stale copy, so start a new stream. Accept such a claim only once per run: no other peer can be
-        ahead in a stream that has only just started.
+        ahead in a stream that has only just started. The exception is a peer that considered us gone, and so trusted a
+        neighbour's false gap. It would drop our next bundles as duplicates.
         """
-        if self._is_resumed:
+        if self._is_resumed or (self.was_declared_gone and self._overtakes.try_take("disputed", self.turn.now)):
             self._start_new_stream()
 
     def may_begin(self, stream: Stream, link: Link | None = None) -> bool:

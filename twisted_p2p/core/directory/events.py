@@ -23,5 +23,8 @@ class DirectoryEvents(Protocol):
             was_alive: Whether the directory already listed the peer as alive.
         """
 
+    def on_refuted(self) -> None:
+        """Handle a wrong update about the local peer, which other peers may have believed."""
+
     def on_diverse(self) -> None:
         """Handle the known peers starting to span more than one address range."""

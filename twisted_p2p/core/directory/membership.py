@@ -246,6 +246,7 @@ class Membership:
     def _refute(self, incarnation: int) -> None:
         """Refute a wrong update about us at `incarnation` by publishing our record with a higher incarnation."""
         self.turn.counts["refuted"] += 1
+        self.events.on_refuted()
         own = self.own
         self.sign_own_record(own.ip_addr, own.port, own.state, above=max(incarnation, own.incarnation))
 
