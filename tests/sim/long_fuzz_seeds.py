@@ -35,6 +35,10 @@ class SeedTests(SynchronousTestCase):
         """Its later messages are delivered."""
         self.check(47001323, with_recovery=True)
 
+    def test_silent_origin_behind_nat_has_left_a_disputed_stream(self) -> None:
+        """Peers that cannot link to it still report the gap at the end of that stream."""
+        self.check(47001797, with_recovery=True)
+
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""
         self.check(1488438)

@@ -281,6 +281,7 @@ class OwnStreamTests(SynchronousTestCase):
                 self.stage.pass_time(1)
             epochs.append(self.stage.core.eager_push.epoch > self.epoch)
         self.assertEqual(epochs, [False, True])
+        self.assertEqual(wire.message_groups(self.first_bundle().messages), [])
 
     def test_invented_streams_of_ours_cannot_exhaust_our_epochs(self) -> None:
         self.stage.befriend(Puppet(0x11), (OWN, 2**53 - 1, 5))

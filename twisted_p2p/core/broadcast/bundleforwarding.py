@@ -382,6 +382,8 @@ class EagerPush:
         """
         if self._is_resumed or (self.was_declared_gone and self._overtakes.try_take("disputed", self.turn.now)):
             self._start_new_stream()
+            # This proves that the old stream has ended, to the peers that cannot link to us to confirm its gap.
+            self._publish_bundle([])
 
     def may_begin(self, stream: Stream, link: Link | None = None) -> bool:
         """Return whether a stream is known or may be added.
