@@ -41,7 +41,7 @@ class ExtremeSettingTests(SynchronousTestCase):
             self.assertEqual((accounted, peer.banned), (10 - len(peer.sent), []), name)
         peers[0].core.penalties.ban("a" * 64, "test")
 
-    def test_zero(self) -> None:
+    def test_no_setting_at_zero_causes_a_ban_or_a_silent_loss(self) -> None:
         for name in attrs.fields_dict(Config):
             if name not in REFUSES_PEERS:
                 self.check(name, 0)

@@ -10,9 +10,9 @@ from pathlib import Path
 PASSED, VIOLATED, BROKEN, SKIPPED = 0, 1, 2, 77
 """The exit codes. BROKEN means that the test itself has failed. 77 is the code for a skipped test in Automake."""
 
-FOUNDER, PUBLISHER, ARCHIVE, GUEST = "ann", "bob", "arc", "new"
-"""The hosts with a role. The peer on GUEST is the one that is expelled and replaced."""
-PUBLIC_HOSTS = (FOUNDER, PUBLISHER, ARCHIVE, GUEST)
+FOUNDER, PUBLISHER, ARCHIVE, NEWCOMER = "ann", "bob", "arc", "new"
+"""The hosts with a role. The peer on NEWCOMER is the one that is expelled and replaced."""
+PUBLIC_HOSTS = (FOUNDER, PUBLISHER, ARCHIVE, NEWCOMER)
 NAT_HOSTS = ("cat", "dan")
 HOSTS = (*PUBLIC_HOSTS, *NAT_HOSTS)
 PLANTED_HOST = "cat"
@@ -35,7 +35,7 @@ def can_add(faults: Round, kind: str, host: str) -> bool:
     if kind in NEED_HEALTHY_NETWORK and faults:
         return False
     if kind in MEMBERSHIP_FAULTS:
-        return host == GUEST
+        return host == NEWCOMER
     is_founder_needed = any(other in MEMBERSHIP_FAULTS for other, _ in faults)
     return all(host != other for _, other in faults) and not (host == FOUNDER and is_founder_needed)
 
@@ -63,7 +63,7 @@ def parse_script(text: str) -> list[Round]:
                 raise argparse.ArgumentTypeError(
                     f"{fault} is not possible in {part}: a host has one fault at a time, "
                     f"{', '.join(NEED_HEALTHY_NETWORK)} must come first, "
-                    f"and {' and '.join(MEMBERSHIP_FAULTS)} apply to {GUEST} and need {FOUNDER}"
+                    f"and {' and '.join(MEMBERSHIP_FAULTS)} apply to {NEWCOMER} and need {FOUNDER}"
                 )
             rounds[-1].append((kind, host))
     return rounds

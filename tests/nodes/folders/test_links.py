@@ -13,7 +13,7 @@ from tests.nodes.folders.trees import manifest_for, read_files, write_tree
 from tests.systems import posix_only
 from twisted_p2p import FileError
 from twisted_p2p.core.folders.manifest import EXTENDED_HEADER, HEADER, FolderEntry, FolderManifest
-from twisted_p2p.nodes.folders.manifestdownload import download_manifest
+from twisted_p2p.nodes.folders.manifest_download import download_manifest
 
 
 @posix_only("Windows has no links and no modes.")

@@ -17,7 +17,7 @@ from twisted_p2p.core.turncontext import TurnContext
 from twisted_p2p.core.wire import Record
 
 BACKOFF_RESET_BURST = 3
-"""How often new records may end the backoff of an address in vain. One more is allowed per `redial_max`."""
+"""How often new records may end the backoff of an address that then fails. One more is allowed per `redial_max`."""
 
 
 @attrs.define(eq=False, repr=False)

@@ -173,8 +173,8 @@ class PingMonitor:
                 self._await_pong(link, watch, waited)
                 return
             is_busy = watch.was_congested or link.timing.payload > self.turn.config.burst
-            patience = max(self.turn.config.paused_timeout, link.timing.longest_line / _SLOWEST_RATE)
-            if is_busy and watch.link.timing.has_received and waited < patience:
+            longest_wait = max(self.turn.config.paused_timeout, link.timing.longest_line / _SLOWEST_RATE)
+            if is_busy and watch.link.timing.has_received and waited < longest_wait:
                 watch.link.timing.has_received = False
                 self._send_next(link, watch)
                 self._await_pong(link, watch, waited + self.turn.config.ping_timeout)

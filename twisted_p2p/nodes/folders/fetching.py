@@ -16,7 +16,7 @@ from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.resulttypes import Progress
 from twisted_p2p.nodes.folders.contentdownload import FolderTransfer, disk_queue
 from twisted_p2p.nodes.folders.contentserver import FolderOffers
-from twisted_p2p.nodes.folders.manifestdownload import download_manifest
+from twisted_p2p.nodes.folders.manifest_download import download_manifest
 from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
 from twisted_p2p.nodes.folders.publishing import describe_folder
 from twisted_p2p.nodes.folders.referenceparsing import FolderReference
