@@ -25,7 +25,7 @@ def check_not_mixed(path: Path) -> None:
     A log that continues by itself first marks its index as open, and checkpoints that before its next turn. This
     function changes no data, and leaves damage to the code that opens the log.
     """
-    with contextlib.suppress(sqlite3.Error, OSError, msgspec.ValidationError):
+    with contextlib.suppress(sqlite3.Error, OSError, ValueError, msgspec.ValidationError):
         if newer := _find_newer_file(path):
             raise LogError(
                 f"A backup was copied over newer files in {path.parent}: {newer.name} does not belong to it. Move "
