@@ -33,7 +33,7 @@ def _refusal(status: str, text: str, *, later: bool = False) -> bytes:
 
 
 def _too_large(body_max: int) -> bytes:
-    text = f"The request body exceeds {body_max} bytes. Send it in smaller parts, or share it as a file."
+    text = f"The request body exceeds {body_max} bytes. Send it in smaller parts, or share it as a file: p2p share FILE"
     return _refusal("413 Content Too Large", text)
 
 
