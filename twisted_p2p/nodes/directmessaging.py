@@ -29,7 +29,6 @@ from twisted_p2p.nodes.replies.cancellation import CloseSignal
 from twisted_p2p.nodes.replies.producers import is_streamed
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
-_INTERNAL_ENCODER = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
 FAILURE_LOG_LIMIT = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
 _UNREADABLE = "The peer cannot decode the message or request as JSON."
@@ -164,6 +163,7 @@ class DirectMessaging:
         self._own_prefixes: dict[str, DirectHandler] = {}
         self._shell, self._clock, self._encode_value, self._date = shell, shell.clock, encode, date
         self._keys = count(1)
+        self._internal_encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
         self._outgoing: dict[int, Deferred[Any]] = {}
         """The outgoing requests and messages that have no response yet, by key."""
         self._running_handlers: dict[tuple[str, int], Deferred[Any]] = {}
@@ -175,7 +175,7 @@ class DirectMessaging:
         """Encode a request or response. The protocol's own pages keep their size if `message_max` is lowered."""
         if isinstance(value, EncodedValue):
             return value.json
-        return _INTERNAL_ENCODER.encode(value) if topic.startswith(RESERVED_PREFIX) else self._encode_value(value)
+        return self._internal_encoder.encode(value) if topic.startswith(RESERVED_PREFIX) else self._encode_value(value)
 
     # --- outgoing
 
