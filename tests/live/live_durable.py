@@ -17,6 +17,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -519,8 +520,15 @@ def test_duplicate_identity_is_reported_and_both_copies_are_delivered_once(peers
     forks = {member.name: len(member.find("fork")) for member in all_members}
     print(f"\nduplicate key: fork events {forks}; then {cpu:.0%} of a core in total, membership events {told}")
     assert cpu < 5_000 * effort() and max(told) < 10
-    for member in (genesis, witness):
-        wanted = {key: line for key, line in member.log.items() if key[0] == member.peer}
-        for reader in all_members:
-            theirs = {key: line for key, line in reader.log.items() if key[0] == member.peer}
-            assert theirs == wanted, f"{member.name}'s stream at {reader.name}"
+
+    def streams_at(reader: Member) -> dict[Any, bytes]:
+        return {key: line for key, line in reader.log.items() if key[0] != original.peer}
+
+    # The copies keep replacing each other's links, so each is certain to catch up only while it runs alone.
+    wanted = {key: line for member in others for key, line in member.log.items() if key[0] == member.peer}
+    assert [streams_at(reader) for reader in others] == [wanted, wanted]
+    other.stop()
+    wait_until(lambda: streams_at(original) == wanted, "the original to catch up")
+    original.stop()
+    other.start()
+    wait_until(lambda: streams_at(other) == wanted, "the copy to catch up")
