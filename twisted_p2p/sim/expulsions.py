@@ -190,7 +190,7 @@ class ExpulsionPhase:
             broadcast_from([peer], text=f"secret from {count}")
 
     def _leaks(self) -> list[str]:
-        """Check that no peer has received a secret from the first so many expelled peers, if it is one of them."""
+        """Check that no expelled peer has received a message that was sent after every member knew of its expulsion."""
         return [
             f"members: the expelled {peer} has received a later message of {bundle.origin[:6]}"
             for number, peer in enumerate(self._expelled, 1)

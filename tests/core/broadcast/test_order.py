@@ -190,6 +190,13 @@ class AnnouncedPredecessorTests(OrderCase):
             self.repeat(1, *[wire.Floor(CAROL.peer, 2 + second, 1, 5, 9)] * 2)
         self.assertEqual(self.delivered, [(NEW, 1)])
 
+    def test_new_stream_waits_for_the_history_of_an_earlier_one_that_no_neighbour_has_announced(self) -> None:
+        self.stage.core.eager_push.begin_replayed((CAROL.peer, NEW), 1, 2)
+        self.alice.send_lines(*bundles(NEWEST, 1))
+        self.bob.send_lines(*bundles(NEW, 1))
+        self.stage.pass_time(LAN.graft_timeout)
+        self.assertEqual(self.delivered, [(NEW, 1), (NEWEST, 1)])
+
     def test_claims_do_not_delay_an_open_stream(self) -> None:
         self.bob.send(wire.Frontier([(CAROL.peer, OLD - 1, 9)]))
         self.alice.send_lines(*bundles(OLD, 2))
@@ -248,6 +255,18 @@ class OwnStreamTests(SynchronousTestCase):
         self.stage.broadcast("d")
         self.assertEqual(wire.predecessors_of(epoch, 1, self.first_bundle().messages), {self.epoch: 3})
         self.assertNotIn(b"after", self.stage.log.read((OWN, epoch), 2, 1)[0])
+
+    def test_leaving_waits_until_a_neighbour_has_been_sent_the_earlier_stream(self) -> None:
+        """The neighbour holds back the new stream until then, and would lose it with the link."""
+        self.restart(is_whole=False)
+        line = self.stage.befriend(Puppet(0x10), (OWN, self.epoch, 1))
+        self.stage.broadcast("c")
+        self.stage.leave()
+        self.stage.pass_time(0.2)
+        self.assertFalse(self.stage.core.leaving.is_acknowledged)
+        line.send(wire.Graft([(OWN, self.epoch, 1)]))
+        self.stage.pass_time(0.2)
+        self.assertTrue(self.stage.core.leaving.is_acknowledged)
 
     def test_restored_log_starts_one_new_stream(self) -> None:
         epoch = self.restart(is_copy=True)
