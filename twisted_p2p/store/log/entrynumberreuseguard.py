@@ -6,6 +6,9 @@ log that is a copy continues far ahead. The distance is random, because one back
 A copy is recognised by the marker: an empty file that is recreated at each start, and whose inode number and times are
 stored in the index. No tool that copies files preserves both. A rollback of a file system snapshot does, and is not
 detected. Mistaking a log for a copy, as after `chown`, only costs numbers and a new stream.
+
+The marker and its stored fingerprint cannot change atomically. So that a kill between the two is not mistaken for a
+restore, a second file of the same kind stands in for the marker meanwhile.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ _FRACTION = 256
 _MIN_JUMP = 1_000
 _MARKER = "marker"
 """The name under which the index stores the fingerprint of the marker."""
+_STAND_IN = "marker renewal"
+"""The name under which it stores the fingerprint of the stand-in, while the marker is being recreated."""
 _JUMP = "jump "
 """Prefix of the name under which the index stores where a jump ends. The number at which it begins follows."""
 
@@ -39,20 +44,28 @@ _log = Logger(namespace="p2p")
 
 def jump_if_copied(database: sqlite3.Connection, marker: Path) -> None:
     """Renew the marker, and jump ahead unless the log is the one that was opened last. Raises OSError."""
-    values, last = read_values(database), read_totals(database)[0]
-    stored = values.get(_MARKER)
+    stand_in, values = marker.with_name(f"{marker.name}.renewal"), read_values(database)
+    if values.get(_STAND_IN) != _fingerprint(stand_in):
+        _check_marker(database, values, marker, _recreate(stand_in))
+    fingerprint = _recreate(marker)
+    database.execute("BEGIN IMMEDIATE")
+    write_values(database, {_MARKER: fingerprint, _STAND_IN: None})
+    database.execute("COMMIT")
+    stand_in.unlink()
+
+
+def _check_marker(database: sqlite3.Connection, values: Mapping[str, int], marker: Path, stand_in: int) -> None:
+    """Jump ahead if the log is a copy, and store the fingerprint of the marker's stand-in in the same transaction."""
+    stored, last = values.get(_MARKER), read_totals(database)[0]
     # A log of release 1.1.0 has no fingerprint, so it may be a backup. A new log next to a marker replaces a lost one.
     is_copy = bool(last) or marker.exists() if stored is None else stored != _fingerprint(marker)
-    marker.unlink(missing_ok=True)
-    os.close(disk.open_file(marker, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-    fingerprint = _fingerprint(marker)
     database.execute("BEGIN IMMEDIATE")
     if is_copy:
         least = max(_MIN_JUMP, (_NUMBERS - last) // _FRACTION)
-        jump(database, last + least + fingerprint % least)
+        jump(database, last + least + stand_in % least)
     if is_copy and stored is not None:
         write_values(database, {COPIED_KEY: 1})
-    write_values(database, {_MARKER: fingerprint})
+    write_values(database, {_STAND_IN: stand_in})
     database.execute("COMMIT")
     if is_copy and not (last or values):
         _log.warn(
@@ -66,6 +79,13 @@ def jump_if_copied(database: sqlite3.Connection, marker: Path) -> None:
             "so that stored ones skip no message.",
             path=str(marker.parent),
         )
+
+
+def _recreate(marker: Path) -> int:
+    """Replace a marker with a new file, and return its fingerprint."""
+    marker.unlink(missing_ok=True)
+    os.close(disk.open_file(marker, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
+    return _fingerprint(marker)
 
 
 def _fingerprint(marker: Path) -> int:
@@ -94,4 +114,5 @@ def read_jumps(values: Mapping[str, int]) -> list[tuple[int, int]]:
 
 def without_jumps(values: Mapping[str, int]) -> dict[str, int]:
     """Return the values of an index that belong to the peer, and not to this module."""
-    return {name: value for name, value in values.items() if name != _MARKER and not name.startswith(_JUMP)}
+    own = _MARKER, _STAND_IN
+    return {name: value for name, value in values.items() if name not in own and not name.startswith(_JUMP)}
