@@ -8,8 +8,57 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p import Message
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.nodes.messagecodec import MessageEncoder, decode
+from twisted_p2p.nodes.argumentchecks import read_patterns
+from twisted_p2p.nodes.messagecodec import DICTIONARY_TOPIC_PREFIX, MessageEncoder, decode
 from twisted_p2p.testing import MemoryNetwork
+
+
+class PatternTests(SynchronousTestCase):
+    """The wildcards of NATS."""
+
+    TOPICS = ("", "cam", "cam.", "cam.a", "cam.b", "cam.a.hd", "camera.a", "camxa", "Cam.a", "mic.a", "a b")
+
+    def selected(self, *patterns: str) -> list[str]:
+        return [topic for topic in self.TOPICS if topic in read_patterns(patterns)]
+
+    def test_star_matches_exactly_one_token(self) -> None:
+        self.assertEqual(self.selected("cam.*"), ["cam.a", "cam.b"])
+        self.assertEqual(self.selected("*.a"), ["cam.a", "camera.a", "Cam.a", "mic.a"])
+        self.assertEqual(self.selected("*"), ["cam", "camxa", "a b"])
+
+    def test_final_wildcard_matches_one_or_more_tokens(self) -> None:
+        self.assertEqual(self.selected("cam.>"), ["cam.a", "cam.b", "cam.a.hd"])
+        self.assertEqual(self.selected("*.a.>"), ["cam.a.hd"])
+
+    def test_final_wildcard_alone_also_matches_messages_without_a_topic(self) -> None:
+        self.assertEqual(self.selected(">"), [*self.TOPICS])
+
+    def test_other_characters_are_literal(self) -> None:
+        self.assertEqual(self.selected("cam.a", "", "a b", "cam.[ab]", "c+"), ["", "cam.a", "a b"])
+
+    def test_literal_topics_have_no_wildcards(self) -> None:
+        patterns = read_patterns("mic.*", ["cam.*"])
+        self.assertEqual([topic for topic in ("mic.a", "cam.a", "cam.*") if topic in patterns], ["mic.a", "cam.*"])
+
+    def test_unicode_forms_are_equal(self) -> None:
+        self.assertIn("cafe\u0301.a", read_patterns("caf\u00e9.*"))
+        self.assertIn("caf\u00e9.a", read_patterns("cafe\u0301.*"))
+
+    def test_leading_wildcard_does_not_match_dictionary_updates(self) -> None:
+        for pattern in (">", "*.>", "*.*.*"):
+            self.assertNotIn(DICTIONARY_TOPIC_PREFIX + "scores", read_patterns(pattern))
+
+    def test_invalid_pattern_raises_with_the_cause(self) -> None:
+        cases: list[tuple[object, str]] = [
+            *((pattern, "empty token") for pattern in ("cam.", ".cam", "cam..a")),
+            *((pattern, "inside a token") for pattern in ("cam*", "cam.**", "cam>")),
+            ("cam.>.hd", "continues after"),
+            ("x" * (TOPIC_MAX + 1), "up to 64"),
+            ([], "must not be empty"),
+            *((pattern, "must be a string") for pattern in (None, b"cam", print, ["cam", 1])),
+        ]
+        for pattern, cause in cases:
+            self.assertIn(cause, str(self.assertRaises((TypeError, ValueError), read_patterns, pattern)))
 
 
 class TopicTests(SynchronousTestCase):

@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 from twisted_p2p.core.addressparsing import canonical_ban_subject
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.nodes.topicfilters import TopicFilter
+from twisted_p2p.nodes.topicfilters import TopicFilter, TopicPatterns
 from twisted_p2p.nodes.usertext import normalise_name
 
 DAYS_MAX = 3_650
@@ -119,11 +119,30 @@ def read_topic(value: object) -> str:
 
 def read_topic_filter(value: object) -> TopicFilter:
     """Validate a topic filter: a topic, a collection of topics, or None for all. Raises TypeError, ValueError."""
+    if isinstance(value, TopicPatterns):
+        return value
     if not isinstance(value, Collection) or isinstance(value, str | bytes):
         return None if value is None else read_topic(value)
     if len(value) == 0 or None in value:
         raise ValueError("A list of topics must not be empty or contain None. Use topic=None for all topics.")
     return frozenset(normalise_name(read_topic(each)) for each in value)
+
+
+def read_patterns(value: object, topics: Collection[str] = ()) -> TopicPatterns:
+    """Validate a topic pattern or a collection of them. Raises TypeError, ValueError.
+
+    Args:
+        topics: literal topics that the result also selects.
+    """
+    patterns = [*value] if isinstance(value, Collection) and not isinstance(value, str | bytes) else [value]
+    if not patterns:
+        raise ValueError("A list of patterns must not be empty. Use the pattern '>' for all topics.")
+    for pattern in patterns:
+        if not isinstance(pattern, str):
+            raise TypeError(f"A pattern must be a string, such as 'cam.*', or '>' for all topics, not {pattern!r}.")
+        if len(pattern) > TOPIC_MAX or not pattern.isprintable():
+            raise ValueError(f"A pattern must be a string of up to {TOPIC_MAX} printable characters.")
+    return TopicPatterns(patterns, map(read_topic, topics))
 
 
 def read_id(value: object) -> str:
