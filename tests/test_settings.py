@@ -39,8 +39,7 @@ class SettingsTests(SynchronousTestCase):
 
     def test_unknown_argument_is_refused_with_list_of_valid_names(self) -> None:
         self.assertIn("genesis", str(self.assertRaises(TypeError, Network, genisis=True)))
-        for name in ("port", "interface"):
-            self.assertRaises(TypeError, Network, **{name: 1})
+        self.assertRaises(TypeError, Network, interface=1)
 
     def test_invalid_config_or_path_raises_type_error_naming_the_argument(self) -> None:
         for peer in (Network, AsyncNetwork):

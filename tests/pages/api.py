@@ -13,6 +13,7 @@ import msgspec
 
 import twisted_p2p
 from twisted_p2p import testing
+from twisted_p2p.nodes.added_members import AssignableProperty
 from twisted_p2p.settings import PeerSettings
 
 INTRODUCTION = """\
@@ -22,7 +23,8 @@ This page is generated from the docstrings of every public name in `twisted_p2p`
 [python.md](../guides/python.md).
 
 A peer has three APIs: [`Network`](#network) (blocking), [`AsyncNetwork`](#asyncnetwork) (asyncio) and
-[`Node`](#node) (Twisted). The methods that they share are documented in full under `Network`.
+[`Node`](#node) (Twisted). The methods that they share are documented in full under `Network`. Await the methods that
+are marked `async`; those of `Node` return a `Deferred` instead.
 """
 GROUPS = {
     "Peers": ["Network", "AsyncNetwork", "Node", "MonitoredNode", "MessageReader", "HistoryReader", "ReplyStream"],
@@ -56,6 +58,7 @@ SHARED_BASES = ("NetworkBase", "EventSubscriptions", "_ThreadedDictionary")
 LOW_LEVEL = {
     "Node": (
         "privilegedStartService",
+        "settings",
         "accept",
         "mute_join_warnings",
         "is_refused",
@@ -164,10 +167,11 @@ def described_member(name: str, member: str, function: Any, is_brief: bool = Fal
     if is_brief and has_more:
         main = "Dictionary" if name == "AsyncDictionary" else "Network"
         description = f"{summary} See [`{main}.{member}`](#{main.lower()}{member})."
-    if isinstance(function, property):
+    if isinstance(function, property | AssignableProperty):
         yield f"#### `{name}.{member}`\n\n{description}\n"
     elif inspect.isfunction(function) and function.__doc__:
-        yield f"#### `{name}.{member}`\n\n    {member}{signature(function)}\n"
+        prefix = "async " if inspect.iscoroutinefunction(function) else ""
+        yield f"#### `{name}.{member}`\n\n    {prefix}{member}{signature(function)}\n"
         yield f"{description}\n"
 
 
@@ -177,11 +181,11 @@ def is_field(thing: type, member: str) -> bool:
 
 
 def signature(thing: Any) -> str:
-    """Format a signature without `self` and the parameters for tests. A long one gets one parameter per line."""
+    """Format a signature without `self` and private parameters. A long one gets one parameter per line."""
     found = inspect.signature(thing)
     shown, is_keyword = [], False
     for name, one in found.parameters.items():
-        if name in ("self", "shell") or name.startswith("_"):
+        if name == "self" or name.startswith("_"):
             continue
         if one.kind is inspect.Parameter.KEYWORD_ONLY and not is_keyword:
             shown.append("*")
@@ -199,7 +203,7 @@ def signature(thing: Any) -> str:
 def value(default: object) -> str:
     """Format a default value as it would be written in a call."""
     profiles = [name for name in ("LAN", "WAN", "TEST") if default is getattr(twisted_p2p, name)]
-    return profiles[0] if profiles else repr(default)
+    return profiles[0] if profiles else default.__name__ if inspect.isclass(default) else repr(default)
 
 
 def short(annotation: object) -> str:

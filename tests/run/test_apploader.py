@@ -2,7 +2,6 @@
 
 import sys
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 from twisted.application.service import Service
@@ -12,8 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.run.test_options import parsed
 from twisted_p2p.run.apploader import ApplicationError, ApplicationExit, EntryPoint, HostedApplication
-
-NODE: Any = SimpleNamespace(is_stopped=False)
+from twisted_p2p.testing import MemoryNetwork
 
 
 class EntryPointTests(SynchronousTestCase):
@@ -30,10 +28,10 @@ class EntryPointTests(SynchronousTestCase):
         return EntryPoint.parse(text, str(self.folder)).load()
 
     def test_module_is_found_in_the_folder(self) -> None:
-        self.assertEqual(self.load("sample_app:setup")(NODE), 7)
+        self.assertEqual(self.load("sample_app:setup")(None), 7)
 
     def test_file_is_found_by_relative_path(self) -> None:
-        self.assertEqual(self.load(f"../{self.folder.name}/sample_app.py:setup")(NODE), 7)
+        self.assertEqual(self.load(f"../{self.folder.name}/sample_app.py:setup")(None), 7)
 
     def test_error_says_what_is_missing(self) -> None:
         for text, expected in {
@@ -59,12 +57,15 @@ class EntryPointTests(SynchronousTestCase):
 class HostedApplicationTests(SynchronousTestCase):
     """What the function returns lives as long as the peer."""
 
+    def setUp(self) -> None:
+        self.node = MemoryNetwork().node()
+
     def test_immediate_failure_prevents_the_start(self) -> None:
         async def failing(node: Any) -> None:
             raise KeyError("coin")
 
         for function in (failing, lambda node: {}["coin"]):
-            error = self.assertRaises(ApplicationError, HostedApplication(function).start, NODE)
+            error = self.assertRaises(ApplicationError, HostedApplication(function).start, self.node)
             self.assertIn("KeyError: 'coin'", str(error)[:80], "twistd shows only the start of a daemon's error")
             self.assertIn("Traceback", str(error))
 
@@ -76,23 +77,25 @@ class HostedApplicationTests(SynchronousTestCase):
             yield node
 
         for function in (generator, async_generator):
-            self.assertIn("await", str(self.assertRaises(ApplicationError, HostedApplication(function).start, NODE)))
+            self.assertIn(
+                "await", str(self.assertRaises(ApplicationError, HostedApplication(function).start, self.node))
+            )
 
     def test_later_failure_is_logged_and_reported(self) -> None:
         waited: Deferred[None] = Deferred()
         application = HostedApplication(lambda node: waited)
-        application.start(NODE)
+        application.start(self.node)
         self.assertEqual(application.problem(), "")
         waited.errback(KeyError("coin"))
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
         self.assertEqual(application.problem(), "The application failed: KeyError: 'coin'")
 
     def test_stopped_node_is_a_problem_unless_the_process_is_stopping(self) -> None:
-        node: Any = SimpleNamespace(is_stopped=False)
+        node = self.node
         application = HostedApplication(lambda node: None)
         application.start(node)
         self.assertEqual(application.problem(), "")
-        node.is_stopped = True
+        node.stopService()
         self.assertIn("stopped its node", application.problem())
         self.successResultOf(application.stop())
         self.assertEqual(application.problem(), "")
@@ -104,11 +107,11 @@ class HostedApplicationTests(SynchronousTestCase):
             codes: list[int] = []
             application = HostedApplication(lambda node, waited=waited: waited.addCallback(sys.exit))  # type: ignore[misc]  # a default argument
             application.on_exit = codes.append
-            application.start(NODE)
+            application.start(self.node)
             waited.callback(argument)
             self.assertEqual((codes, application.problem()), ([code], ""))
         self.assertEqual(
-            self.assertRaises(ApplicationExit, HostedApplication(lambda _: sys.exit(4)).start, NODE).code, 4
+            self.assertRaises(ApplicationExit, HostedApplication(lambda _: sys.exit(4)).start, self.node).code, 4
         )
 
     def test_coroutine_is_cancelled_silently_at_the_stop(self) -> None:
@@ -121,15 +124,15 @@ class HostedApplicationTests(SynchronousTestCase):
                 seen.append(node)
 
         application = HostedApplication(main)
-        application.start(NODE)
+        application.start(self.node)
         self.assertEqual(seen, [])
         self.successResultOf(application.stop())
-        self.assertEqual(seen, [NODE])
+        self.assertEqual(seen, [self.node])
 
     def test_returned_service_is_started_and_stopped(self) -> None:
         service = Service()
         application = HostedApplication(lambda node: service)
-        application.start(NODE)
+        application.start(self.node)
         self.assertTrue(service.running)
         self.successResultOf(application.stop())
         self.assertFalse(service.running)

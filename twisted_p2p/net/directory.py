@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypedDict
 
 from twisted.application.service import Service
 from twisted.logger import Logger
@@ -10,8 +11,13 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.net.logratelimit import RateLimitedLog
 
-NodeInfo = dict[str, str | int]
-"""{"ip_addr": ..., "port": ..., "peer": ...}"""
+
+class NodeInfo(TypedDict):
+    """An entry of `nodes_in_network` or `connections`: a peer's address and id."""
+
+    ip_addr: str
+    port: int
+    peer: str
 
 
 class PeerDirectory(Service):

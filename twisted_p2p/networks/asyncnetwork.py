@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 import attrs
 
@@ -24,10 +24,13 @@ from twisted_p2p.nodes.argumentchecks import (
     check_progress,
     read_cursor,
     read_seconds,
+    read_topic,
     read_topic_filter,
 )
 from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
 from twisted_p2p.nodes.membertypes import Expulsion, Member
+from twisted_p2p.nodes.outbox import read_values
+from twisted_p2p.nodes.seedcontacts import JoinAddresses
 from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -39,7 +42,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
     from twisted_p2p.nodes.directmessaging import Direct
-    from twisted_p2p.nodes.files.resulttypes import Progress
+    from twisted_p2p.nodes.files.resulttypes import FolderFetchArguments, Progress
     from twisted_p2p.store.pathvalidation import AnyPath
 
 
@@ -59,10 +62,10 @@ class AsyncNetwork(NetworkBase):
     # Private attributes begin with "__": name mangling keeps them from clashing with the attributes of subclasses.
 
     @takes_settings
-    def __init__(self, host: str = "localhost", **settings: Unpack[PeerSettings]) -> None:
+    def __init__(self, host: str = "localhost", *, port: int | str = 0, **settings: Unpack[PeerSettings]) -> None:
         """Create a peer without starting it. The arguments and exceptions are the same as for `Network`."""
         self.__caller: LoopCaller | None = None
-        self.__peer = ThreadedPeer(host, settings, self.__make_caller)
+        self.__peer = ThreadedPeer(host, settings, self.__make_caller, port)
         NetworkBase.__init__(self, self.__peer, may_wait=True, on_added=self.__adopt_current_loop)
 
     def __make_caller(self, reactor: Any, is_over: Callable[[], bool]) -> LoopCaller:
@@ -83,7 +86,7 @@ class AsyncNetwork(NetworkBase):
 
     # --- lifecycle
 
-    async def start(self, port: int | str = 0) -> None:
+    async def start(self, port: int | str | None = None) -> None:
         """Start the peer and listen on a port. See `Network.start`."""
         starting = in_thread(lambda: self.__peer.start(port))
         try:
@@ -117,15 +120,17 @@ class AsyncNetwork(NetworkBase):
 
     async def join_network(
         self,
-        ip: str | Sequence[tuple[str, int] | str] | None = None,
+        ip: JoinAddresses = None,
         port: int | str | None = None,
         timeout: float | None = 30.0,
+        *,
+        host: JoinAddresses = None,
     ) -> None:
         """Join a network by address, invitation or discovery, retrying until the timeout or until you cancel the call.
 
         The arguments and exceptions are the same as for `Network.join_network`.
         """
-        contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
+        contacts, timeout_seconds = self.__peer.contacts_of(ip, port, host), read_seconds("timeout", timeout)
         await outcome(self.__node_thread().join(contacts, timeout_seconds))
 
     async def invite(self, days: int = 7, *, name: str | None = None, multi_use: bool = False) -> str:
@@ -197,6 +202,13 @@ class AsyncNetwork(NetworkBase):
         if begun is not None:
             await outcome(begun)
         return prepared.id
+
+    async def broadcast_all(self, values: Iterable[Any], topic: str = "") -> list[str]:
+        """Broadcast several values in order, and return their ids. See `Network.broadcast_all`."""
+        node_thread, about = self.__node_thread(), read_topic(topic)
+        prepared = [node_thread.node.prepare(value, about) for value in read_values(values)]
+        await outcome(node_thread.publishing.begin_all(prepared))
+        return [message.id for message in prepared]
 
     async def send(self, peer: str, value: Any, topic: str = "") -> None:
         """Send a JSON value to one peer, and wait until it reaches that peer's handler. See `Network.send`."""
@@ -296,6 +308,26 @@ class AsyncNetwork(NetworkBase):
     async def unshare(self, file: Any) -> bool:
         """Stop offering a shared or fetched file or folder. See `Network.unshare`."""
         return await outcome(self.__node_thread().call_sync(lambda node: node.unshare(file)))
+
+    @overload
+    async def fetch(
+        self,
+        file: Any,
+        path: None = None,
+        timeout: float | None = 60.0,
+        progress: Callable[[Progress], object] | None = None,
+    ) -> bytes: ...
+
+    @overload
+    async def fetch(
+        self,
+        file: Any,
+        path: AnyPath | None = None,
+        timeout: float | None = 60.0,
+        progress: Callable[[Progress], object] | None = None,
+        overwrite: bool = False,
+        **options: Unpack[FolderFetchArguments],
+    ) -> Any: ...
 
     async def fetch(
         self,

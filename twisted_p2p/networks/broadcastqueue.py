@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import threading
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 
 import attrs
@@ -33,13 +33,18 @@ class _BlockedBroadcast:
     """A broadcast that is waiting for buffer space or, after a log failure, for its commit.
 
     Attributes:
+        messages: sent together, or not at all.
         wake: called once the message has been passed on, or has failed.
         error: why the message was not passed on.
     """
 
-    message: Prepared
+    messages: Sequence[Prepared]
     wake: Callable[[], object] = bool
     error: BaseException | None = None
+
+    @property
+    def size(self) -> int:
+        return sum(message.size for message in self.messages)
 
 
 class BroadcastQueue:
@@ -78,11 +83,14 @@ class BroadcastQueue:
             LogError: the log is unwritable, or it rejected earlier messages. This message is not sent.
             NotRunning, SystemExit: the peer was stopped before the message was sent.
         """
-        if self._try_enqueue(message):
-            return
+        if not self._try_enqueue(message):
+            self.publish_all([message])
+
+    def publish_all(self, messages: Sequence[Prepared]) -> None:
+        """Broadcast several messages like `publish`. Either all are sent, or none."""
         gate = threading.Lock()
         gate.acquire()
-        call = _BlockedBroadcast(message, gate.release)
+        call = _BlockedBroadcast(messages, gate.release)
         try:
             self._wait(call)
             interruptiblewaits.acquire(gate)
@@ -99,9 +107,11 @@ class BroadcastQueue:
             None if the message was queued at once, and otherwise the call to wait for. If that call is cancelled while
             it waits, the message is not sent.
         """
-        if self._try_enqueue(message):
-            return None
-        call, taken = _BlockedBroadcast(message), Future[None]()
+        return None if self._try_enqueue(message) else self.begin_all([message])
+
+    def begin_all(self, messages: Sequence[Prepared]) -> PendingCall[None]:
+        """Broadcast several messages like `publish_all`, and return the call to wait for."""
+        call, taken = _BlockedBroadcast(messages), Future[None]()
         taken.set_running_or_notify_cancel()
 
         def wake() -> None:
@@ -213,12 +223,12 @@ class BroadcastQueue:
                 if call.error is None and (committing or self._is_on_probation):
                     committing.append(call)
                     self._committing[call] = None
-                    self._in_flight += 1
-                    self._in_flight_bytes += call.message.size
+                    self._in_flight += len(call.messages)
+                    self._in_flight_bytes += call.size
                     continue
                 if call.error is None:
-                    self._outbox_bytes += call.message.size
-                    self._outbox.append(call.message)
+                    self._outbox_bytes += call.size
+                    self._outbox += call.messages
                 call.wake()
             messages, self._outbox, self._outbox_bytes = self._outbox, [], 0
             size = sum(message.size for message in messages)
@@ -228,14 +238,16 @@ class BroadcastQueue:
             done = defer.maybeDeferred(self._node.broadcast_prepared, messages)
             done.addBoth(self._on_accepted, len(messages), size)
         if committing:
-            done = defer.maybeDeferred(self._node.broadcast_prepared, [call.message for call in committing])
+            done = defer.maybeDeferred(
+                self._node.broadcast_prepared, [each for call in committing for each in call.messages]
+            )
             done.addBoth(self._on_committed, committing)
 
     def _on_committed(self, result: object, calls: list[_BlockedBroadcast]) -> None:
         """Pass the outcome of a commit to the calls that wait for it."""
         with self._lock:
-            self._in_flight -= len(calls)
-            self._in_flight_bytes -= sum(call.message.size for call in calls)
+            self._in_flight -= sum(len(call.messages) for call in calls)
+            self._in_flight_bytes -= sum(call.size for call in calls)
             if isinstance(result, Failure):
                 self._begin_probation()
             for call in calls:

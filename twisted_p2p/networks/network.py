@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 import attrs
 from twisted.logger import Logger
@@ -22,11 +22,14 @@ from twisted_p2p.nodes.argumentchecks import (
     check_progress,
     read_cursor,
     read_seconds,
+    read_topic,
     read_topic_filter,
 )
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
 from twisted_p2p.nodes.membertypes import Expulsion, Member
+from twisted_p2p.nodes.outbox import read_values
+from twisted_p2p.nodes.seedcontacts import JoinAddresses
 from twisted_p2p.nodes.topicfilters import Topics
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -36,8 +39,7 @@ if TYPE_CHECKING:
     from twisted_p2p.core.actions import Receipt
     from twisted_p2p.networks.dictionaryfrontends import Dictionary
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
-    from twisted_p2p.nodes.files.resulttypes import Progress
-    from twisted_p2p.nodes.reader import Item
+    from twisted_p2p.nodes.files.resulttypes import FolderFetchArguments, Progress
     from twisted_p2p.store.pathvalidation import AnyPath
 
 
@@ -51,7 +53,7 @@ class Network(NetworkBase):
 
     The main methods, by task:
 
-    - Bootstrap and discovery: `Network.join_network`, `Network.invite`
+    - Bootstrap and discovery: `Network.join_network`, `Network.invite`, `Network.peers`
     - Revocable membership: `Network.members`, `Network.expel`
     - Pub/sub: `Network.broadcast`, `Network.on_message`, `Network.messages`, `Network.who_has`
     - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_stream`, `Network.ask_all`,
@@ -68,11 +70,12 @@ class Network(NetworkBase):
     log = Logger()  # public API, for subclasses
 
     @takes_settings
-    def __init__(self, host: str = "localhost", **settings: Unpack[PeerSettings]) -> None:
+    def __init__(self, host: str = "localhost", *, port: int | str = 0, **settings: Unpack[PeerSettings]) -> None:
         """Create a peer without starting it. Call `start`, or use the peer in a `with` statement.
 
         Args:
             host: the local address on which to listen, and at which other peers reach this peer.
+            port: the TCP port on which to listen; 0 means any free port, even for a genesis.
             settings: the fields of `PeerSettings`, as keyword arguments.
 
         Raises:
@@ -80,17 +83,17 @@ class Network(NetworkBase):
             DataDirError, AccessError: a path is empty, invalid or ambiguous.
             TypeError, ValueError: another argument is invalid.
         """
-        self.__peer = ThreadedPeer(host, settings, ThreadCaller)
+        self.__peer = ThreadedPeer(host, settings, ThreadCaller, port)
         NetworkBase.__init__(self, self.__peer)
         self.__peer.facade = self
 
     # --- lifecycle
 
-    def start(self, port: int | str = 0) -> None:
+    def start(self, port: int | str | None = None) -> None:
         """Start the peer and listen on a port. It then forms a single-peer network, which other peers can join.
 
         Args:
-            port: the TCP port; 0 means any free port.
+            port: the TCP port; 0 means any free port. Defaults to the `port` of the constructor.
 
         Raises:
             BadAddress: the port is invalid.
@@ -152,9 +155,11 @@ class Network(NetworkBase):
 
     def join_network(
         self,
-        ip: str | Sequence[tuple[str, int] | str] | None = None,
+        ip: JoinAddresses = None,
         port: int | str | None = None,
         timeout: float | None = 30.0,
+        *,
+        host: JoinAddresses = None,
     ) -> None:
         """Join a network by address, invitation or discovery, retrying until the timeout.
 
@@ -165,8 +170,8 @@ class Network(NetworkBase):
         network, and merges with peers that appear later.
 
         Args:
-            ip: a host name, an IP address or HOST:PORT; or a list of addresses with ports, any one of which is enough;
-                or an invitation from `invite`. Defaults to the addresses in the `join` setting, if there are any.
+            ip, host: a host name, an IP address or HOST:PORT; or a list of addresses with ports, any one of which is
+                enough; or an invitation from `invite`. Defaults to the addresses in the `join` setting, if any.
             port: defaults to 5050, unless `ip` includes a port.
             timeout: in seconds; None means no limit.
 
@@ -176,7 +181,7 @@ class Network(NetworkBase):
                 to an incompatible protocol version, or to this peer, or because this peer was expelled. The peer keeps
                 its previous state, as a member or as a single-peer network that other peers can join.
         """
-        contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
+        contacts, timeout_seconds = self.__peer.contacts_of(ip, port, host), read_seconds("timeout", timeout)
         outcome(self.__peer.current().join(contacts, timeout_seconds))
 
     def invite(self, days: int = 7, *, name: str | None = None, multi_use: bool = False) -> str:
@@ -204,7 +209,9 @@ class Network(NetworkBase):
         return outcome(self.__peer.current().call_sync(lambda node: node.invite(days, name=name, multi_use=multi_use)))
 
     def members(self) -> list[Member]:
-        """Return the members and the open invitations, sorted by name. The list is empty if the network has none.
+        """Return the founder's member list, with its open invitations, sorted by name.
+
+        The result is empty if the network has no member list. For the peers that are running, see `Network.peers`.
 
         An expelled peer receives no further lists. Its result is outdated, and usually still includes the peer itself.
 
@@ -382,6 +389,16 @@ class Network(NetworkBase):
         node_thread.publishing.publish(prepared)
         return prepared.id
 
+    def broadcast_all(self, values: Iterable[Any], topic: str = "") -> list[str]:
+        """Broadcast several values in order, and return their ids. If one value is invalid, none is sent.
+
+        No other message of this peer comes between them. The rest is as for `Network.broadcast`.
+        """
+        node_thread, about = self.__peer.current(), read_topic(topic)
+        prepared = [node_thread.node.prepare(value, about) for value in read_values(values)]
+        node_thread.publishing.publish_all(prepared)
+        return [message.id for message in prepared]
+
     # --- direct messages and RPC
 
     def send(self, peer: str, value: Any, topic: str = "") -> None:
@@ -506,13 +523,13 @@ class Network(NetworkBase):
             peer.broadcast(peer.share("film.mkv"), topic="films")
 
         The file is not copied. It is served from its path until it changes, including after a restart with the same
-        data directory. Bytes are served until this peer stops.
+        data directory. Bytes are served until you call `unshare`, or this peer stops.
 
         Sharing a folder publishes its current content as the newest version of its name. To publish changes, call
         `share` again, or pass `watch`. An argument that is None keeps the folder's earlier setting.
 
         Args:
-            file: a path, or bytes, of which up to 64 MiB are kept in memory.
+            file: a path, or bytes. All bytes that this peer shares stay in memory, up to 64 MiB in total.
             name: the name that other peers see; defaults to the name of the file or folder.
             exclude: for a folder, gitignore patterns of the paths to leave out, such as "*.tmp" or "/build/".
             exclude_from: for a folder, files with further patterns. Each scan reads them again.
@@ -564,6 +581,26 @@ class Network(NetworkBase):
         """
         return outcome(self.__peer.current().call_sync(lambda node: node.unshare(file)))
 
+    @overload
+    def fetch(
+        self,
+        file: Any,
+        path: None = None,
+        timeout: float | None = 60.0,
+        progress: Callable[[Progress], object] | None = None,
+    ) -> bytes: ...
+
+    @overload
+    def fetch(
+        self,
+        file: Any,
+        path: AnyPath | None = None,
+        timeout: float | None = 60.0,
+        progress: Callable[[Progress], object] | None = None,
+        overwrite: bool = False,
+        **options: Unpack[FolderFetchArguments],
+    ) -> Any: ...
+
     def fetch(
         self,
         file: Any,
@@ -580,9 +617,11 @@ class Network(NetworkBase):
         adopt: bool = False,
         list_only: bool = False,
     ) -> Any:
-        """Download a file or folder from all peers that have it, verifying the content. This peer then offers it too.
+        """Download a file or folder from all peers that have it, verifying the content.
 
             peer.fetch(message.value, "film.mkv", progress=print)
+
+        This peer then offers it too, unless it was fetched into memory.
 
         The incomplete file is named `NAME.part`. To resume an interrupted download, call `fetch` again.
 
@@ -698,7 +737,7 @@ class Network(NetworkBase):
 
     def messages(
         self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: Topics = None
-    ) -> Iterator[Item]:
+    ) -> Messages:
         """Iterate over the messages and gaps in the log after a cursor, and then over new ones as they arrive.
 
             for item in peer.messages(after=cursor):
@@ -737,7 +776,7 @@ class Network(NetworkBase):
         timeout: float | None = None,
         topic: Topics = None,
         progress: Callable[[HistoryProgress], object] | None = None,
-    ) -> Iterator[Item]:
+    ) -> Messages:
         """Iterate over the network's whole history: from an archive, then from the log, then new messages.
 
             for item in peer.all_messages(progress=print):

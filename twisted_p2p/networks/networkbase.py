@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import Any
 
 from twisted_p2p.core.actions import Banned
+from twisted_p2p.net.afterfork import check_for_fork
+from twisted_p2p.net.directory import NodeInfo
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer
+from twisted_p2p.nodes.added_members import ADDED_TO_NETWORKS, AssignableProperty, prefer_mixins
 from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.peer_info import PeerInfo, describe_running
 from twisted_p2p.nodes.subscriptionmethods import EventSubscriptions
 from twisted_p2p.nodes.topicfilters import TopicFilter, Topics
 
@@ -31,9 +36,60 @@ class NetworkBase(EventSubscriptions):
         EventSubscriptions.__init__(self, add, remove, may_wait)
         self.__peer = peer
 
+    def __init_subclass__(cls, **arguments: Any) -> None:
+        super().__init_subclass__(**arguments)
+        prefer_mixins(cls, ADDED_TO_NETWORKS)
+
+    def __repr__(self) -> str:
+        check_for_fork()
+        try:
+            node_thread = self.__peer.node_thread
+        except AttributeError:  # debuggers also show a peer whose constructor has not finished
+            node_thread = None
+        if node_thread is None:
+            return f"<{type(self).__name__}, not running>"
+        return f"<{type(self).__name__} {describe_running(node_thread.node.shell, node_thread.node.directory)}>"
+
+    @AssignableProperty
+    def id(self) -> str:
+        """This peer's id: 64 hex digits. It changes with each start, unless the peer has a data directory."""
+        return self.__peer.current().node.peer
+
+    @AssignableProperty
+    def address(self) -> tuple[str, int]:
+        """The (host, port) at which other peers reach this peer."""
+        return self.__peer.current().node.address
+
+    @AssignableProperty
+    def network(self) -> str:
+        """The name of the network. Accepting an invitation may change it."""
+        return self.__peer.current().node.network
+
+    @AssignableProperty
+    def data_dir(self) -> str | None:
+        """The absolute path of the data directory, or None if this peer stores nothing on disk."""
+        path = self.__peer.settings.data_dir
+        return None if path is None else os.fspath(path)
+
+    @AssignableProperty
+    def peers(self) -> list[PeerInfo]:
+        """The other live peers, as `PeerInfo` records sorted by id. Empty unless this peer is running.
+
+            for other in peer.peers:
+                print(other.id, other.nick, other.host)
+
+        A failed peer stays in the list until its failure has been detected, which takes several seconds.
+        """
+        return self.__peer.entries(lambda node: node.peers)
+
+    @AssignableProperty
+    def knows_all(self) -> bool:
+        """Whether `peers` and `nodes_in_network` list all members, rather than a sample (the `max_known` setting)."""
+        return not self.__peer.settings.config.max_known
+
     @property
     def peer(self) -> str:
-        """This peer's id: 64 hex digits. It changes with each start, unless the peer has a data directory."""
+        """The same as `id`."""
         return self.__peer.current().node.peer
 
     @property
@@ -42,12 +98,12 @@ class NetworkBase(EventSubscriptions):
         return self.__peer.current().node.port
 
     @property
-    def nodes_in_network(self) -> list[dict[str, str | int]]:
+    def nodes_in_network(self) -> list[NodeInfo]:
         """All members, including this peer, as [{"ip_addr", "port", "peer"}, ...]. Empty unless the peer is running."""
         return self.__peer.entries(lambda node: node.nodes_in_network)
 
     @property
-    def connections(self) -> list[dict[str, str | int]]:
+    def connections(self) -> list[NodeInfo]:
         """This peer's neighbours (directly connected peers), in the same format as `nodes_in_network`."""
         return self.__peer.entries(lambda node: node.connections)
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 import attrs
 
@@ -19,8 +19,11 @@ from twisted_p2p.networks.stdliblogging import use_standard_log
 from twisted_p2p.nodes.callbackregistry import CallbackRegistry
 from twisted_p2p.nodes.messagevalidators import Validators
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.seedcontacts import JoinAddresses, choose_addresses
 from twisted_p2p.nodes.topicfilters import TopicFilter
 from twisted_p2p.settings import PeerSettings, Settings
+
+T = TypeVar("T")
 
 running: dict[ThreadedPeer, None] = {}
 """The peers that are running in this process, in start order."""
@@ -46,6 +49,7 @@ class ThreadedPeer:
         host: str,
         settings: PeerSettings,
         make_caller: Callable[[Any, Callable[[], bool]], CallbackRunner],
+        port: int | str = 0,
     ) -> None:
         """Create a peer without starting it.
 
@@ -55,7 +59,9 @@ class ThreadedPeer:
         """
         use_standard_log()  # reading the settings may log a warning
         interface = read_host(host)
-        self.settings = Settings.read(settings, interface="127.0.0.1" if interface == "localhost" else interface)
+        self.settings = Settings.read(
+            settings, interface="127.0.0.1" if interface == "localhost" else interface, port=port
+        )
         self.callbacks, self.validators = CallbackRegistry(), Validators()
         self.node_thread: NodeThread | None = None
         self.facade: object = None
@@ -69,9 +75,9 @@ class ThreadedPeer:
         """Whether the peer was stopped because the program is exiting."""
         register_fork_hook(self, ThreadedPeer._close_after_fork)
 
-    def start(self, port: int | str) -> None:
+    def start(self, port: int | str | None) -> None:
         """Start the peer. `Network.start` describes the arguments and exceptions."""
-        port = read_port(port, least=0)
+        port = self.settings.port if port is None else read_port(port, least=0)
         check_for_fork()
         self._check_thread()
         with self._lock:
@@ -167,7 +173,7 @@ class ThreadedPeer:
         if node_thread is not None:
             node_thread.on_callback_added()
 
-    def entries(self, function: Callable[[Node], list[dict[str, str | int]]]) -> list[dict[str, str | int]]:
+    def entries(self, function: Callable[[Node], list[T]]) -> list[T]:
         """Return the directory entries that `function` selects, or an empty list if the peer is not running."""
         check_for_fork()
         if self.node_thread is None and self._stop_reason != FORKED_CHILD_ERROR:
@@ -175,13 +181,14 @@ class ThreadedPeer:
         return function(self.current().node)
 
     def contacts_of(
-        self, ip: str | Sequence[tuple[str, int] | str] | None, port: int | str | None
+        self, ip: JoinAddresses, port: int | str | None, host: JoinAddresses = None
     ) -> list[tuple[str, int]] | Invitation:
         """Return the invitation or the addresses for `join_network` to try. An empty list selects discovery.
 
         Raises:
             BadAddress
         """
+        ip = choose_addresses(ip, host)
         if port is None and is_invitation(ip):
             return read_invitation(str(ip))
         if ip is None and port is None:

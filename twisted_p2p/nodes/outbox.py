@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -97,3 +98,10 @@ class Outbox:
             self._on_published()
         for batch in batches:
             batch.accepted.callback(result)
+
+
+def read_values(values: Iterable[Any]) -> list[Any]:
+    """Return the argument of `broadcast_all` as a list. Raises TypeError for a single value."""
+    if isinstance(values, str | bytes | bytearray | memoryview | dict) or not isinstance(values, Iterable):
+        raise TypeError("broadcast_all() requires a list of values. Use broadcast() for a single value.")
+    return [*values]

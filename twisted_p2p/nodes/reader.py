@@ -96,17 +96,20 @@ class MessageReader:
         own: bool,
         topic: TopicFilter = None,
         as_lines: bool = False,
+        timeout: float | None = None,
     ) -> None:
         """Create a reader. Applications call `Node.messages` instead.
 
         Args:
             peer: the id of the local peer.
             as_lines: return each bundle as one message, whose value is its signed line.
+            timeout: seconds without an item after which `async for` ends; None means no limit.
         """
         self._waiters = waiters
         self._skipped = None if own else peer  # not "", which is the origin of a gap in several streams
         self._topic = topic
         self._as_lines = as_lines
+        self._timeout = timeout
         self._after = after
         self._number = -1
         """The number of the last entry that was read, or -1 until the start position is known."""
@@ -138,7 +141,7 @@ class MessageReader:
     async def __anext__(self) -> Item:
         """Wait for the next message or gap, and return it."""
         if not self._items:
-            self._items.extend(await self._next())
+            self._items.extend(await self._next(self._timeout))
         if not self._items:
             raise StopAsyncIteration
         item = self._items.popleft()

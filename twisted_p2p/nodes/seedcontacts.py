@@ -10,7 +10,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.shellinterface import IPeerShell
-from twisted_p2p.errors import NotRunning
+from twisted_p2p.errors import JoinError, NotRunning
 from twisted_p2p.net.repeatedfailurelog import RetryLog
 from twisted_p2p.nodes.localdiscovery import DEFAULT_ADDRESS, NetworkBootstrap, store_role
 from twisted_p2p.nodes.usertext import explain_join_failure
@@ -18,6 +18,15 @@ from twisted_p2p.nodes.usertext import explain_join_failure
 Address = tuple[str, int]
 DISCOVERY_DELAY = 1.0
 """Seconds for which given addresses are tried alone, before discovery starts in addition."""
+JoinAddresses = str | Sequence[tuple[str, int] | str] | None
+"""The first argument of `join_network`: an address, a list of addresses, an invitation, or None for discovery."""
+
+
+def choose_addresses(first: JoinAddresses, alias: JoinAddresses) -> JoinAddresses:
+    """Return the first argument of `join_network`, which is named both `ip` and `host`. Raises TypeError."""
+    if first is not None and alias is not None:
+        raise TypeError("ip and host are two names for the first argument of join_network(). Give only one.")
+    return alias if first is None else first
 
 
 class Contacts:
@@ -33,6 +42,8 @@ class Contacts:
         self._invited = set[Address]()
         """Addresses of an accepted invitation that are not yet in use. Any other address counts as the user's own."""
         self._retries = RetryLog()
+        self._failures: dict[Address, str] = {}
+        """Why the latest attempt failed, for each address that the user has given."""
         self.is_muted = False
         """Whether failed attempts are not logged, because a caller reports them."""
         self._seeds = dict.fromkeys(addresses)
@@ -139,6 +150,18 @@ class Contacts:
         self.search.begin()
         return joined
 
+    def limit(self, joined: Deferred[None], timeout: float | None) -> Deferred[None]:
+        """Cancel a pending join after `timeout` seconds, and fail it with a JoinError that gives the cause."""
+        if timeout is None:
+            return joined
+        addresses = self._given()
+
+        def on_timeout(*_: object) -> None:
+            causes = " ".join(self._failures[each] for each in addresses if each in self._failures)
+            raise JoinError(f"Could not join within {timeout:g} s. {causes or 'No peer has responded yet.'}")
+
+        return joined.addTimeout(timeout, self._shell.clock, on_timeout)
+
     def _given(self) -> list[Address]:
         """Return the addresses that the user has given."""
         return [*dict.fromkeys([*self._seeds, *filter(None, self._joining.values())])]
@@ -158,9 +181,13 @@ class Contacts:
     def on_change(self, changed: Changed) -> None:
         """Handle a membership change: log a failed attempt, or fire the pending calls once the node has joined."""
         self.search.on_change(changed)
-        if changed.kind is Kind.RETRY and not self.is_muted and (why := self.explain(changed)):
-            self._retries.on_failure(why, changed.after, self._shell.clock.seconds())
+        if changed.kind is Kind.RETRY and (why := self.explain(changed)):
+            failures = self._failures | {(changed.ip_addr, changed.port): why}
+            self._failures = {each: failures[each] for each in self._given() if each in failures}
+            if not self.is_muted:
+                self._retries.on_failure(why, changed.after, self._shell.clock.seconds())
         elif changed.kind is Kind.READY:
+            self._failures = {}
             self._retries.on_joined()
             if not self._discovers and self._given():
                 self.search.stop()

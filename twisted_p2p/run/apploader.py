@@ -108,7 +108,7 @@ class HostedApplication:
 
     def problem(self) -> str:
         """Return why the application no longer works, or "" if it does. A function that has returned still works."""
-        if not self._failure and not self._is_stopping and self._node is not None and self._node.is_stopped:
+        if not self._failure and not self._is_stopping and self._node is not None and Node.is_stopped.of(self._node):
             return "The application has stopped its node."
         return self._failure
 
@@ -132,7 +132,7 @@ class HostedApplication:
             # The cause comes first, because twistd prints only the first 100 characters of a daemon's error.
             cause = _describe(failures[0])
             raise ApplicationError(f"--app: the application failed to start: {cause}\n{failures[0].getTraceback()}")
-        if node.is_stopped:
+        if Node.is_stopped.of(node):
             raise ApplicationError("--app: the application stopped its node before the node had started.")
 
     async def _run(self, node: Node) -> None:

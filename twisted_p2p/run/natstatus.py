@@ -74,6 +74,7 @@ class NatStatusReporter:
         towards: Callable[[str], str] = source_address,
     ) -> None:
         self._node, self._reactor, self._report, self._map_port = node, reactor, report, map_port
+        self._settings = node.settings  # read now: an application may assign its own `settings` to the node later
         self._find, self._towards = find, towards
         self._mapper: PortMapper | None = None
         self._timer: IDelayedCall | None = None
@@ -99,7 +100,7 @@ class NatStatusReporter:
         Args:
             public_ip: The address that other peers observe, or "" if they are all on the local network.
         """
-        advice = ipv6_advice(self._node.settings, self._node.address[0], public_ip)
+        advice = ipv6_advice(self._settings, self._node.address[0], public_ip)
         if advice and self._mapper is None:
             self._report(advice)
         elif not public_ip and is_this_machine(self._node.address[0]):
@@ -157,7 +158,7 @@ class NatStatusReporter:
             self._mapper.stop()
             self._mapper = None
             self._node.mapped(None)
-        is_listening = self._node.settings.interface in (own, ALL_INTERFACES, "::")
+        is_listening = self._settings.interface in (own, ALL_INTERFACES, "::")
         if is_listening and not is_public(own) and ":" not in self._node.address[0]:
             self._start_mapper(router, own)
 

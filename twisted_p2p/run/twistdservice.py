@@ -412,7 +412,7 @@ def _make_page(overview: NodeOverview, clock: Any, options: Options) -> WebPage 
         sys.exit(f"p2p: --web-folder: {error}")
     root, find_host = make_root(overview), lambda: overview.node.address[0]
     # "0.0.0.0" means the same in both options. Next to `--interface ::`, it keeps the page off public IPv6 addresses.
-    dual_stack = overview.node.settings.is_dual_stack and options["interface"] != "::"
+    dual_stack = Node.settings.of(overview.node).is_dual_stack and options["interface"] != "::"
     return WebPage(
         clock, root, interface, port, token, find_host, options["web-origin"], folder, dual_stack, overview.body_max
     )

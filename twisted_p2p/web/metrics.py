@@ -14,6 +14,7 @@ from itertools import accumulate
 import attrs
 from twisted.web.server import Request
 
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.packageversion import installed_version
 from twisted_p2p.nodes.pull.jobmonitor import EVENTS
 from twisted_p2p.system import machine
@@ -136,7 +137,7 @@ def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:
         "p2p_streams_refused_total", "Streams refused because the stream limit was reached.", state.streams_refused
     )
     text = "Streamed replies that are open, or abandoned: closed, but with a handler that is still running."
-    yield Metric("p2p_reply_streams", "gauge", text, by_label("state", node.reply_streams))
+    yield Metric("p2p_reply_streams", "gauge", text, by_label("state", Node.reply_streams.of(node)))
     yield counter("p2p_rejected_total", "Message bundles that a validator has rejected.", state.rejected)
     yield gauge("p2p_banned_senders", "Number of banned peers whose broadcasts are ignored.", state.banned_origins)
     messages = by_label("direction", {"in": vitals.figures.received_count, "out": node.said})

@@ -90,6 +90,8 @@ class HistoryReader:
     _progress: Callable[[HistoryProgress], object]
     _as_lines: bool = False
     """Whether to return each bundle as one message with its signed line, like `Node.lines`. Used by a new archive."""
+    _timeout: float | None = None
+    """Seconds without an item after which `async for` ends, once the archives have been read."""
     _have: dict[Stream, int] = attrs.field(factory=dict, init=False)
     """By stream, the last seq that was delivered or reported as a gap."""
     _newest: dict[str, int] = attrs.field(factory=dict, init=False)
@@ -153,7 +155,7 @@ class HistoryReader:
     async def __anext__(self) -> Item:
         """Wait for the next message or gap, and return it. Raises the same errors as `next_batch`."""
         if not self._items:
-            self._items.extend(await self.next_batch())
+            self._items.extend(await self.next_batch(self._timeout))
         if not self._items:
             raise StopAsyncIteration
         return self._items.popleft()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Iterable
+from typing import Any, TypedDict
 
 import msgspec
 
@@ -17,6 +18,18 @@ _NAME_MAX = 1_024
 """The number of characters of an announced name that are used, counted from the end because the name may be a path. The
 limit exists because Unicode normalisation can take quadratic time.
 """
+
+
+class FolderFetchArguments(TypedDict, total=False):
+    """The keyword arguments of `fetch` that apply only to folders, for type checkers."""
+
+    delete: bool
+    dry_run: bool
+    newer_than: int | None
+    only: Iterable[str] | None
+    max_delete: int | None
+    adopt: bool
+    list_only: bool
 
 
 class FileAbsent(NoAnswer):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from twisted_p2p.core.addressparsing import address_text
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.usertext import count, ipv6_advice, is_local, size_text
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.monitor.warnings import HealthMonitor
@@ -44,7 +45,7 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
     membership = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
-    if node.is_stopped:
+    if Node.is_stopped.of(node):
         return
     if not state.is_member:
         membership = "suspended until the log is writable again"
@@ -63,7 +64,7 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         else f"offset from the neighbours' clocks {abs(ahead):.2f} s",
     )
     address = address_text(*node.address)
-    if advice := ipv6_advice(node.settings, node.address[0], ""):
+    if advice := ipv6_advice(Node.settings.of(node), node.address[0], ""):
         reach = f"only from this machine. {advice}"
     elif is_local(address):
         reach = "only from this machine (listening on loopback); start the peer with --lan to accept other machines"

@@ -108,7 +108,7 @@ class NodeOverview:
             "relays": relay_circuit_count(node.shell.core),
             "relayed": node.shell.tally.relayed,
             "relay_rate": node.shell.core.config.relay_rate,
-            "reply_streams": node.reply_streams,
+            "reply_streams": Node.reply_streams.of(node),
             "member_list": None if member_list is None else attrs.asdict(member_list),
             "since": self._since,
             "page": self.page(),

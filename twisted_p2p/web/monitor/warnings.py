@@ -12,6 +12,7 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.queries import is_comparing_lists, is_expelled, observed_host
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.net.banlist import describe_notice
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
     ENFORCEMENT_ADVICE,
@@ -186,7 +187,7 @@ class HealthMonitor:
             yield "app-failed", problem, "Check the peer's log, correct the cause, and restart the peer."
 
     def _check_connectivity(self, state: PeerSnapshot) -> Iterator[Finding]:
-        if self.vitals.node.is_stopped:
+        if Node.is_stopped.of(self.vitals.node):
             return
         if expulsion := self.member_list.expulsion():
             # The other warnings would be its symptoms, with advice about firewalls and addresses.
@@ -267,7 +268,7 @@ class HealthMonitor:
             yield (
                 "unreachable",
                 f"{self._describe_failed_diallers(state)} connect to {address}.",
-                ipv6_advice(node.settings, node.address[0], observed_host(node.shell.core)) or advice,
+                ipv6_advice(Node.settings.of(node), node.address[0], observed_host(node.shell.core)) or advice,
             )
 
     def _check_jobs(self) -> Iterator[Finding]:

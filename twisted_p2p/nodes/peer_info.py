@@ -1,0 +1,63 @@
+"""Describes peers to the application: the records of `peers`, and the `repr` of the local peer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import attrs
+
+from twisted_p2p.core.addressparsing import address_text
+from twisted_p2p.core.directory.metadata import read_about
+from twisted_p2p.core.queries import directory_of
+from twisted_p2p.core.shellinterface import IPeerShell
+from twisted_p2p.net.directory import PeerDirectory
+
+
+@attrs.frozen
+class PeerInfo:
+    """Another live peer, as listed by `peers`. The record is a snapshot, and does not follow later changes.
+
+    Attributes:
+        id: the peer id, for `send` and `ask`.
+        host, port: the address that the peer advertises.
+        nick: the "nick" in its metadata, or "". Any peer can choose any nickname.
+        about: its metadata; see `Network.set_about`.
+        is_neighbour: whether it is directly connected to this peer. Messages reach the other peers too.
+    """
+
+    id: str
+    host: str
+    port: int
+    nick: str = ""
+    about: Mapping[str, str] = attrs.field(factory=dict, hash=False)
+    is_neighbour: bool = False
+
+
+def metadata_of(shell: IPeerShell, peer: str) -> dict[str, str]:
+    """Return the metadata that a peer has published, or {} if the peer is unknown. Thread-safe."""
+    directory = directory_of(shell.core)
+    entry = directory.entries.get(peer)
+    return read_about(directory.about if peer == shell.peer else entry.record.more if entry else "")
+
+
+def list_peers(shell: IPeerShell, directory: PeerDirectory) -> list[PeerInfo]:
+    """Return the live peers other than the local one, sorted by id. Thread-safe."""
+    neighbours = {entry["peer"] for entry in directory.neighbours()}
+    peers = []
+    for entry in sorted(directory.nodes(), key=lambda each: each["peer"]):
+        peer = entry["peer"]
+        if peer != shell.peer:
+            about = metadata_of(shell, peer)
+            peers.append(
+                PeerInfo(peer, entry["ip_addr"], entry["port"], about.get("nick", ""), about, peer in neighbours)
+            )
+    return peers
+
+
+def describe_running(shell: IPeerShell, directory: PeerDirectory) -> str:
+    """Return the state of a running peer, for its `repr`. Thread-safe."""
+    nick = metadata_of(shell, shell.peer).get("nick")
+    name = f"{shell.peer[:8]} {nick!r}" if nick else shell.peer[:8]
+    others = len(directory.nodes()) - 1
+    company = "alone" if others < 1 else f"{others} other peer{'s' * (others > 1)}"
+    return f"{name} at {address_text(*shell.address)}, network {shell.core.network!r}, {company}"
