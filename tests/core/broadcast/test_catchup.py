@@ -59,6 +59,26 @@ class RequestTests(CatchUpCase):
         self.stage.pass_time(RETRY_WINDOW)
         self.assertEqual(self.grafts(line), [])
 
+    def lag(self) -> None:
+        """Let a timer fire 20 ms late, as timers do while a process starts."""
+        self.stage.core.turn.health.record_lag(0.02, self.stage.core.turn.now)
+
+    def test_timer_lag_does_not_delay_the_request_for_a_stream_that_no_link_delivers(self) -> None:
+        self.lag()
+        self.assertEqual([self.ahead(number, 4)[1] for number in (0x10, 0x11)], [[[(*STREAM, 1)]], []])
+
+    def test_timer_lag_does_not_delay_the_request_after_the_delivering_link_has_closed(self) -> None:
+        old = self.befriend(0x10)
+        old.send_lines(CAROL.bundle(1))
+        old.close()
+        self.lag()
+        self.assertEqual(self.ahead(0x11, 4)[1], [[(*STREAM, 2)]])
+
+    def test_timer_lag_delays_the_request_for_bundles_that_may_be_unread_on_another_link(self) -> None:
+        self.befriend(0x10).send_lines(CAROL.bundle(1))
+        self.lag()
+        self.assertEqual(self.ahead(0x11, 4)[1], [])
+
     def test_only_one_of_several_neighbours_is_asked(self) -> None:
         one, asked = self.ahead(0x10, 4)
         _, asked_too = self.ahead(0x11, 4)

@@ -144,9 +144,18 @@ class CatchUp:
         if want is None:
             return
         want.ahead[link.id] = max(position, want.ahead.get(link.id, 0))
-        if want.source is None and self._is_overdue(stream, want):
+        is_urgent = not delay_request and self._is_unserved(stream, want)
+        if want.source is None and (is_urgent or self._is_overdue(stream, want)):
             self._ask_next(stream, want)
         self._start_timer()
+
+    def _is_unserved(self, stream: Stream, want: WantedStream) -> bool:
+        """Return whether a stream was not requested yet, and no open link has delivered it.
+
+        Its bundles are then not waiting to be read, so a local backlog is no reason to delay the request.
+        """
+        is_first_round = not want.asked and want.missing_since is None and not want.search_end
+        return is_first_round and self.sources.last_link.get(stream) not in self.push.flows
 
     def _add_want(
         self, link: Link, stream: Stream, delay_request: bool, is_awaited: bool = False
