@@ -152,7 +152,8 @@ class Config:
     bytes_rate: float = 67_108_864.0
     """Rate limits for the lines and bytes read from one link. A link that exceeds them is read more slowly.
 
-    The rates are about what one CPU core can verify.
+    The rates are about what one CPU core can verify. Missing bundles that this peer has requested do not count as
+    lines, up to `served_burst` and `served_rate` for all links together.
     """
     control_burst: int = 20_000
     control_rate: float = 1_000.0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
 import attrs
@@ -55,6 +56,44 @@ class ThrottleCase(SynchronousTestCase):
         """Reset the link's rate limits."""
         stage.core.links.by_id[line.number].throttle = None
         stage.pauses.clear()
+
+
+class RequestedBundleTests(SynchronousTestCase):
+    """Requested bundles are exempt from the limit on lines, within a budget that all links share."""
+
+    def begin(self, **settings: Any) -> Line:
+        """Return the link on which the peer has requested 1,000 bundles of Alice. It allows 20 lines at once."""
+        self.stage = Stage(attrs.evolve(LAN, lines_burst=20, lines_rate=1.0, **settings))
+        return self.stage.befriend(ALICE, (*ALICE.stream, 1_001))
+
+    def send(self, line: Line, seqs: Iterable[int]) -> None:
+        for seq in seqs:
+            line.send_lines(ALICE.bundle(seq))
+
+    def test_requested_bundles_do_not_pause_reading(self) -> None:
+        self.send(self.begin(), range(1, 101))
+        self.assertEqual((len(self.stage.received), self.stage.pauses), (100, []))
+
+    def test_duplicates_of_requested_bundles_count(self) -> None:
+        self.send(self.begin(), [1] * 30)
+        self.assertNotEqual(self.stage.pauses, [])
+
+    def test_bundles_from_a_neighbour_that_was_not_asked_count(self) -> None:
+        self.begin()
+        self.send(self.stage.befriend(BOB, (*ALICE.stream, 1_001)), range(1, 31))
+        self.assertNotEqual(self.stage.pauses, [])
+
+    def test_bytes_of_requested_bundles_count(self) -> None:
+        self.send(self.begin(bytes_burst=10_000, bytes_rate=1.0), range(1, 101))
+        self.assertNotEqual(self.stage.pauses, [])
+
+    def test_reconnecting_does_not_renew_the_budget(self) -> None:
+        line = self.begin(served_burst=50, served_rate=1.0)
+        self.send(line, range(1, 51))
+        self.assertEqual(self.stage.pauses, [])
+        line.close()
+        self.send(self.stage.befriend(BOB, (*ALICE.stream, 1_001)), range(51, 81))
+        self.assertNotEqual(self.stage.pauses, [])
 
 
 class BackpressureTests(ThrottleCase):

@@ -110,10 +110,16 @@ class CatchUp:
 
     _holes: OverdraftBucket = attrs.field(init=False)
     """The rate limit on gaps that need no search of their own."""
+    _exempt: OverdraftBucket = attrs.field(init=False)
+    """The requested bundles that need not count against `lines_rate`.
+
+    Any neighbour can make us request its own bundles. All links share the budget, so reconnecting does not renew it.
+    """
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
         self._holes = OverdraftBucket(config.requests_burst * _HOLE_SHARE, config.requests_rate * _HOLE_SHARE)
+        self._exempt = OverdraftBucket(config.served_burst, config.served_rate)
 
     def _make_grafts(self) -> GraftBatcher:
         return GraftBatcher(self.turn, self.links, self.push, self.promises, self.graft_timeout)
@@ -214,6 +220,9 @@ class CatchUp:
             return
         if link is not None:
             self.sources.on_missing_bundle(link.id)
+            if link.id == want.source and not self._exempt.seconds_overdrawn(self.turn.now):
+                self._exempt.spend(1, self.turn.now)
+                link.refund_line()
             # Sample the delay only for unrequested bundles on links that were already eager.
             if link.id not in want.asked and link.id != want.source:
                 self.graft_timeout.on_unrequested_bundle(link, want.since)

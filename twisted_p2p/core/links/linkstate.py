@@ -172,7 +172,7 @@ class Link:
     handshake: Handshake = attrs.field(factory=Handshake)
     uncharged_lines: int = 0
     uncharged_bytes: int = 0
-    """The received lines and bytes that have not been charged to `throttle` yet."""
+    """The received lines and bytes that have not been charged to `throttle` yet. Refunds make the lines negative."""
     timing: LinkTiming = attrs.field(factory=LinkTiming)
     line_limit: int = LINE_MAX
     """The longest line with messages that the remote end is presumed to accept."""
@@ -185,6 +185,10 @@ class Link:
         timing.payload += size
         if size > timing.longest_line:
             timing.longest_line = size
+
+    def refund_line(self) -> None:
+        """Exempt a received line from the rate limit on lines. Its bytes still count."""
+        self.uncharged_lines -= 1
 
     def begin_request(self) -> None:
         """Count a pending request on the link."""
