@@ -1,15 +1,18 @@
 """Tests that fast, busy connections get larger buffers, while slow ones keep the default."""
 
+import socket
 from types import SimpleNamespace
 
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.systems import posix_only
 from twisted_p2p.net.adaptivebuffers import (
     FAST_DRAIN_SECONDS,
     LONG_LINE_BYTES,
     MIN_BUFFER_SIZE,
     SLOW_DRAIN_SECONDS,
+    UNSENT_BYTES,
     AdaptiveBuffer,
 )
 from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE
@@ -73,3 +76,22 @@ class AdaptiveBufferTests(SynchronousTestCase):
     def test_drain_without_a_full_buffer_changes_nothing(self) -> None:
         self.buffer.on_drained()
         self.assertEqual(self.below.bufferSize, MIN_BUFFER_SIZE)
+
+    def test_backlog_of_short_lines_keeps_the_buffer_small(self) -> None:
+        """New messages cannot overtake buffered lines."""
+        self.fill(0)
+        self.buffer.on_write(MIN_BUFFER_SIZE, 200)
+        self.fill(0)
+        self.assertEqual(self.below.bufferSize, MIN_BUFFER_SIZE)
+
+    @posix_only("Windows lacks TCP_NOTSENT_LOWAT")
+    def test_unsent_bytes_in_the_kernel_are_limited_only_during_a_backlog_of_short_lines(self) -> None:
+        calls: list[tuple[int, int, int]] = []
+        self.below.socket = SimpleNamespace(setsockopt=lambda *call: calls.append(call))
+        option = (socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT)
+        self.buffer.on_write(MIN_BUFFER_SIZE // 2, 100)
+        self.buffer.on_write(MIN_BUFFER_SIZE, 2)
+        self.assertEqual(calls, [])
+        for lines in (200, 200, 2, 2):
+            self.buffer.on_write(MIN_BUFFER_SIZE, lines)
+        self.assertEqual(calls, [(*option, UNSENT_BYTES), (*option, 0)])

@@ -14,6 +14,7 @@ from tests.net.memory import Transport
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.wire import BUNDLE_PREFIX, LONG_LINE_MAX, PROGRESS_BYTES
+from twisted_p2p.net.adaptivebuffers import MIN_BUFFER_SIZE
 from twisted_p2p.net.link import LONG_LINE_BYTES, MAX_DISCARDED_BYTES, LineSplitter, LinkFactory, LinkProtocol
 
 LIMIT = 8
@@ -247,6 +248,13 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.resumeProducing()
         self.link.stopProducing()
         self.assertEqual(self.service.events, ["made", "congested", "drained"])
+
+    def test_backlog_of_short_lines_shrinks_the_write_buffer(self) -> None:
+        self.link.pauseProducing()
+        self.link.resumeProducing()
+        self.assertEqual(self.transport.bufferSize, 2 * MIN_BUFFER_SIZE)
+        self.link.write([b"x" * 255] * 256)
+        self.assertEqual(self.transport.bufferSize, MIN_BUFFER_SIZE)
 
     def test_parts_of_one_read_are_delivered_together_at_its_end_or_on_close(self) -> None:
         self.link.begin_read()

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+import sys
+from contextlib import suppress
 from typing import Any
 
 import attrs
@@ -14,6 +17,8 @@ LONG_LINE_BYTES = 2**13
 """The average line length in bytes above which large reads are used. A thousand short lines take 0.1 s to process."""
 FAST_DRAIN_SECONDS, SLOW_DRAIN_SECONDS = 0.25, 1.0
 """Drain times in seconds below which a full buffer grows, and above which it shrinks, because pings queue behind it."""
+UNSENT_BYTES = 2**17
+"""The bytes of a backlog of short lines that may wait unsent in the kernel, where no new message can overtake them."""
 
 
 @attrs.define(eq=False)
@@ -30,6 +35,8 @@ class AdaptiveBuffer:
     size: int = MIN_BUFFER_SIZE
     _full_since: float | None = None
     _is_slow: bool = False
+    _has_short_backlog: bool = False
+    """Whether the last large write consisted of short lines."""
 
     @classmethod
     def for_transport(cls, transport: Any, clock: Any) -> AdaptiveBuffer:
@@ -45,6 +52,29 @@ class AdaptiveBuffer:
         elif not self._is_slow:
             self._resize(2 * self.size)
 
+    def on_write(self, size: int, lines: int) -> None:
+        """Adapt to a write of `lines` lines and `size` bytes.
+
+        The remote end takes a second to process the megabytes of short lines that fit into a socket's buffer. Such a
+        backlog stays in the log instead, where the core interleaves it with new messages. For long lines, the limit
+        would only cost reactor iterations.
+        """
+        if size * 4 < MIN_BUFFER_SIZE * 3:
+            return
+        is_short = lines * LONG_LINE_BYTES > size
+        if is_short != self._has_short_backlog:
+            self._has_short_backlog = is_short
+            self._limit_unsent(UNSENT_BYTES if is_short else 0)
+        if is_short:
+            self._resize(MIN_BUFFER_SIZE)
+
+    def _limit_unsent(self, size: int) -> None:
+        """Limit the unsent bytes in the kernel; 0 restores the system's default. Data in flight is not limited."""
+        # Windows lacks the option, and a tunnel has no socket.
+        with suppress(AttributeError, OSError):
+            if sys.platform != "win32":
+                self._connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size)
+
     def on_full(self) -> None:
         """Record that the write buffer is full."""
         self._full_since = self._clock.seconds()
@@ -55,7 +85,7 @@ class AdaptiveBuffer:
             return
         took, self._full_since = self._clock.seconds() - self._full_since, None
         self._is_slow = took > FAST_DRAIN_SECONDS
-        if took <= FAST_DRAIN_SECONDS:
+        if took <= FAST_DRAIN_SECONDS and not self._has_short_backlog:
             self._resize(2 * self.size)
         elif took > SLOW_DRAIN_SECONDS:
             self._resize(self.size // 2)

@@ -200,6 +200,8 @@ class LinkProtocol(WholeReadProtocol):
         lines.append(b"")
         data = b"\n".join(lines)
         self.transport.write(data)
+        if len(data) >= LONG_LINE_BYTES:
+            self._buffer.on_write(len(data), len(lines) - 1)
         return len(data)
 
     def hand_over(self, handler: RawLinkHandler | None) -> None:
