@@ -49,6 +49,11 @@ class AdaptiveBufferTests(SynchronousTestCase):
             self.fill(0)
         self.assertEqual(self.below.bufferSize, MAX_BUFFER_SIZE)
 
+    def test_grown_buffer_is_sent_in_one_system_call(self) -> None:
+        for _ in range(9):
+            self.fill(0)
+        self.assertGreater(self.below.SEND_LIMIT, MAX_BUFFER_SIZE)
+
     def test_slow_drain_shrinks_the_buffer_down_to_the_minimum(self) -> None:
         """Pings must not wait long behind buffered data."""
         self.fill(0)

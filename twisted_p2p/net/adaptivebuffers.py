@@ -107,3 +107,5 @@ class AdaptiveBuffer:
         if size > MIN_BUFFER_SIZE:
             reuse_large_blocks()
         self.size = self._connection.bufferSize = min(max(size, MIN_BUFFER_SIZE), MAX_BUFFER_SIZE)
+        # Twisted passes only this much to each system call, and needs a reactor iteration for the next one.
+        self._connection.SEND_LIMIT = 2 * self.size
