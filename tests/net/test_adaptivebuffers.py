@@ -28,7 +28,10 @@ class AdaptiveBufferTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock, self.below = Clock(), SimpleNamespace(bufferSize=MIN_BUFFER_SIZE)
-        self.buffer = AdaptiveBuffer.for_transport(SimpleNamespace(transport=self.below), self.clock)
+        self.factors: list[int] = []
+        self.buffer = AdaptiveBuffer.for_transport(
+            SimpleNamespace(transport=self.below), self.clock, self.factors.append
+        )
 
     def fill(self, seconds: float) -> None:
         """Fill the buffer, and drain it after `seconds`."""
@@ -38,7 +41,7 @@ class AdaptiveBufferTests(SynchronousTestCase):
 
     def test_transport_without_tls_is_resized_directly(self) -> None:
         plain = SimpleNamespace(bufferSize=MIN_BUFFER_SIZE)
-        buffer = AdaptiveBuffer.for_transport(plain, self.clock)
+        buffer = AdaptiveBuffer.for_transport(plain, self.clock, self.factors.append)
         buffer.on_read(MIN_BUFFER_SIZE, 1)
         self.assertEqual((plain.bufferSize, self.below.bufferSize), (2 * MIN_BUFFER_SIZE, MIN_BUFFER_SIZE))
 
@@ -87,6 +90,26 @@ class AdaptiveBufferTests(SynchronousTestCase):
         self.buffer.on_drained()
         self.assertEqual(self.below.bufferSize, MIN_BUFFER_SIZE)
 
+    def test_each_new_size_is_reported_once(self) -> None:
+        for seconds in [0] * 5 + [SLOW_DRAIN_SECONDS + 0.1] * 5:
+            self.fill(seconds)
+        self.assertEqual(self.factors, [2, 4, 8, 4, 2, 1])
+
+    def test_buffer_grows_only_as_far_as_the_kernel_takes_whole_writes(self) -> None:
+        self.below.dataBuffer, self.below._tempDataLen = b"", 0
+        for _ in range(9):
+            self.buffer.on_write(MIN_BUFFER_SIZE, 1)
+        self.assertEqual(self.factors, [2])
+        self.below._tempDataLen = 1
+        self.buffer.on_write(2 * MIN_BUFFER_SIZE, 2)
+        self.assertEqual(self.factors, [2])
+
+    def test_whole_writes_do_not_grow_a_buffer_that_drains_slowly(self) -> None:
+        self.below.dataBuffer, self.below._tempDataLen = b"", 0
+        self.fill(SLOW_DRAIN_SECONDS)
+        self.buffer.on_write(MIN_BUFFER_SIZE, 1)
+        self.assertEqual(self.factors, [])
+
     def test_backlog_of_short_lines_keeps_the_buffer_small(self) -> None:
         """New messages cannot overtake buffered lines."""
         self.fill(0)
@@ -116,7 +139,7 @@ class Statistics(ctypes.Structure):
 
 mallinfo = ctypes.CDLL(None).mallinfo
 mallinfo.restype = Statistics
-buffer, blocks = AdaptiveBuffer(types.SimpleNamespace(), None), []
+buffer, blocks = AdaptiveBuffer(types.SimpleNamespace(), None, lambda factor: None), []
 for size in (100, MIN_BUFFER_SIZE):
     buffer.on_read(size, 1)
     before = mallinfo().mapped

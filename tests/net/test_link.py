@@ -171,6 +171,9 @@ class Recorder:
     def on_drained(self, link: LinkProtocol) -> None:
         self.events.append("drained")
 
+    def on_buffer_resized(self, link: LinkProtocol, factor: int) -> None:
+        self.events.append(("resized", factor))
+
     def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
         self.events.append("lost")
 
@@ -247,7 +250,7 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.pauseProducing()
         self.link.resumeProducing()
         self.link.stopProducing()
-        self.assertEqual(self.service.events, ["made", "congested", "drained"])
+        self.assertEqual(self.service.events, ["made", "congested", ("resized", 2), "drained"])
 
     def test_backlog_of_short_lines_shrinks_the_write_buffer(self) -> None:
         self.link.pauseProducing()

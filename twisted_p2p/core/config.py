@@ -270,7 +270,8 @@ class Config:
     burst: int = 65_536
     """The bytes of messages written to one link per turn.
 
-    The rest follows in the next turn of the event loop, so that pings get through.
+    The rest follows in the next turn of the event loop, so that pings get through. A link that carries large messages
+    and proves to be fast gets up to eight times as much.
     """
     prune_interval: float = 1.0
     """The interval between reference bundles, whose paths shape the Plumtree broadcast tree."""

@@ -46,6 +46,8 @@ class TurnContext:
     _forwarded: dict[int, list[bytes]] = attrs.field(factory=dict)
     _writes: dict[int, list[bytes]] = attrs.field(factory=dict)
     _bytes: dict[int, int] = attrs.field(factory=dict)
+    _bursts: dict[int, int] = attrs.field(factory=dict)
+    """The payload budget of each link that gets more than `config.burst`. It outlasts the turn."""
     _connections: list[ConnectionAction] = attrs.field(factory=list)
     _notifications: list[Notification] = attrs.field(factory=list)
 
@@ -93,7 +95,14 @@ class TurnContext:
 
     def payload_budget(self, link: int) -> int:
         """Return how many bytes of payload may still be written to the link in this turn."""
-        return self.config.burst - self._bytes.get(link, 0)
+        return self._bursts.get(link, self.config.burst) - self._bytes.get(link, 0)
+
+    def scale_burst(self, link: int, factor: int) -> None:
+        """Set the link's payload budget per turn to `factor` times `config.burst`. A factor of 1 keeps no state."""
+        if factor > 1:
+            self._bursts[link] = factor * self.config.burst
+        else:
+            self._bursts.pop(link, None)
 
     def connect(self, action: ConnectionAction) -> None:
         """Queue a connection action, which is performed after the writes."""

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import socket
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from typing import Any
 
 import attrs
 
-from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE
+from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE, has_sent_all
 
 MIN_BUFFER_SIZE = 2**16
 """Twisted's default. One 64 KiB message fills it, so later messages would wait and be read back from the log."""
@@ -41,10 +42,12 @@ class AdaptiveBuffer:
     Args:
         connection: The transport below TLS.
         clock: The reactor.
+        on_resized: Called with each new size, as a multiple of `MIN_BUFFER_SIZE`.
     """
 
     _connection: Any
     _clock: Any
+    _on_resized: Callable[[int], object]
     size: int = MIN_BUFFER_SIZE
     _full_since: float | None = None
     _is_slow: bool = False
@@ -52,9 +55,9 @@ class AdaptiveBuffer:
     """Whether the last large write consisted of short lines."""
 
     @classmethod
-    def for_transport(cls, transport: Any, clock: Any) -> AdaptiveBuffer:
+    def for_transport(cls, transport: Any, clock: Any, on_resized: Callable[[int], object]) -> AdaptiveBuffer:
         """Create the buffer for a transport, with or without TLS."""
-        return cls(getattr(transport, "transport", None) or transport, clock)
+        return cls(getattr(transport, "transport", None) or transport, clock, on_resized)
 
     def on_read(self, size: int, lines: int) -> None:
         """Adapt the size after a read of `size` bytes that completed `lines` lines."""
@@ -80,6 +83,9 @@ class AdaptiveBuffer:
             self._limit_unsent(UNSENT_BYTES if is_short else 0)
         if is_short:
             self._resize(MIN_BUFFER_SIZE)
+        elif size >= self.size and not self._is_slow and has_sent_all(self._connection):
+            # The kernel has taken a whole buffer at once, so this connection may never report a fast drain.
+            self._resize(2 * self.size)
 
     def _limit_unsent(self, size: int) -> None:
         """Limit the unsent bytes in the kernel; 0 restores the system's default. Data in flight is not limited."""
@@ -104,8 +110,11 @@ class AdaptiveBuffer:
             self._resize(self.size // 2)
 
     def _resize(self, size: int) -> None:
-        if size > MIN_BUFFER_SIZE:
-            reuse_large_blocks()
-        self.size = self._connection.bufferSize = min(max(size, MIN_BUFFER_SIZE), MAX_BUFFER_SIZE)
+        size = min(max(size, MIN_BUFFER_SIZE), MAX_BUFFER_SIZE)
+        if size == self.size:
+            return
+        reuse_large_blocks()
+        self.size = self._connection.bufferSize = size
         # Twisted passes only this much to each system call, and needs a reactor iteration for the next one.
-        self._connection.SEND_LIMIT = 2 * self.size
+        self._connection.SEND_LIMIT = 2 * size
+        self._on_resized(size // MIN_BUFFER_SIZE)

@@ -209,6 +209,10 @@ class ConnectionManager:
         """Report that the write buffer has drained."""
         self._turns.run(lambda core, now: core.drained(link.number, now))
 
+    def on_buffer_resized(self, link: LinkProtocol, factor: int) -> None:
+        """Let the core write as much per turn as the link's buffer now holds."""
+        self._turns.run(lambda core, now: core.scale_burst(link.number, factor, now))
+
     def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
         """Unregister a closed connection and notify the core."""
         was_known = self.links.pop(link.number, None) is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet.interfaces import (
@@ -159,6 +160,9 @@ class LinkObserver(Protocol):
     def on_drained(self, link: LinkProtocol) -> None:
         """Handle a write buffer that has drained."""
 
+    def on_buffer_resized(self, link: LinkProtocol, factor: int) -> None:
+        """Handle a write buffer that is now `factor` times its initial size."""
+
     def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
         """Handle a closed connection."""
 
@@ -188,7 +192,8 @@ class LinkProtocol(WholeReadProtocol):
         self.transport.setTcpNoDelay(True)
         self.transport.setTcpKeepAlive(True)
         IConsumer(self.transport).registerProducer(self, True)
-        self._buffer = AdaptiveBuffer.for_transport(self.transport, self.connections.clock)
+        on_resized = partial(self.connections.on_buffer_resized, self)
+        self._buffer = AdaptiveBuffer.for_transport(self.transport, self.connections.clock, on_resized)
         self.connections.on_link_made(self)
 
     def assign_id(self, number: int) -> None:

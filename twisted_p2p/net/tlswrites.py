@@ -104,9 +104,14 @@ def write_all(connection: SSL.Connection, tcp_transport: Any, data: bytes) -> No
     _send(tcp_transport, connection.bio_read(len(data) + len(data) // 512 + _RECORD_SIZE))
 
 
+def has_sent_all(tcp_transport: Any) -> bool:
+    """Return whether the transport has passed all written data to the kernel. False if it is not a socket."""
+    return not getattr(tcp_transport, "dataBuffer", True) and not getattr(tcp_transport, "_tempDataLen", True)
+
+
 def _send(tcp_transport: Any, data: bytes) -> None:
     """Write directly to the socket if the transport's buffer is empty, which saves two reactor iterations."""
-    if not getattr(tcp_transport, "dataBuffer", True) and not getattr(tcp_transport, "_tempDataLen", True):
+    if has_sent_all(tcp_transport):
         sent = tcp_transport.writeSomeData(data)
         if sent == len(data):
             return

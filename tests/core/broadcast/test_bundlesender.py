@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from tests.core.broadcast.test_bundleforwarding import PushCase
-from tests.core.puppet import OWN, seqs_in
+from tests.core.puppet import OWN, Line, seqs_in
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
@@ -98,6 +98,26 @@ class BurstTests(PushCase):
             turns += 1
         self.assertEqual(self.to_bob.take_seqs(), list(range(1, 41)))
         self.assertGreater(turns, 5)
+
+    def scale(self, line: Line, factor: int) -> None:
+        self.stage.perform(self.stage.core.scale_burst(line.number, factor, self.stage.now))
+
+    def test_long_lines_of_one_read_are_forwarded_together_only_on_a_fast_link(self) -> None:
+        """On other links, a PING would wait behind them."""
+        for factor, first, count in ((8, 1, 5), (1, 6, 1)):
+            self.scale(self.to_bob, factor)
+            self.to_alice.send_lines(
+                *(self.to_alice.puppet.bundle(seq, "x" * 2_000) for seq in range(first, first + 5))
+            )
+            self.assertEqual(self.to_bob.take_seqs(), list(range(first, first + count)))
+
+    def test_scaled_burst_applies_to_one_link_and_ends_with_it(self) -> None:
+        self.scale(self.to_bob, 8)
+        budget = self.stage.core.turn.payload_budget
+        self.assertEqual((budget(self.to_alice.number), budget(self.to_bob.number)), (2_000, 16_000))
+        self.to_bob.close()
+        self.scale(self.to_bob, 4)
+        self.assertEqual(budget(self.to_bob.number), 2_000)
 
     def test_large_broadcast_is_spread_over_several_turns_in_order(self) -> None:
         self.begin(attrs.evolve(self.config, bundle_bytes=150))

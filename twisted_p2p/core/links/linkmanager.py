@@ -325,6 +325,7 @@ class LinkManager:
         self.turn.counts[f"link_end_{reason.value}"] += 1
         self.pings.forget(link)
         self.long_lines.forget(link)
+        self.turn.scale_burst(link.id, 1)
         for timer in (link.handshake.deadline, link.linger):
             if timer is not None:
                 timer.cancel()
