@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import attrs
+import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
@@ -23,7 +24,8 @@ from twisted_p2p.web.eventids import EventId
 from twisted_p2p.web.eventstream import MAX_QUEUED_CHANGES
 from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.routingtable import make_api, make_root
+from twisted_p2p.web.responses import ErrorResponse
+from twisted_p2p.web.routingtable import ROUTES, make_root
 from twisted_p2p.web.server import BODY_MAX
 
 WEB = Path(routingtable.__file__).parent
@@ -51,7 +53,17 @@ class ApiCase(SynchronousTestCase):
         connection = self.connect()
         connection.send(method, path, value, **headers)
         self.network.advance(wait)
-        return connection.answer
+        answer = connection.answer
+        self.check_declared(method, path, answer)
+        return answer
+
+    def check_declared(self, method: str, path: str, answer: HttpResponse) -> None:
+        """Check that a JSON response has the type that the routing table declares."""
+        for route in ROUTES:
+            is_match = re.fullmatch(re.sub(r"\{\w+\}", "[^/]+", route.path), path.partition("?")[0])
+            if route.method == method and is_match and answer.headers.get("content-type") == "application/json":
+                is_error = answer.status != 200 and route.path != "/readyz"
+                msgspec.convert(answer.json, ErrorResponse if is_error else route.response)
 
 
 class StatusTests(ApiCase):
@@ -77,8 +89,8 @@ class ApiDocumentationTests(ApiCase):
     def test_documented_routes_match_the_implemented_routes(self) -> None:
         docs = Path(__file__).resolve().parents[2] / "docs"
         text = (docs / "reference/http-api.md").read_text() + (docs / "guides/web-ui.md").read_text()
-        named = set(re.findall(r"^\| `(?:GET|POST|DELETE) /api/([\w-]+)", text, re.MULTILINE))
-        self.assertEqual(named, {name.decode() for name in make_api(self.overview, self.owner).listNames()})
+        named = set(re.findall(r"^\| `(GET|POST|PUT|DELETE) (/[\w./-]+?)(?:/[A-Z/]+)?[`?]", text, re.MULTILINE))
+        self.assertEqual(named, {(route.method, route.prefix) for route in ROUTES})
 
 
 class MessageRouteTests(ApiCase):

@@ -7,14 +7,12 @@ from collections.abc import Callable
 import attrs
 import msgspec
 from twisted.internet.defer import Deferred
-from twisted.web.server import Request
 
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.queries import is_leave_acknowledged, roster_of
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.store.bans import match_banned
-from twisted_p2p.web.apibase import ApiEndpoint, read_body
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
 
@@ -40,23 +38,9 @@ class AdminHandlers:
     end: Callable[[], object]
     _leaving: list[Deferred[JsonObject]] = attrs.field(factory=list)
 
-    def routes(self) -> dict[str, ApiEndpoint]:
-        """Return the administrative endpoints, by their path below `/api`."""
-        return {
-            "bans": ApiEndpoint({"GET": lambda _: self.bans(), "DELETE": self._lift}),
-            "reload": ApiEndpoint({"POST": lambda _: self.reload_files()}),
-            "invitations": ApiEndpoint(
-                {"POST": lambda request: self.invite(read_body(request, InvitationRequestBody))}
-            ),
-            "leave": ApiEndpoint({"POST": lambda _: self.leave()}),
-        }
-
     def bans(self) -> list[JsonObject]:
         """Return the response to `GET /api/bans`."""
         return [{"whom": ban.subject, "until": ban.until, "reason": ban.reason} for ban in self.overview.node.bans]
-
-    def _lift(self, request: Request) -> JsonObject:
-        return self.lift("/".join(part.decode(errors="replace") for part in request.postpath or ()))
 
     def lift(self, whom: str) -> JsonObject:
         """Lift the ban on an address, a peer id or an id prefix. Raises NobodyCalled."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
 from configparser import ConfigParser
-from typing import Any, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred
@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
 
+from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import (
     AskError,
     LogError,
@@ -28,6 +29,11 @@ from twisted_p2p.errors import (
 from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.eventjson import escaped
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
+
+JSON, OCTET_STREAM, EVENT_STREAM = "application/json", "application/octet-stream", "text/event-stream"
+
+TopicField = Annotated[str, msgspec.Meta(extra_json_schema={"maxLength": TOPIC_MAX})]
+"""A topic in a request. The node validates it, and the limit here is only for the OpenAPI description."""
 
 RequestHandler = Callable[[Request], Any]
 """A request handler. Returns bytes, a value to send as JSON, or a coroutine that returns either.
@@ -113,9 +119,6 @@ class ApiEndpoint(Resource):
         methods: The handlers, by HTTP method.
         has_names: Whether every method accepts further path segments. Otherwise only DELETE does, as in `DELETE
             /api/bans/192.0.2.7`.
-
-    Attributes:
-        check: Validates each request before its handler runs. Raises BadRequest.
     """
 
     isLeaf = True
@@ -123,7 +126,6 @@ class ApiEndpoint(Resource):
     def __init__(self, methods: Mapping[str, RequestHandler], has_names: bool = False) -> None:
         super().__init__()
         self._has_names = has_names
-        self.check: Callable[[Request], None] = lambda request: None
         self._methods = {name.encode(): answer for name, answer in methods.items()}
 
     def render(self, request: Request) -> Any:
@@ -137,7 +139,6 @@ class ApiEndpoint(Resource):
                 request, 405, f"Method not allowed. This route supports {', '.join(map(bytes.decode, self._methods))}."
             )
         try:
-            self.check(request)
             result = answer(request)
         except Exception:  # noqa: BLE001  # sent to the client, and logged if unexpected
             return _render_failure(request, Failure())
@@ -179,7 +180,7 @@ def write_json(request: Request, value: object) -> bytes:
     return body
 
 
-_EVENTS = b"text/event-stream"
+_EVENTS = EVENT_STREAM.encode()
 
 
 def start_event_stream(request: Request) -> None:
@@ -214,13 +215,27 @@ def _render_failure(request: Request, failure: Failure) -> bytes | None:
     return _render_error(request, 500, "Internal error. See the peer's log for details.")
 
 
+def media_type(request: Request) -> str:
+    """Return the type of a request's body, in lower case and without parameters."""
+    return (request.getHeader("content-type") or "").partition(";")[0].strip().lower()
+
+
+def fields_beside_bytes(body: type[msgspec.Struct]) -> list[msgspec.structs.FieldInfo]:
+    """Return the fields of a JSON body that become query parameters if the body is raw bytes."""
+    return [each for each in msgspec.structs.fields(body) if each.name not in ("value", "values", "binary", "error")]
+
+
+def path_remainder(request: Request) -> str:
+    """Return the part of the path after the endpoint's name, with undecodable bytes replaced."""
+    return b"/".join(request.postpath or ()).decode(errors="replace")
+
+
 def read_body(request: Request, kind: type[T]) -> T:
     """Decode the JSON body of a request as the given type. Raises BadRequest.
 
     Requiring JSON prevents CSRF: another site can make a browser send forms and plain text, but not JSON.
     """
-    content_type = request.getHeader("content-type") or ""
-    if content_type.partition(";")[0].strip().lower() != "application/json":
+    if media_type(request) != JSON:
         raise BadRequest("The body must be JSON, with the header Content-Type: application/json.")
     assert request.content is not None
     try:

@@ -22,7 +22,7 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.nodes.synccompletionwait import RETRY_ADVICE
 from twisted_p2p.nodes.timedwaits import pause
-from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, query_flag, read_body
+from twisted_p2p.web.apibase import BadRequest, query_flag
 from twisted_p2p.web.eventwriter import KEEPALIVE_INTERVAL, EventWriter, ResponseFlowControl
 
 SYNC_TIMEOUT = 18.0
@@ -37,14 +37,9 @@ _CHUNK_SIZE = 65_536
 _encode = msgspec.json.encode
 
 
-def dictionary_routes(node: Node) -> dict[str, ApiEndpoint]:
-    """Return the dictionary endpoints, by their path below `/api`."""
-    routes = _DictionaryHandlers(node)
-    methods = {"GET": routes.get, "PUT": routes.set, "DELETE": routes.delete}
-    return {"dictionaries": ApiEndpoint(methods, has_names=True), "replicas": ApiEndpoint({"DELETE": routes.remove})}
+class DictionaryHandlers:
+    """Handles the requests for the dictionaries of one node."""
 
-
-class _DictionaryHandlers:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._awaited = WeakSet[LoadedDictionary]()
@@ -74,12 +69,11 @@ class _DictionaryHandlers:
                 return {"value": _value_of(NodeDictionary(opened), key)}
             return await _write_all(opened.replica, request)
 
-    async def set(self, request: Request) -> dict[str, str]:
+    async def set(self, request: Request, value: object) -> dict[str, str]:
         """Set a key. The response contains the message id, for use with `/api/receipts`."""
         name, key = _parse_name_and_key(request)
         if not key:
             raise BadRequest("The key is missing: PUT /api/dictionaries/NAME/KEY.")
-        value = read_body(request, object)
         check_not_expelled(self._node.shell.core)
         async with self._borrow(name) as opened:
             await self._wait_once(opened)

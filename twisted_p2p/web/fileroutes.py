@@ -21,7 +21,7 @@ from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.nodes.reader import BATCH_BYTES
 from twisted_p2p.nodes.timedwaits import run_in_steps
 from twisted_p2p.nodes.usertext import is_same_name
-from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
+from twisted_p2p.web.apibase import BadRequest, query_flag, query_parameter
 from twisted_p2p.web.fileversions import AnnouncementIndex
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskprogress import TaskEventStream
@@ -51,24 +51,6 @@ class FetchRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     overwrite: bool = False
 
 
-def file_routes(node: Node) -> dict[str, ApiEndpoint]:
-    """Return the file endpoints, by their path below `/api`."""
-    return {
-        "files": ApiEndpoint(
-            {
-                "GET": lambda request: _list_files(node, request),
-                "POST": lambda request: share(node, read_body(request, ShareRequestBody)),
-                "DELETE": lambda request: unshare(node, _file_in_path(request)),
-            }
-        ),
-        "fetches": ApiEndpoint({"POST": lambda request: fetch(node, read_body(request, FetchRequestBody), request)}),
-    }
-
-
-def _file_in_path(request: Request) -> str:
-    return b"/".join(request.postpath or ()).rstrip(b"/").decode("ascii", "replace")
-
-
 async def share(node: Node, shared: ShareRequestBody) -> JsonObject:
     """Share a file and return the description that other peers need to fetch it. Raises P2PError, ValueError."""
     # An invalid topic must fail the request before the file is offered.
@@ -95,7 +77,7 @@ def shared(node: Node, with_absent: bool = False) -> list[JsonObject]:
     ]
 
 
-def _list_files(node: Node, request: Request) -> Any:
+def list_files(node: Node, request: Request) -> Any:
     """Return the shared files or, with the parameter `known` or `topic`, the matching announced files."""
     known, topic, with_absent = (
         query_parameter(request, "known"),

@@ -17,7 +17,7 @@ from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.nodes.usertext import count
 from twisted_p2p.store.folders.changereport import FolderResult
 from twisted_p2p.store.folders.scanning import UNREADABLE
-from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, read_body
+from twisted_p2p.web.apibase import BadRequest
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.taskprogress import TaskEventStream
 
@@ -49,28 +49,13 @@ class FetchFolderBody(msgspec.Struct, forbid_unknown_fields=True):
     list_only: bool = False
 
 
-def folder_routes(node: Node) -> dict[str, ApiEndpoint]:
-    """Return the folder endpoints, by their path below `/api`."""
-    return {
-        "folders": ApiEndpoint(
-            {
-                "GET": lambda request: _list_folders(node),
-                "POST": lambda request: _share(node, read_body(request, ShareFolderBody)),
-                "DELETE": lambda request: _unshare(node, b"/".join(request.postpath or ()).decode(errors="replace")),
-            }
-        ),
-        "folder-fetches": ApiEndpoint(
-            {"POST": lambda request: _fetch(node, read_body(request, FetchFolderBody), request)}
-        ),
-    }
-
-
 def _sendable(path: str) -> str:
     """Replace the undecodable bytes of a path, which JSON cannot represent."""
     return path.encode(errors="replace").decode()
 
 
-def _list_folders(node: Node) -> list[JsonObject]:
+def list_folders(node: Node) -> list[JsonObject]:
+    """Return the response to `GET /api/folders`."""
     folders = node.shared_folders
     for folder in folders:
         folder["path"], folder["status"]["error"] = _sendable(folder["path"]), _sendable(folder["status"]["error"])
@@ -79,7 +64,7 @@ def _list_folders(node: Node) -> list[JsonObject]:
 
 def check_folders(node: Node) -> list[JsonObject]:
     """Return the results of `p2p doctor` for the held folders, like those of `run_checks`."""
-    folders, failures = _list_folders(node), list[JsonObject]()
+    folders, failures = list_folders(node), list[JsonObject]()
     for folder in folders:
         status, is_source = folder["status"], "exclude" in folder
         unreadable = {path: reason for path, reason in status["skipped"].items() if is_source and reason == UNREADABLE}
@@ -97,19 +82,21 @@ def check_folders(node: Node) -> list[JsonObject]:
     ]
 
 
-async def _share(node: Node, body: ShareFolderBody) -> JsonObject:
+async def share_folder(node: Node, body: ShareFolderBody) -> JsonObject:
+    """Publish a folder, and return its descriptor."""
     options = msgspec.structs.asdict(body)
     return await node.share(options.pop("path"), **options)
 
 
-def _unshare(node: Node, folder: str) -> JsonObject:
+def unshare_folder(node: Node, folder: str) -> JsonObject:
+    """Stop sharing a folder. Raises PeerLookupError."""
     is_held = any(folder == each["path"] for each in node.shared_folders)
     if not ((is_held or parse_folder_reference(folder)) and node.unshare(folder)):
         raise PeerLookupError(f"The folder {folder!r} is not shared. Run p2p share to list the shared folders.")
     return {"folder": folder}
 
 
-def _fetch(node: Node, body: FetchFolderBody, request: Request) -> Any:
+def fetch_folder(node: Node, body: FetchFolderBody, request: Request) -> Any:
     """Fetch a folder, and report the progress as server-sent events.
 
     The last event has the fields of `FolderResult`, or `error`, or both if only some files have failed.

@@ -6,16 +6,13 @@ from twisted.web.server import Request
 
 from twisted_p2p.nodes.membertypes import Member
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.apibase import ApiEndpoint, BadRequest, RequestHandler
+from twisted_p2p.web.apibase import BadRequest
 from twisted_p2p.web.monitor.overview import JsonObject
 
 
-def member_routes(node: Node, is_owner: bool) -> dict[str, ApiEndpoint]:
-    """Return the endpoints, by their path below `/api`."""
-    methods: dict[str, RequestHandler] = {"GET": lambda _: [*map(_member_json, node.members())]}
-    if is_owner:
-        methods["DELETE"] = lambda request: _expel(node, _name_in_path(request))
-    return {"members": ApiEndpoint(methods)}
+def list_members(node: Node) -> list[JsonObject]:
+    """Return the response to `GET /api/members`."""
+    return [*map(_member_json, node.members())]
 
 
 def _member_json(member: Member) -> JsonObject:
@@ -38,8 +35,9 @@ def _name_in_path(request: Request) -> str:
     return name
 
 
-def _expel(node: Node, name: str) -> JsonObject:
-    result = node.expel(name)
+def expel(node: Node, request: Request) -> JsonObject:
+    """Expel the member, or revoke the invitation, that the path names."""
+    result = node.expel(_name_in_path(request))
     return {
         "expelled": [*map(_member_json, result.peers)],
         "invitations": result.invitations,

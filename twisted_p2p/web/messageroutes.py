@@ -17,7 +17,7 @@ from twisted_p2p.nodes.argumentchecks import read_seconds
 from twisted_p2p.nodes.expulsionguard import check_not_expelled
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
-from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded
+from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded, TopicField
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
 DEFAULT_RECEIPT_TIMEOUT = 10.0
@@ -49,7 +49,7 @@ class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
 
     value: Any = UNSET
     values: list[Any] | UnsetType = UNSET
-    topic: str = ""
+    topic: TopicField = ""
     to: str | UnsetType = UNSET
     wait: Literal["", "one", "all"] = ""
     timeout: float = DEFAULT_RECEIPT_TIMEOUT
@@ -59,7 +59,7 @@ class QuestionRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/questions`. `to` selects one peer; if it is absent, the request goes to all peers."""
 
     value: Any = None
-    topic: str = ""
+    topic: TopicField = ""
     to: str | UnsetType = UNSET
     timeout: float = 5.0
 

@@ -1,51 +1,49 @@
-"""Rejects query parameters and request bodies that a route of the API would ignore."""
+"""Reads the input that a route declares, and rejects query parameters and bodies that it would ignore."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
 from difflib import get_close_matches
+from typing import Any
 from urllib.parse import unquote_plus
 
 from twisted.web.server import Request
 
-from twisted_p2p.web.apibase import BadRequest
-
-QUERY_PARAMETERS = {
-    "events": ("after", "last", "history", "progress", "topic", "own", "most"),
-    "receipts": ("id",),
-    "files": ("absent", "known", "topic"),
-    "dictionaries": ("watch", "deleted", "partial"),
-}
-"""The query parameters of GET requests, by route below `/api`. Other methods take none."""
+from twisted_p2p.web.apibase import BadRequest, read_body
+from twisted_p2p.web.route import ApiRoute
 
 _API_TERMS = frozenset(
-    {"to", "peer", "nick", "cursor", "wait", "timeout", "value"}.union(*QUERY_PARAMETERS.values()) - {"id"}
+    {"to", "peer", "nick", "cursor", "wait", "timeout", "value", "after", "last", "history", "progress", "topic"}
+    | {"own", "most", "absent", "known", "watch", "deleted", "partial"}
 )
 """Names that mean something elsewhere in the API, and so are not cache busters. "id" is too common to include."""
-_WITH_BODY = ("messages", "questions", "files", "fetches", "folders", "folder-fetches", "invitations", "dictionaries")
-"""Routes whose POST or PUT requests have a body."""
 _NAME_MAX = 32
 """Parameter names are truncated to this length for comparison and display."""
 
 
-def check_request(route: str, request: Request) -> None:
-    """Check that a route uses all input of a request. Raises BadRequest.
+def read_input(route: ApiRoute[Any], accepted: Collection[str], request: Request) -> Any:
+    """Check that a route uses all input of a request, and return the decoded body, if any. Raises BadRequest.
 
-    A GET request may have unrelated parameters, because clients add them to bypass caches.
+    A GET request may have unrelated parameters, because clients add them to bypass caches. They are removed.
+
+    Args:
+        accepted: The names of the query parameters that the handler checks itself.
     """
-    method = request.method.decode("ascii", "replace")
-    endpoint = f"{method} /api/{route}"
-    takes_body = method in ("POST", "PUT") and route in _WITH_BODY
+    if not route.path.startswith("/api/"):
+        return None  # probes and scrapers add parameters of their own
+    endpoint = f"{route.method} {route.prefix}"
     for name, has_value in _parameters(request):
-        if method != "GET":
-            advice = "put the field into the JSON body" if takes_body else "remove it"
+        if route.method != "GET":
+            advice = "remove it" if route.body is None else "put the field into the JSON body"
             raise BadRequest(f"{endpoint} takes no query parameters, but got {name!r}: {advice}.")
-        _check_parameter(endpoint, name, has_value, QUERY_PARAMETERS.get(route, ()))
-    if not takes_body and request.content is not None:
-        body = request.content.read()
-        if b"".join(body.split()) not in (b"", b"{}", b"null"):
-            raise BadRequest(f"{endpoint} takes no request body: remove it.")
+        _check_parameter(endpoint, name, has_value, dict.fromkeys(accepted))
+    request.args = {name: values for name, values in request.args.items() if name.decode("latin-1") in accepted}
+    if route.body is not None:
+        return read_body(request, route.body)
+    if request.content is not None and b"".join(request.content.read().split()) not in (b"", b"{}", b"null"):
+        raise BadRequest(f"{endpoint} takes no request body: remove it.")
+    return None
 
 
 def _parameters(request: Request) -> Iterator[tuple[str, bool]]:

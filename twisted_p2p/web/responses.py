@@ -1,0 +1,523 @@
+"""The types of the HTTP API's responses and events, for its OpenAPI description.
+
+Handlers return plain dicts, which the tests check against these types. A field that has a default may be absent. The
+`Attributes` sections become the descriptions of the fields.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+
+class ResponseBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The base class of all response types."""
+
+
+class ErrorResponse(ResponseBody):
+    """A failed request.
+
+    Attributes:
+        error: A human-readable message.
+        ended: The peer is shutting down.
+        later: The peer is overloaded or its disk is full, and the same request may succeed later.
+        unknown: For an incomplete dictionary, the reason for each member whose state is unknown.
+    """
+
+    error: str
+    ended: bool = False
+    later: bool = False
+    unknown: dict[str, str] = {}
+
+
+class StatusWarning(ResponseBody):
+    """A current problem of the peer.
+
+    Attributes:
+        do: Advice.
+        since: The Unix time at which it began.
+    """
+
+    code: str
+    text: str
+    do: str
+    since: float
+
+
+class MemberListSize(ResponseBody):
+    """The size of the member list.
+
+    Attributes:
+        version: 0 until the list is received.
+        invitations: The number of open invitations.
+    """
+
+    version: int
+    members: int
+    invitations: int
+
+
+class StatusResponse(ResponseBody, rename={"received": "in"}):
+    """The state of the peer.
+
+    Attributes:
+        peer: Its id.
+        peers: The number of live peers, including this peer.
+        behind: The number of bundles that it still has to receive.
+        rejected: The number of bundles that validators have rejected.
+        in: Messages received per second.
+        out: Messages sent per second.
+        span: The seconds that the log covers.
+        trip: The highest RTT of a neighbour, in seconds.
+        kept: The size of the log, in bytes.
+        relays: The number of relay circuits.
+        relayed: The bytes that it has relayed.
+        relay_rate: The limit on relayed bytes per second; 0 means unlimited.
+        reply_streams: The numbers of `open` and `abandoned` streamed replies.
+        since: The Unix time at which it started.
+        page: The URL of its web page, or "".
+    """
+
+    peer: str
+    nick: str
+    network: str
+    ready: bool
+    address: str
+    reachable: bool
+    peers: int
+    neighbours: int
+    behind: int
+    rejected: int
+    banned_senders: int
+    received: float
+    out: float
+    span: float
+    trip: float | None
+    kept: int
+    relays: int
+    relayed: int
+    relay_rate: float
+    reply_streams: dict[str, int]
+    member_list: MemberListSize | None
+    since: float
+    page: str
+    warnings: list[StatusWarning]
+
+
+class ListedPeer(ResponseBody):
+    """A live or recently departed peer.
+
+    Attributes:
+        about: Its metadata.
+        trip: For a neighbour, the RTT in seconds.
+        gone: The Unix time at which it left or failed.
+    """
+
+    peer: str
+    nick: str
+    address: str
+    state: Literal["here", "left", "failed"]
+    self: bool
+    neighbour: bool
+    reachable: bool
+    about: dict[str, str]
+    hops: int = 0
+    trip: float = 0.0
+    gone: float = 0.0
+
+
+class ListedMember(ResponseBody):
+    """An entry of the member list.
+
+    Attributes:
+        peer: Its id, or "" for an invitation.
+        enforces: Whether it enforces the list; null if that is unknown.
+    """
+
+    name: str
+    peer: str
+    kind: Literal["member", "single-use-invitation", "multi-use-invitation"]
+    online: bool
+    enforces: bool | None
+
+
+class ExpulsionResponse(ResponseBody):
+    """The result of an expulsion.
+
+    Attributes:
+        invitations: The number of revoked invitations.
+        sent: Whether the new list was sent to another member.
+    """
+
+    expelled: list[ListedMember]
+    invitations: int
+    not_enforcing: list[ListedMember]
+    sent: bool
+
+
+class StreamEvent(ResponseBody, forbid_unknown_fields=False):
+    """An event of the peer. Its kind determines the other fields; docs/reference/events.md lists them all.
+
+    Attributes:
+        event: The kind, such as "message", "direct", "gap", "joined" or "cursor".
+        at: The Unix time of the event.
+        peer: The id of the sender, or of the peer that the event concerns.
+        message: The value that was sent.
+        binary: Whether `message` is bytes, in base64.
+    """
+
+    event: str
+    at: float = 0.0
+    peer: str = ""
+    nick: str = ""
+    topic: str = ""
+    message: Any = None
+    binary: bool = False
+    cursor: int = 0
+
+
+class SentResponse(ResponseBody):
+    """The result of sending messages. A broadcast without `wait` has only `id`.
+
+    Attributes:
+        id: The id of the last broadcast message.
+        has: The number of peers that have the message.
+        of: The number of recipients.
+        waiting: The peers that may still receive it.
+        silent: The peers whose version is too old to send receipts.
+        lost: The peers that have permanently lost it.
+    """
+
+    id: str = ""
+    has: int = 0
+    of: int = 0
+    waiting: list[str] = []
+    silent: list[str] = []
+    lost: list[str] = []
+
+
+class PeerAnswer(ResponseBody):
+    """One peer's response to a request.
+
+    Attributes:
+        binary: Whether `answer` is bytes, in base64.
+    """
+
+    peer: str
+    nick: str
+    answer: Any
+    binary: bool = False
+
+
+class ListedDictionary(ResponseBody):
+    """A dictionary of this peer.
+
+    Attributes:
+        keys: The number of keys.
+        partial: The copy may be incomplete.
+        skipped: The reason for each member that was skipped during synchronisation.
+    """
+
+    name: str
+    keys: int
+    partial: bool = False
+    skipped: dict[str, str] = {}
+
+
+class KeyEvent(ResponseBody):
+    """The current state of a key.
+
+    Attributes:
+        peer: The id of the peer that wrote it.
+        value: Absent if the key was deleted.
+    """
+
+    key: str
+    peer: str
+    value: Any = None
+
+
+class KeyValue(ResponseBody):
+    """The value of a key."""
+
+    value: Any
+
+
+class WrittenKey(ResponseBody):
+    """The id of the message that carries a write, for use with `/api/receipts`."""
+
+    id: str
+
+
+class DeletedKey(ResponseBody):
+    """The key that was deleted."""
+
+    deleted: str
+
+
+class RemovedReplica(ResponseBody):
+    """The name of the dictionary whose local copy was deleted."""
+
+    removed: str
+
+
+class CheckResult(ResponseBody):
+    """The result of a diagnostic check.
+
+    Attributes:
+        do: Advice.
+    """
+
+    check: str
+    ok: bool
+    text: str
+    do: str
+
+
+class TopologyPeer(ResponseBody):
+    """A peer in the topology.
+
+    Attributes:
+        answered: Whether it has reported its links.
+        through: The index of the peer through which it is reached.
+        trip: The RTT along that path, in seconds.
+        behind: The number of bundles that it still has to receive.
+        behind_for: The seconds for which it has been behind.
+        warnings: Its warning codes.
+    """
+
+    peer: str
+    answered: bool
+    hops: int = 0
+    through: int | None = None
+    trip: float | None = None
+    behind: int = 0
+    behind_for: float = 0.0
+    warnings: list[str] = []
+
+
+class TopologyLink(ResponseBody):
+    """A link in the topology.
+
+    Attributes:
+        ends: The indexes of its two peers.
+        tree: Whether it is in the broadcast tree.
+        trip: Its RTT, in seconds.
+    """
+
+    ends: list[int]
+    tree: bool
+    trip: float | None
+
+
+class MapResponse(ResponseBody):
+    """The network's topology.
+
+    Attributes:
+        at: The Unix time of the measurement.
+        every: The seconds until the next measurement.
+    """
+
+    at: float
+    every: float
+    peers: list[TopologyPeer]
+    links: list[TopologyLink]
+
+
+class FiguresResponse(ResponseBody):
+    """Time series of equal length, which end with the current values.
+
+    Attributes:
+        every: The seconds between samples.
+        messages: Messages received per second.
+        farthest: The latency to the farthest peer, in seconds.
+        behind: The number of bundles that this peer still had to receive.
+    """
+
+    every: float
+    messages: list[float]
+    farthest: list[float | None]
+    peers: list[int | None]
+    behind: list[int]
+
+
+class TaskEvent(ResponseBody):
+    """The fields with which the last event of a task reports a failure.
+
+    Attributes:
+        error: Why the task has failed.
+        ended: The peer is shutting down.
+    """
+
+    error: str = ""
+    ended: bool = False
+
+
+class ReceiptEvent(TaskEvent):
+    """The delivery receipts so far.
+
+    Attributes:
+        has: The number of peers that have the message or file.
+        of: The number of recipients.
+        waiting: The number of peers that may still receive it.
+        new: The id prefixes of the peers that no earlier event has reported.
+    """
+
+    has: int = 0
+    of: int = 0
+    waiting: int = 0
+    new: list[str] = []
+
+
+class FetchEvent(TaskEvent):
+    """The progress of a download.
+
+    Attributes:
+        done: The bytes that have arrived.
+        peers: The number of source peers.
+        path: In the last event, the path of the result.
+    """
+
+    done: int = 0
+    size: int | None = None
+    peers: int = 0
+    path: str = ""
+
+
+class FolderFetchEvent(FetchEvent, forbid_unknown_fields=False):
+    """The progress of a folder's download. The last event also has the fields of `FolderResult`.
+
+    Attributes:
+        not_found: The folder is unavailable.
+    """
+
+    not_found: bool = False
+
+
+class AnnouncedVersion(ResponseBody):
+    """One announced version of a file.
+
+    Attributes:
+        own: Whether this peer announced it first.
+    """
+
+    file: str
+    own: bool
+
+
+class ListedFile(ResponseBody):
+    """A shared or announced file.
+
+    Attributes:
+        file: Its id.
+        absent: It is currently missing, for example on an unplugged disk.
+        versions: All announced versions of its name, in log order.
+    """
+
+    file: str
+    size: int = 0
+    name: str = ""
+    path: str = ""
+    absent: bool = False
+    versions: list[AnnouncedVersion] = []
+
+
+class ListedFolder(ResponseBody, forbid_unknown_fields=False):
+    """The descriptor of a folder. A listing adds the local `path`, the options and the `status`.
+
+    Attributes:
+        folder: Its id.
+        publisher: The publisher's peer id.
+    """
+
+    folder: str = ""
+    name: str = ""
+    publisher: str = ""
+    version: int = 0
+    size: int = 0
+    path: str = ""
+    watch: bool = False
+    status: dict[str, Any] = {}
+
+
+class LiftedBan(ResponseBody):
+    """The address or peer id that is no longer banned."""
+
+    whom: str
+
+
+class ListedBan(ResponseBody):
+    """A ban.
+
+    Attributes:
+        whom: An address or a peer id.
+        until: The Unix time at which it ends.
+    """
+
+    whom: str
+    until: float
+    reason: str
+
+
+class DisconnectedPeer(ResponseBody):
+    """A peer whose link was closed."""
+
+    peer: str
+    nick: str
+
+
+class ReloadResponse(ResponseBody):
+    """The access rules after a reload.
+
+    Attributes:
+        keys: The number of network keys.
+        denied: The length of the deny list.
+        allowed: The length of the allow list; null if there is none.
+    """
+
+    changed: bool
+    keys: int
+    denied: int
+    allowed: int | None
+    ended: list[DisconnectedPeer]
+
+
+class InvitationResponse(ResponseBody):
+    """A new invitation.
+
+    Attributes:
+        line: The invitation.
+        founder: Whether this peer can change the member list.
+    """
+
+    line: str
+    addresses: list[str]
+    kind: Literal["open", "single-use", "multi-use", "members-only"]
+    founder: bool
+
+
+class LeaveResponse(ResponseBody):
+    """The peer has left.
+
+    Attributes:
+        others: The number of other peers.
+        heard: Whether another peer has all of this peer's messages.
+    """
+
+    peer: str
+    nick: str
+    others: int
+    heard: bool
+
+
+class Liveness(ResponseBody):
+    """The peer is running."""
+
+    well: bool
+
+
+class Readiness(ResponseBody):
+    """Whether the peer has joined and caught up."""
+
+    ready: bool
