@@ -73,21 +73,28 @@ class NotAMember(P2PError):
 class MessageTooBig(P2PError, ValueError):
     __doc__ = "The message is too big to broadcast."
 
-    def __init__(self, size: int, limit: int) -> None:
-        super().__init__(
-            f"The message is {size} bytes as JSON; the limit is {limit}. Share it as a file with share, or send it in "
-            "smaller parts."
-        )
+    def __init__(self, size: int, limit: int, is_binary: bool = False) -> None:
         self.size = size
         self.limit = limit
+        self.is_binary = is_binary
+        super().__init__(f"The message is {self.excess}. Share it as a file with share, or send it in smaller parts.")
+
+    @property
+    def excess(self) -> str:
+        """The size and the limit, as text. For a bytes value, both refer to its length."""
+        return f"{self.size} bytes{'' if self.is_binary else ' as JSON'}; the limit is {self.limit}"
 
     # By default, pickle would call the constructor with the message text, so the error could not cross processes.
-    def __reduce__(self) -> tuple[type[MessageTooBig], tuple[int, int], dict[str, object]]:
-        return type(self), (self.size, self.limit), self.__dict__
+    def __reduce__(self) -> tuple[type[MessageTooBig], tuple[int, int, bool], dict[str, object]]:
+        return type(self), (self.size, self.limit, self.is_binary), self.__dict__
 
 
 class NotJSON(P2PError, TypeError):
-    __doc__ = "Only JSON values can be broadcast: strings, finite numbers, booleans, None, and lists and dicts of them."
+    __doc__ = "The value cannot be encoded. Send a JSON value, bytes, or a typed value such as a dataclass."
+
+
+class TypeMismatch(P2PError, ValueError):
+    __doc__ = "The received value does not match the type that was passed as `type`."
 
 
 class InvalidMessage(P2PError, ValueError):

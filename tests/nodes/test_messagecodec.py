@@ -134,7 +134,7 @@ class EncodeTests(SynchronousTestCase):
 
     def test_values_that_json_cannot_represent_exactly_are_rejected(self) -> None:
         for value in (
-            b"bytes",
+            [b"bytes"],
             {1, 2},
             object(),
             {1: "x"},
@@ -168,7 +168,7 @@ class EncodeTests(SynchronousTestCase):
         self.assertRaises(NotJSON, self.encoder.prepare, dicts, 1.5)
 
     def test_encoder_still_works_after_rejecting_a_value(self) -> None:
-        self.assertRaises(NotJSON, self.encoder.prepare, b"x", 1.5)
+        self.assertRaises(NotJSON, self.encoder.prepare, [b"x"], 1.5)
         self.assertEqual(self.encoder.prepare("x", 1.5).value, b'"x"')
 
     def test_dict_subclass_is_encoded_as_a_dict(self) -> None:

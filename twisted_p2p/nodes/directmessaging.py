@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from itertools import count
-from typing import Any
+from typing import Any, Generic
 
 import attrs
 import msgspec
@@ -24,18 +24,19 @@ from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, MessageTooBig, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
-from twisted_p2p.nodes.messagecodec import MessageEncoder
+from twisted_p2p.nodes.binary_values import UNREADABLE, decode_value
+from twisted_p2p.nodes.messagecodec import MessageEncoder, ValueT
 from twisted_p2p.nodes.replies.cancellation import CloseSignal
 from twisted_p2p.nodes.replies.producers import is_streamed
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
 FAILURE_LOG_LIMIT = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
-_UNREADABLE = "The peer cannot decode the message or request as JSON."
+_UNREADABLE = "The peer cannot decode the message or request as JSON or base64."
 _STREAMED = "The peer's handler streams its reply. Call ask_stream() instead of ask()."
 _RESPONSE_TOO_BIG = (
-    "The peer's response is {error.size} bytes as JSON; the limit is {error.limit}. Make its handler return an "
-    "iterator of smaller items, and call ask_stream()."
+    "The peer's response is {error.excess}. Make its handler return an iterator of smaller items, and call "
+    "ask_stream()."
 )
 _ERRORS: dict[RequestFault, type[P2PError]] = {
     RequestFault.AWAY: PeerAway,
@@ -45,11 +46,11 @@ _ERRORS: dict[RequestFault, type[P2PError]] = {
 }
 
 
-class Direct(msgspec.Struct, frozen=True, dict=True):
+class Direct(msgspec.Struct, Generic[ValueT], frozen=True, dict=True):
     """A direct message or RPC request from another peer, as passed to an `on_direct` handler.
 
     Attributes:
-        message, value: two names for the JSON value that was sent.
+        message, value: two names for the value: JSON, bytes, or an instance of the handler's `type`.
         origin: the sender's peer id.
         topic: the topic, or "" if there is none.
         time: the Unix time of arrival, by this peer's clock.
@@ -57,15 +58,15 @@ class Direct(msgspec.Struct, frozen=True, dict=True):
         closed: a `CloseSignal` that is set when the streamed reply has ended. Without `ask_stream`, it is never set.
     """
 
-    message: Any
+    message: ValueT
     origin: str
     topic: str
     time: float
     is_question: bool = False
 
     @property
-    def value(self) -> Any:
-        """The JSON value that was sent."""
+    def value(self) -> ValueT:
+        """The value that was sent."""
         return self.message
 
     @cached_property
@@ -121,9 +122,9 @@ def _error_of(fault: RequestFault, why: str) -> P2PError:
 
 def _decode_answer(data: bytes) -> Any:
     try:
-        return msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise AskError("The peer's response is not valid JSON.") from None
+        return decode_value(data)
+    except UNREADABLE:
+        raise AskError("The peer's response is not valid JSON or base64.") from None
 
 
 @attrs.define(eq=False, repr=False)
@@ -265,13 +266,14 @@ class DirectMessaging:
         self._own.pop(topic, None)
 
     def _on_request(self, asked: RequestReceived) -> None:
+        is_internal = asked.topic.startswith(RESERVED_PREFIX)
         try:
-            value = msgspec.json.decode(asked.value)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            value = msgspec.json.decode(asked.value) if is_internal else decode_value(asked.value)
+        except UNREADABLE:
             self._send_response(asked.peer, asked.number, error=_UNREADABLE)
             return
         direct = Direct(value, asked.peer, asked.topic, self._date(), asked.answer)
-        if asked.topic.startswith(RESERVED_PREFIX):
+        if is_internal:
             self._handle_internal(asked, direct)
             return
         if asked.answer:

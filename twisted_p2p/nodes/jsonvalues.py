@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 from twisted_p2p.errors import NotJSON
 
 MAX_NESTING_DEPTH = 200
 """The maximum nesting depth of the lists and dicts in a message."""
+_ADVICE = "Use only strings, finite numbers, booleans, None, and lists and dicts of them here."
 
 
-def to_plain_json(value: Any) -> Any:
+def to_plain_json(value: Any, convert_other: Callable[[Any], Any] | None = None) -> Any:
     """Convert a value to one that consists only of JSON's built-in types.
 
     Subclasses of str, int, float, list and dict, such as StrEnum members, named tuples and defaultdicts, become the
     built-in types. So do NumPy scalars.
 
+    Args:
+        convert_other: converts any value that is not a list, tuple or dict to built-in types. Raises NotJSON.
+
     Raises:
         NotJSON: the value cannot be represented as JSON.
     """
-    return value if _is_plain(value, MAX_NESTING_DEPTH) else _convert(value, MAX_NESTING_DEPTH)
+    return (
+        value if _is_plain(value, MAX_NESTING_DEPTH) else _convert(value, MAX_NESTING_DEPTH, convert_other or to_scalar)
+    )
 
 
 def _is_plain(value: Any, depth: int) -> bool:
@@ -45,26 +52,33 @@ def _is_plain(value: Any, depth: int) -> bool:
     return False
 
 
-def _convert(value: Any, depth: int) -> Any:
+def _convert(value: Any, depth: int, convert_other: Callable[[Any], Any]) -> Any:
     if isinstance(value, list | tuple | dict):
         if depth == 0:
             raise NotJSON(f"The value has lists and dicts that are nested more than {MAX_NESTING_DEPTH} levels deep.")
         if isinstance(value, dict):
-            return {_key(key): _convert(item, depth - 1) for key, item in value.items()}
-        return [_convert(item, depth - 1) for item in value]
-    found = _scalar(value)
+            return {check_key(key): _convert(item, depth - 1, convert_other) for key, item in value.items()}
+        return [_convert(item, depth - 1, convert_other) for item in value]
+    kind = type(value)
+    if kind is str or kind is int or kind is bool or value is None:
+        return value
+    found = value if kind is float else convert_other(value)
+    if isinstance(found, list | tuple | dict):
+        return found if _is_plain(found, depth) else _convert(found, depth, convert_other)
     if isinstance(found, float) and not math.isfinite(found):
         raise NotJSON(f"JSON cannot represent the number {found}.")
     return found
 
 
-def _key(key: Any) -> str:
+def check_key(key: Any) -> str:
+    """Return the key of a dict as a plain string. Raises NotJSON."""
     if not isinstance(key, str):
         raise NotJSON(f"A dict has the key {key!r}, but JSON keys must be strings.")
     return str.__str__(key)
 
 
-def _scalar(value: Any) -> str | int | float | bool | None:
+def to_scalar(value: Any, advice: str = _ADVICE) -> str | int | float | bool | None:
+    """Convert a value to a built-in scalar. Raises NotJSON, whose text ends with `advice`."""
     kind = type(value)
     if kind.__module__ == "numpy" and getattr(value, "ndim", None) == 0:
         value = value.item()
@@ -75,4 +89,4 @@ def _scalar(value: Any) -> str | int | float | bool | None:
         if isinstance(value, ordinary):
             return make(value)  # type: ignore[arg-type]  # each function matches its paired type
     name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
-    raise NotJSON(f"JSON cannot represent the type {name}. {NotJSON.__doc__}")
+    raise NotJSON(f"JSON cannot represent the type {name}. {advice}".rstrip())

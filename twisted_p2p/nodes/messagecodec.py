@@ -4,32 +4,48 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import count, islice
-from typing import Any, ClassVar, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple
 
 import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import CURSOR_BITS, ENTRY_END, Bundle
-from twisted_p2p.core.wire import MESSAGES_MAX, Group, compact
+from twisted_p2p.core.wire import INQUIRY_MAX, MESSAGES_MAX, Group, compact
+from twisted_p2p.core.wire.line_limits import LARGEST_MESSAGE
 from twisted_p2p.errors import MessageTooBig, NotJSON
 from twisted_p2p.net.logratelimit import RateLimitedLog
+from twisted_p2p.nodes.binary_values import MARK_OVERHEAD, UNREADABLE, base64_capacity, encode_marked
 from twisted_p2p.nodes.jsonvalues import to_plain_json
+from twisted_p2p.nodes.record_values import convert_record
+from twisted_p2p.nodes.values import BINARY_TYPES
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    ValueT = TypeVar("ValueT", default=Any)
+else:
+    from typing import TypeVar  # it supports a default only from Python 3.13
+
+    ValueT = TypeVar("ValueT")
 
 DICTIONARY_TOPIC_PREFIX = "p2p.dictionary."
 """The topic prefix of dictionary updates. An application receives them only if it subscribes to such a topic."""
 GROUP_OVERHEAD = 120
 """The maximum number of bytes that a group needs in addition to its values."""
+_JSON_TYPES = frozenset({str, dict, list, int, float})
+"""The usual types of values. Looking them up is faster than `isinstance`."""
+_BINARY_MEMBER = b'"binary":true,'
 
 
 # Every peer creates a Message for every delivery, so speed matters. With attrs this took 0.33 µs of the 3.8 µs of a
 # delivery; with msgspec it takes 0.07 µs.
-class Message(msgspec.Struct, frozen=True, eq=False):
+class Message(msgspec.Struct, Generic[ValueT], frozen=True, eq=False):
     """A message that a peer has broadcast. Comparisons ignore `cursor`, `replayed` and `late`.
 
     Attributes:
-        message, value: two names for the JSON value that was sent.
+        message, value: two names for the value: JSON, bytes, or an instance of the subscription's `type`.
         time: the Unix time of sending, by the sender's clock, rounded to milliseconds.
         origin: the sender's peer id.
         epoch: identifies the sender's stream. A sender that has lost its log starts a new stream.
@@ -46,7 +62,7 @@ class Message(msgspec.Struct, frozen=True, eq=False):
         title: always "#BROADCAST".
     """
 
-    message: Any
+    message: ValueT
     time: float
     origin: str
     epoch: int
@@ -60,8 +76,8 @@ class Message(msgspec.Struct, frozen=True, eq=False):
     title: ClassVar[str] = "#BROADCAST"
 
     @property
-    def value(self) -> Any:
-        """The JSON value that was sent."""
+    def value(self) -> ValueT:
+        """The value that was sent."""
         return self.message
 
     # Computed on demand, because it takes as long as all other fields together.
@@ -98,7 +114,7 @@ _decode_group = msgspec.json.Decoder(Group[Any]).decode
 _decode_raw = msgspec.json.Decoder(Group[msgspec.Raw]).decode
 _decode_value = msgspec.json.Decoder().decode
 _split = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_decode_bytes = msgspec.json.Decoder(bytes).decode
 
 _log = RateLimitedLog(Logger())
 
@@ -110,7 +126,7 @@ class Prepared(NamedTuple):
         prefix, number: the two parts of its id.
         time: the Unix time of sending.
         value: its value, as JSON.
-        topic: its topic, as a member of a JSON object, or b"" if it has none.
+        topic: its topic, if any, and the mark of a bytes value, as members of a JSON object.
     """
 
     prefix: str
@@ -129,6 +145,10 @@ class Prepared(NamedTuple):
         """The size in bytes that counts towards all limits: an upper bound for a group with only this message."""
         return len(self.value) + len(self.topic) + GROUP_OVERHEAD
 
+    def decode(self) -> Any:
+        """Return the value that receivers get. Raises msgspec.DecodeError."""
+        return _decode_bytes(self.value) if self.topic.endswith(_BINARY_MEMBER) else _decode_value(self.value)
+
 
 class MessageEncoder:
     """Assigns ids to messages, and packs messages into groups for sending. All methods are thread-safe.
@@ -137,7 +157,7 @@ class MessageEncoder:
     Messages with equal values therefore have different ids.
 
     Args:
-        limit: the maximum size of a message, in bytes.
+        limit: the maximum size of a message as JSON, and the maximum length of a bytes value.
         room: the maximum size of a group of several messages, in bytes.
     """
 
@@ -155,12 +175,41 @@ class MessageEncoder:
             MessageTooBig, NotJSON
         """
         about = b'"topic":%b,' % _encode(topic) if topic else b""
-        return Prepared(self._prefix, next(self._numbers), time, self.encode(value, about), about)
+        if type(value) in _JSON_TYPES or not isinstance(value, BINARY_TYPES):
+            encoded = self.encode(value, about, convert_record)
+        else:
+            about += _BINARY_MEMBER
+            encoded = compact(_encode(self._check_bytes(value, about)))
+        return Prepared(self._prefix, next(self._numbers), time, encoded, about)
 
-    def encode(self, value: Any, about: bytes = b"") -> bytes:
-        """Encode a value as JSON, and check its size with the encoded topic `about`. Raises MessageTooBig, NotJSON."""
+    def encode_direct(self, value: Any, about: bytes = b"") -> bytes:
+        """Encode the value of a direct message, request or response for `decode_value`. Raises like `encode`."""
+        if type(value) in _JSON_TYPES or not isinstance(value, BINARY_TYPES):
+            return self.encode(value, about, convert_record)
+        return encode_marked(self._check_bytes(value, about))
+
+    def encode_poll(self, value: Any) -> bytes:
+        """Encode a request to all peers, whose limit the protocol sets. Raises MessageTooBig, NotJSON."""
+        if isinstance(value, BINARY_TYPES):
+            return encode_marked(_within(value, min(self._limit, base64_capacity(INQUIRY_MAX - MARK_OVERHEAD))))
+        encoded = self.encode_direct(value)
+        if len(encoded) > INQUIRY_MAX:
+            raise MessageTooBig(len(encoded), INQUIRY_MAX)
+        return encoded
+
+    def _check_bytes(self, value: bytes | bytearray | memoryview, about: bytes) -> bytes:
+        # The limit applies to the bytes, as long as their base64 text fits the longest line that peers accept.
+        room = max(self._limit, LARGEST_MESSAGE) - GROUP_OVERHEAD - len(about)
+        return _within(value, min(self._limit, base64_capacity(room)))
+
+    def encode(self, value: Any, about: bytes = b"", convert_other: Callable[[Any], Any] | None = None) -> bytes:
+        """Encode a JSON value, and check its size with the encoded topic `about`. Raises MessageTooBig, NotJSON.
+
+        Args:
+            convert_other: as for `to_plain_json`.
+        """
         if type(value) is not str:
-            value = to_plain_json(value)
+            value = to_plain_json(value, convert_other)
         try:
             encoded = _encode(value)
         except UnicodeEncodeError as error:
@@ -192,6 +241,14 @@ class MessageEncoder:
         return groups
 
 
+def _within(value: bytes | bytearray | memoryview, limit: int) -> bytes:
+    """Return the bytes of a buffer. Raises MessageTooBig."""
+    size = value.nbytes if isinstance(value, memoryview) else len(value)
+    if size > limit:
+        raise MessageTooBig(size, limit, is_binary=True)
+    return bytes(value)
+
+
 def _group(first: Prepared, values: list[bytes]) -> bytes:
     head = f'{{"id":"{first.id}","time":{first.time!r},'
     return b'%b%b"values":[%b]}' % (head.encode(), first.topic, b",".join(values))
@@ -209,7 +266,10 @@ def decode(bundle: Bundle, log: RateLimitedLog = _log, skipped: set[str | None] 
     origin, epoch, seq, replayed, late = bundle.origin, bundle.epoch, bundle.seq, bundle.replayed, bundle.late
     try:
         groups = _decode_all(bundle.messages)
-    except _UNREADABLE:
+        for group in groups:
+            if group.binary:
+                group.values[:] = msgspec.convert(group.values, list[bytes])
+    except UNREADABLE:
         groups = _decode_readable(bundle, set() if skipped is None else skipped)
         _log_unreadable(bundle, log)
     cursor = bundle.number << CURSOR_BITS
@@ -231,7 +291,7 @@ def decode(bundle: Bundle, log: RateLimitedLog = _log, skipped: set[str | None] 
 def _decode_readable(bundle: Bundle, skipped: set[str | None]) -> list[Group[Any]]:
     try:
         parts = _split(bundle.messages)
-    except _UNREADABLE:
+    except UNREADABLE:
         parts = []
     if not 0 < len(parts) <= MESSAGES_MAX:
         skipped.add(None)
@@ -243,19 +303,23 @@ def _decode_readable(bundle: Bundle, skipped: set[str | None]) -> list[Group[Any
 def _readable_of(part: msgspec.Raw, skipped: set[str | None]) -> Iterator[Group[Any]]:
     """Decode a group. If that fails, yield a separate group for each value that can be decoded."""
     try:
-        yield _decode_group(part)
+        group = _decode_group(part)
+        if group.binary:
+            group.values[:] = msgspec.convert(group.values, list[bytes])
+        yield group
         return
-    except _UNREADABLE:
+    except UNREADABLE:
         pass
     try:
         raw = _decode_raw(part)
-    except _UNREADABLE:
+    except UNREADABLE:
         skipped.add(None)
         return
     skipped.add(raw.topic)
+    decode_value = _decode_bytes if raw.binary else _decode_value
     for place, value in enumerate(raw.values[:MESSAGES_MAX]):
-        with contextlib.suppress(*_UNREADABLE):
-            yield Group(identity(raw.id, place), raw.time, [_decode_value(value)], raw.topic)
+        with contextlib.suppress(*UNREADABLE):
+            yield Group(identity(raw.id, place), raw.time, [decode_value(value)], raw.topic)
 
 
 def _log_unreadable(bundle: Bundle, log: RateLimitedLog) -> None:

@@ -69,12 +69,14 @@ class Group(Struct, Generic[Value], frozen=True):
         id: The id of the first message. The following ids are consecutive.
         time: Seconds since 1970, by the origin's clock.
         topic: The topic of all messages in the group.
+        binary: Whether each value is the base64 text of bytes.
     """
 
     id: MessageId
     time: float
     values: list[Value]
     topic: Annotated[str, Meta(max_length=TOPIC_MAX)] = ""
+    binary: bool = False
 
 
 class _Predecessors(Struct):
