@@ -16,6 +16,7 @@ from zope.interface import implementer
 from twisted_p2p.core.addressparsing import address_text, read_host
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.usertext import sanitise_text
+from twisted_p2p.web.apibase import JSON, OCTET_STREAM, media_type
 
 _SAFE_METHODS = (b"GET", b"HEAD")
 _CONTENT_SECURITY_POLICY = (
@@ -134,8 +135,8 @@ class HttpGuard:
             return HttpRefusal(403, f"The host {authority[:100]!r} is not allowed. Use localhost or 127.0.0.1.")
         if not self.allows_origin(request) and self._is_cross_origin(request, path, authority.lower()):
             return _CROSS_ORIGIN_REFUSAL
-        if request.method not in _SAFE_METHODS and not self._is_json(request):
-            return HttpRefusal(415, "The body must be JSON, with the header Content-Type: application/json.")
+        if request.method not in _SAFE_METHODS and not self._needs_preflight(request):
+            return HttpRefusal(415, f"The body must be JSON, with Content-Type: {JSON}, or bytes, with {OCTET_STREAM}.")
         if path == b"api" and self.token and not self._has_token(request):
             return HttpRefusal(401, "The access token is missing or wrong. Send it in the header P2P-Token: TOKEN.")
         return None
@@ -162,10 +163,9 @@ class HttpGuard:
         has_port = authority.rpartition(":")[2].isdigit()
         return site != authority and not (self.token and site and not has_port and host_of(site) == host_of(authority))
 
-    def _is_json(self, request: Request) -> bool:
-        """Return whether the body is JSON. Other sites can make a browser send forms and plain text, but not JSON."""
-        header = request.getHeader("content-type") or ""
-        return header.partition(";")[0].strip().lower() == "application/json" or request.method == b"DELETE"
+    def _needs_preflight(self, request: Request) -> bool:
+        """Return whether other sites cannot make a browser send this request, as they can with forms and plain text."""
+        return media_type(request) in (JSON, OCTET_STREAM) or request.method == b"DELETE"
 
     def _has_token(self, request: Request) -> bool:
         """Return whether the request has the token in the P2P-Token or Authorization header.

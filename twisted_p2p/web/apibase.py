@@ -244,6 +244,14 @@ def read_body(request: Request, kind: type[T]) -> T:
         raise BadRequest(f"Invalid request body: {error}.") from None
 
 
+def read_binary(value: object) -> bytes:
+    """Decode a value that a request marks with `"binary": true`. Raises BadRequest."""
+    try:
+        return msgspec.convert(value, bytes)
+    except msgspec.ValidationError:
+        raise BadRequest('With "binary": true, each value must be a string in standard base64, with padding.') from None
+
+
 def query_parameter(request: Request, name: str) -> str | None:
     """Return the value of a query parameter, or None if it is absent. Raises BadRequest."""
     values = query_values(request, name)

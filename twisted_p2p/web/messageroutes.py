@@ -17,7 +17,7 @@ from twisted_p2p.nodes.argumentchecks import read_seconds
 from twisted_p2p.nodes.expulsionguard import check_not_expelled
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
-from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded, TopicField
+from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded, TopicField, read_binary
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
 DEFAULT_RECEIPT_TIMEOUT = 10.0
@@ -41,6 +41,7 @@ class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     Attributes:
         value: One message, which may be any JSON value.
         values: Several messages, in order. A request has either `value` or `values`.
+        binary: Whether each value is bytes, in base64.
         to: The nickname, id or address of a single recipient. If absent, the messages are broadcast.
         wait: When to respond: "" once the message is sent, "one" once another peer has it, "all" once all peers have
             it.
@@ -53,6 +54,7 @@ class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     to: str | UnsetType = UNSET
     wait: Literal["", "one", "all"] = ""
     timeout: float = DEFAULT_RECEIPT_TIMEOUT
+    binary: bool = False
 
 
 class QuestionRequestBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -62,6 +64,7 @@ class QuestionRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     topic: TopicField = ""
     to: str | UnsetType = UNSET
     timeout: float = 5.0
+    binary: bool = False
 
 
 @attrs.define
@@ -96,6 +99,8 @@ async def send_messages(overview: NodeOverview, body: MessagesRequestBody, pendi
         raise RequestLimitExceeded(
             f"The request has {len(values):,} values; the limit is {VALUES_MAX:,}. Send fewer at once."
         )
+    if body.binary:
+        values = [*map(read_binary, values)]
     peer = None if isinstance(body.to, UnsetType) else _find_recipient(overview, body.to)
     # Validate all values before sending any, so that a client can retry a rejected request in parts.
     prepared = [node.prepare(value, body.topic, validates=peer is None) for value in values]
@@ -185,10 +190,14 @@ async def _wait_for_receipt(node: Node, message: str, body: MessagesRequestBody)
 
 async def ask(overview: NodeOverview, asked: QuestionRequestBody) -> list[JsonObject]:
     """Send a request to one peer or to all peers, and return the responses. Raises P2PError, ValueError."""
-    node = overview.node
+    node, value = overview.node, read_binary(asked.value) if asked.binary else asked.value
     if not isinstance(asked.to, UnsetType):
         peer = _find_recipient(overview, asked.to)
-        answers = {peer: await node.ask(peer, asked.value, asked.topic, asked.timeout)}
+        answers = {peer: await node.ask(peer, value, asked.topic, asked.timeout)}
     else:
-        answers = await node.ask_all(asked.value, asked.topic, asked.timeout)
-    return [{"peer": peer, "nick": overview.nick(peer), "answer": answer} for peer, answer in answers.items()]
+        answers = await node.ask_all(value, asked.topic, asked.timeout)
+    return [
+        {"peer": peer, "nick": overview.nick(peer), "answer": answer}
+        | ({"binary": True} if isinstance(answer, bytes) else {})
+        for peer, answer in answers.items()
+    ]

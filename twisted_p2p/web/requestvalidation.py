@@ -2,15 +2,24 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Collection, Iterator
 from difflib import get_close_matches
 from typing import Any
 from urllib.parse import unquote_plus
 
+import msgspec
 from twisted.web.server import Request
 
-from twisted_p2p.web.apibase import BadRequest, read_body
+from twisted_p2p.web.apibase import (
+    OCTET_STREAM,
+    BadRequest,
+    fields_beside_bytes,
+    media_type,
+    query_parameter,
+    read_body,
+)
 from twisted_p2p.web.route import ApiRoute
 
 _API_TERMS = frozenset(
@@ -33,6 +42,8 @@ def read_input(route: ApiRoute[Any], accepted: Collection[str], request: Request
     if not route.path.startswith("/api/"):
         return None  # probes and scrapers add parameters of their own
     endpoint = f"{route.method} {route.prefix}"
+    if route.takes_bytes and media_type(request) == OCTET_STREAM:
+        return _read_bytes(endpoint, route.body, request)
     for name, has_value in _parameters(request):
         if route.method != "GET":
             advice = "remove it" if route.body is None else "put the field into the JSON body"
@@ -44,6 +55,25 @@ def read_input(route: ApiRoute[Any], accepted: Collection[str], request: Request
     if request.content is not None and b"".join(request.content.read().split()) not in (b"", b"{}", b"null"):
         raise BadRequest(f"{endpoint} takes no request body: remove it.")
     return None
+
+
+def _read_bytes(endpoint: str, body: type[msgspec.Struct], request: Request) -> msgspec.Struct:
+    """Return the equivalent of a JSON body, with the raw bytes as `value` and the other fields from the query."""
+    accepted, fields = [each.name for each in fields_beside_bytes(body)], dict[str, object]()
+    for name, has_value in _parameters(request):
+        if name not in accepted:
+            raise BadRequest(f"{endpoint} has no query parameter {name!r}. With bytes, it takes {', '.join(accepted)}.")
+        _check_parameter(endpoint, name, has_value, accepted)
+        fields[name] = query_parameter(request, name)
+    assert request.content is not None
+    try:
+        result = msgspec.convert(fields | {"value": request.content.read()}, body, strict=False)
+    except msgspec.ValidationError as error:
+        raise BadRequest(f"Invalid query parameter: {error}.") from None
+    for name in fields:
+        if isinstance(number := getattr(result, name), float) and not math.isfinite(number):
+            raise BadRequest(f"The query parameter {name} must be a finite number.")
+    return result
 
 
 def _parameters(request: Request) -> Iterator[tuple[str, bool]]:
