@@ -32,6 +32,8 @@ from twisted_p2p.nodes.membertypes import Expulsion, Member
 from twisted_p2p.nodes.outbox import read_values
 from twisted_p2p.nodes.seedcontacts import JoinAddresses
 from twisted_p2p.nodes.topicfilters import Topics
+from twisted_p2p.nodes.typed_handlers import with_type
+from twisted_p2p.nodes.values import T, TypeExpression
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
@@ -195,7 +197,7 @@ class AsyncNetwork(NetworkBase):
     # --- messages
 
     async def broadcast(self, value: Any, topic: str = "") -> str:
-        """Publish a JSON value to all other peers (pub/sub), and return the message id. See `Network.broadcast`."""
+        """Publish a value to all other peers (pub/sub), and return the message id. See `Network.broadcast`."""
         node_thread = self.__node_thread()
         prepared = node_thread.node.prepare(value, topic)
         begun = node_thread.publishing.begin(prepared)
@@ -211,31 +213,67 @@ class AsyncNetwork(NetworkBase):
         return [message.id for message in prepared]
 
     async def send(self, peer: str, value: Any, topic: str = "") -> None:
-        """Send a JSON value to one peer, and wait until it reaches that peer's handler. See `Network.send`."""
+        """Send a value to one peer, and wait until it reaches that peer's handler. See `Network.send`."""
         await outcome(self.__node_thread().call_async(lambda node: node.send(peer, value, topic)))
 
-    async def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> Any:
+    @overload
+    async def ask(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: type[T]
+    ) -> T: ...
+    @overload
+    async def ask(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None
+    ) -> Any: ...
+    async def ask(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None
+    ) -> Any:
         """Send a request to one peer, and return its response (RPC). See `Network.ask`.
 
         Cancelling the call cancels the request.
         """
-        return await outcome(self.__node_thread().call_async(lambda node: node.ask(peer, value, topic, timeout)))
+        return await outcome(
+            self.__node_thread().call_async(lambda node: node.ask(peer, value, topic, timeout, type=type))
+        )
 
-    def ask_stream(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> AsyncReplyStream:
+    @overload
+    def ask_stream(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: type[T]
+    ) -> AsyncReplyStream[T]: ...
+    @overload
+    def ask_stream(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None
+    ) -> AsyncReplyStream[Any]: ...
+    def ask_stream(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None
+    ) -> AsyncReplyStream[Any]:
         """Send a request to one peer, and iterate over its streamed reply with `async for`. See `Network.ask_stream`.
 
         Cancelling a wait closes the stream, and so does the end of an `async with` block.
         """
         node_thread = self.__node_thread()
         # This waits only until the reactor thread has encoded `value`, which the caller may then change.
-        opened, _ = node_thread.call_sync(lambda node: node.ask_stream(peer, value, topic, timeout))
+        opened, _ = node_thread.call_sync(lambda node: node.ask_stream(peer, value, topic, timeout, type=type))
         return AsyncReplyStream(node_thread, opened.result())
 
-    async def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
+    @overload
+    async def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0, *, type: type[T]) -> dict[str, T]: ...
+    @overload
+    async def ask_all(
+        self, value: Any, topic: str = "", timeout: float = 5.0, *, type: Any = None
+    ) -> dict[str, Any]: ...
+    async def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0, *, type: Any = None) -> dict[str, Any]:
         """Send a request to all peers, and return the responses by peer id (scatter-gather). See `Network.ask_all`."""
-        return await outcome(self.__node_thread().call_async(lambda node: node.ask_all(value, topic, timeout)))
+        return await outcome(
+            self.__node_thread().call_async(lambda node: node.ask_all(value, topic, timeout, type=type))
+        )
 
-    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None) -> None:
+    @overload
+    def on_direct(self, callback: Callable[[Direct[T]], Any], topic: Topics = None, *, type: type[T]) -> None: ...
+    @overload
+    def on_direct(
+        self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: TypeExpression = None
+    ) -> None: ...
+    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: Any = None) -> None:
         """Register `callback` as the handler for direct messages and RPC requests.
 
         The handler runs in the event loop, and may be a coroutine function. Requests are handled concurrently, whereas
@@ -244,7 +282,7 @@ class AsyncNetwork(NetworkBase):
         See `Network.on_direct` for the rest.
         """
         check_callback("on_direct", callback, may_wait=True)
-        self.__peer.callbacks.set_handler(callback, read_topic_filter(topic))
+        self.__peer.callbacks.set_handler(with_type(callback, type), read_topic_filter(topic))
         self.__adopt_current_loop()
 
     async def who_has(

@@ -31,6 +31,8 @@ from twisted_p2p.nodes.membertypes import Expulsion, Member
 from twisted_p2p.nodes.outbox import read_values
 from twisted_p2p.nodes.seedcontacts import JoinAddresses
 from twisted_p2p.nodes.topicfilters import Topics
+from twisted_p2p.nodes.typed_handlers import with_type
+from twisted_p2p.nodes.values import T, TypeExpression
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
@@ -367,13 +369,15 @@ class Network(NetworkBase):
     # --- pub/sub
 
     def broadcast(self, value: Any, topic: str = "") -> str:
-        """Publish a JSON value to all other peers (pub/sub). The call blocks while the network applies backpressure.
+        """Publish a value to all other peers (pub/sub). The call blocks while the network applies backpressure.
 
         The call does not wait for the message to be written to the log, which takes a few milliseconds. To wait for
         that, call `who_has(id, timeout=0)`. With a data directory, the message then survives even if the process is
         killed.
 
         Args:
+            value: a JSON value; bytes, which arrive as bytes; or an instance of a dataclass, attrs class, msgspec
+                struct or pydantic model, which is sent as JSON. Receivers restore it with `type=`.
             topic: a label of up to 64 characters. Every peer receives the message; subscribers filter by topic.
 
         Returns:
@@ -402,7 +406,7 @@ class Network(NetworkBase):
     # --- direct messages and RPC
 
     def send(self, peer: str, value: Any, topic: str = "") -> None:
-        """Send a JSON value to one peer, and wait until that peer's `on_direct` handler has started with it.
+        """Send a value to one peer, and wait until that peer's `on_direct` handler has started with it.
 
         The wait also ends once the message has spent 50 ms in the queue for that peer's handler thread or event loop,
         from which it is not dropped. Messages to the same peer arrive in the order of the calls, each after the handler
@@ -422,33 +426,49 @@ class Network(NetworkBase):
         """
         outcome(self.__peer.current().call_async(lambda node: node.send(peer, value, topic)))
 
-    def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> Any:
+    @overload
+    def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: type[T]) -> T: ...
+    @overload
+    def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None) -> Any: ...
+    def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None) -> Any:
         """Send a request to one peer, and return the response of its `on_direct` handler (RPC).
 
-        The request and the response are JSON values, each limited by its sender's `message_max`, by default 256 KiB.
-        Requests to the same peer arrive in the order of the calls. Up to 64 of them can be outstanding, and further
-        requests are queued.
+        The request and the response are values as for `Network.broadcast`, each limited by its sender's `message_max`,
+        by default 256 KiB. Requests to the same peer arrive in the order of the calls. Up to 64 of them can be
+        outstanding, and further requests are queued.
 
         Args:
             timeout: in seconds; None means no limit.
+            type: the type to which the response is converted, such as a dataclass, `bytes` or `list[int]`.
 
         Raises:
             NoAnswer: the request timed out. This is also a TimeoutError.
+            TypeMismatch: the response does not match `type`. The message names the field.
             AskError: the handler failed, and the remote peer's log has the cause; or the handler raised an AskError,
                 whose message is passed on; or the peer has no handler for this topic, has just restarted, or is busy. A
                 peer accepts 64 outstanding requests per sender, and 1,000 in total. It is also busy if those requests
                 and their responses exceed 64 MiB; the handler may then have run.
             PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
-        return outcome(self.__peer.current().call_async(lambda node: node.ask(peer, value, topic, timeout)))
+        return outcome(self.__peer.current().call_async(lambda node: node.ask(peer, value, topic, timeout, type=type)))
 
-    def ask_stream(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> BlockingReplyStream:
+    @overload
+    def ask_stream(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: type[T]
+    ) -> BlockingReplyStream[T]: ...
+    @overload
+    def ask_stream(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None
+    ) -> BlockingReplyStream[Any]: ...
+    def ask_stream(
+        self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None
+    ) -> BlockingReplyStream[Any]:
         """Send a request to one peer, and iterate over the items of the iterator that its `on_direct` handler returns.
 
             for block in peer.ask_stream(other, height, topic="chain"):
                 ...
 
-        Each item is a JSON value of up to that peer's `message_max`, by default 256 KiB, and their number is unlimited.
+        Each item is a value of up to that peer's `message_max`, by default 256 KiB, and their number is unlimited.
         The handler's iterator runs at most two pages ahead of your loop; a page holds 256 KiB, or one larger item. If
         the handler returns any other value, that is the only item.
 
@@ -458,38 +478,53 @@ class Network(NetworkBase):
 
         Args:
             timeout: the longest wait for one item, in seconds; None means no limit.
+            type: the type to which each item is converted.
 
         Raises:
             NoAnswer: the timeout has passed.
+            TypeMismatch: an item does not match `type`. This closes the stream.
             AskError: as for `ask`; or the peer has closed the stream, does not support streams, or has reached its
                 limit of 16 open streams per caller or 128 in total.
             PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
         node_thread = self.__peer.current()
-        stream = outcome(node_thread.call_sync(lambda node: node.ask_stream(peer, value, topic, timeout)))
+        stream = outcome(node_thread.call_sync(lambda node: node.ask_stream(peer, value, topic, timeout, type=type)))
         return BlockingReplyStream(node_thread, stream)
 
-    def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
+    @overload
+    def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0, *, type: type[T]) -> dict[str, T]: ...
+    @overload
+    def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0, *, type: Any = None) -> dict[str, Any]: ...
+    def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0, *, type: Any = None) -> dict[str, Any]:
         """Send a request to all peers, and return their `on_direct` responses as {peer id: response} (scatter-gather).
 
         The call waits until all peers have responded, or for `timeout` seconds (at most 60). A peer is missing from the
         result if it did not respond in time, if it has no handler for this topic, or if its handler failed. The request
-        is limited to 16 KiB, and each response to 4 KiB.
+        is limited to 16 KiB, and each response to 4 KiB. For bytes, the limits are 12,282 and 3,066 bytes.
 
         Calls are rate-limited to a burst of ten, and then one per second; further calls are queued. If a request is
         still queued at its timeout, it is not sent, and the result is empty.
 
+        Args:
+            type: the type to which each response is converted. A response that does not match is logged and omitted.
+
         Raises:
             MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
-        return outcome(self.__peer.current().call_async(lambda node: node.ask_all(value, topic, timeout)))
+        return outcome(self.__peer.current().call_async(lambda node: node.ask_all(value, topic, timeout, type=type)))
 
-    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None) -> None:
+    @overload
+    def on_direct(self, callback: Callable[[Direct[T]], Any], topic: Topics = None, *, type: type[T]) -> None: ...
+    @overload
+    def on_direct(
+        self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: TypeExpression = None
+    ) -> None: ...
+    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: Any = None) -> None:
         """Register `callback` as the handler for direct messages (`send`) and RPC requests (`ask`, `ask_all`).
 
-        The handler receives a `Direct`, and its return value, which can be any JSON value, is the response. To send an
-        error response, raise AskError with a message. To stream a reply of any length to `ask_stream`, return an
-        iterator, such as a generator. It runs in a thread of its own, and is closed when the stream ends.
+        The handler receives a `Direct`, and its return value is the response. To send an error response, raise
+        AskError with a message. To stream a reply of any length to `ask_stream`, return an iterator, such as a
+        generator. It runs in a thread of its own, and is closed when the stream ends.
 
         Requests from one peer on one topic are handled in order, and all other requests concurrently. Up to 64 handlers
         run at once, each in its own thread, and up to 8 of them for the same peer. A handler may therefore send
@@ -498,12 +533,14 @@ class Network(NetworkBase):
         Args:
             topic: the topic or list of topics to handle; None means every topic that has no handler of its own. A new
                 handler for a topic replaces the previous one. Topics that begin with "p2p" are reserved.
+            type: the type to which each value is converted. If a value does not match, the handler is not called, and
+                the sender gets an AskError that names the field.
 
         Raises:
-            TypeError, ValueError: `callback` is not a function, or the topic is invalid.
+            TypeError, ValueError: `callback` is not a function, the topic is invalid, or `type` is not supported.
         """
         check_callback("on_direct", callback)
-        self.__peer.callbacks.set_handler(callback, read_topic_filter(topic))
+        self.__peer.callbacks.set_handler(with_type(callback, type), read_topic_filter(topic))
 
     # --- files
 

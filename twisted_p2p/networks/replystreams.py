@@ -6,7 +6,7 @@ import contextlib
 import threading
 from collections import deque
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Generic
 
 from twisted.internet.defer import Deferred
 
@@ -14,16 +14,17 @@ from twisted_p2p.errors import AskError, P2PError
 from twisted_p2p.networks import asynciobridge, blockingbridge
 from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.networks.reactorthread import PendingCall
+from twisted_p2p.nodes.messagecodec import ValueT
 from twisted_p2p.nodes.replies.client import CONCURRENT_READ, WAIT_CANCELLED, ReplyStream
 
 
-class _ThreadedReplyStream:
+class _ThreadedReplyStream(Generic[ValueT]):
     """Moves the items of a `ReplyStream` out of the reactor thread, a page at a time."""
 
-    def __init__(self, node_thread: NodeThread, stream: ReplyStream) -> None:
+    def __init__(self, node_thread: NodeThread, stream: ReplyStream[ValueT]) -> None:
         """Create the iterator. Applications call `ask_stream` instead."""
         self._node_thread, self._stream = node_thread, stream
-        self._items: deque[Any] = deque()
+        self._items: deque[ValueT] = deque()
         self._waiting = threading.Lock()
         self._error: P2PError | None = None
         self._is_ended = False
@@ -57,13 +58,13 @@ class _ThreadedReplyStream:
         self._stream.close_soon()
 
 
-class BlockingReplyStream(_ThreadedReplyStream):
+class BlockingReplyStream(_ThreadedReplyStream[ValueT]):
     """An iterator over the items of a streamed reply, and a context manager that closes it."""
 
-    def __iter__(self) -> BlockingReplyStream:
+    def __iter__(self) -> BlockingReplyStream[ValueT]:
         return self
 
-    def __next__(self) -> Any:
+    def __next__(self) -> ValueT:
         """Block until the next item is available, and return it."""
         if not (self._items or self._is_ended):
             with self._next_batch() as call:
@@ -72,20 +73,20 @@ class BlockingReplyStream(_ThreadedReplyStream):
             raise StopIteration
         return self._items.popleft()
 
-    def __enter__(self) -> BlockingReplyStream:
+    def __enter__(self) -> BlockingReplyStream[ValueT]:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
 
-class AsyncReplyStream(_ThreadedReplyStream):
+class AsyncReplyStream(_ThreadedReplyStream[ValueT]):
     """An asynchronous iterator over the items of a streamed reply, and a context manager that closes it."""
 
-    def __aiter__(self) -> AsyncReplyStream:
+    def __aiter__(self) -> AsyncReplyStream[ValueT]:
         return self
 
-    async def __anext__(self) -> Any:
+    async def __anext__(self) -> ValueT:
         """Wait for the next item, and return it."""
         if not (self._items or self._is_ended):
             with self._next_batch() as call:
@@ -94,7 +95,7 @@ class AsyncReplyStream(_ThreadedReplyStream):
             raise StopAsyncIteration
         return self._items.popleft()
 
-    async def __aenter__(self) -> AsyncReplyStream:
+    async def __aenter__(self) -> AsyncReplyStream[ValueT]:
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -68,7 +68,7 @@ class NodeComponents:
         self.topology = TopologyReporter(shell)
         self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
-        self.directs = DirectMessaging(shell, self._answer, self.encoder.encode, self.date, own)
+        self.directs = DirectMessaging(shell, self._answer, self.encoder.encode_direct, self.date, own)
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
         self.inquiries = PendingQueries(shell, call)
@@ -80,7 +80,7 @@ class NodeComponents:
         self.stream_server = StreamServer(
             shell.clock,
             self.directs.call_handler,
-            self.encoder.encode,
+            self.encoder.encode_direct,
             shell.core.config.message_max,
             call_soon,
             self.directs.log_failure,

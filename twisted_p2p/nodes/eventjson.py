@@ -55,6 +55,8 @@ def events_of(at: float, item: Item) -> list[dict[str, Any]]:
         return [{"event": "fork", "at": at, "peer": item.origin, "epoch": item.epoch, "seq": item.seq}]
     if isinstance(item, Direct):
         event = {"event": "direct", "at": at, "peer": item.origin, "message": item.message, "time": item.time}
+        if isinstance(item.message, bytes):
+            event |= _binary_fields(item.message)
         return [event | ({"topic": item.topic} if item.topic else {})]
     if isinstance(item, CursorCheckpoint):
         return [{"event": "cursor", "at": at, "cursor": item.cursor}]
@@ -70,6 +72,10 @@ def events_of(at: float, item: Item) -> list[dict[str, Any]]:
     return []
 
 
+def _binary_fields(value: bytes) -> dict[str, Any]:
+    return {"message": msgspec.to_builtins(value), "binary": True}
+
+
 def _message_event(at: float, message: Message) -> dict[str, Any]:
     event = {
         "event": "message",
@@ -82,6 +88,8 @@ def _message_event(at: float, message: Message) -> dict[str, Any]:
         "message": message.message,
         "time": message.time,
     }
+    if type(message.message) is bytes:
+        event |= _binary_fields(message.message)
     if message.topic:
         event["topic"] = message.topic
     if message.cursor:

@@ -35,7 +35,8 @@ def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | 
     name = paint.name(peer, short_name(peer, event.get("nick") or ""))
     if kind in ("message", "direct"):
         note = " (to you)" if kind == "direct" else " (late)" if event.get("late") else ""
-        body = topic_text(event.get("topic", "")) + shortened(sanitise_text(text_of(event["message"])), longest)
+        text = text_of(event["message"], event.get("binary", False))
+        body = topic_text(event.get("topic", "")) + shortened(sanitise_text(text), longest)
         return f"{paint(clock_text(event['time'], event['at']), 2)} {name}{note} {body}"
     if kind in ("joined", "left", "failed"):
         where = f" ({_address(event)})" if kind == "joined" else ""
@@ -66,6 +67,9 @@ def notice_line(at: float, text: str, paint: TerminalColours) -> str:
     return f"{paint(clock_text(at), 2)} -- {text}"
 
 
-def text_of(value: Any) -> str:
-    """Format a JSON value for display: a string as it is, and any other value as JSON."""
+def text_of(value: Any, is_binary: bool = False) -> str:
+    """Format a value for display: a string as it is, base64 bytes by their length, and any other value as JSON."""
+    if is_binary:
+        size = len(value.rstrip("=")) * 3 // 4
+        return f"<binary, {size:,} byte{'' if size == 1 else 's'}>"
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

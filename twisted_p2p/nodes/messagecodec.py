@@ -179,14 +179,14 @@ class MessageEncoder:
             encoded = self.encode(value, about, convert_record)
         else:
             about += _BINARY_MEMBER
-            encoded = compact(_encode(self._check_bytes(value, about)))
+            encoded = compact(_encode(self.check_bytes(value, about)))
         return Prepared(self._prefix, next(self._numbers), time, encoded, about)
 
     def encode_direct(self, value: Any, about: bytes = b"") -> bytes:
         """Encode the value of a direct message, request or response for `decode_value`. Raises like `encode`."""
         if type(value) in _JSON_TYPES or not isinstance(value, BINARY_TYPES):
             return self.encode(value, about, convert_record)
-        return encode_marked(self._check_bytes(value, about))
+        return encode_marked(self.check_bytes(value, about))
 
     def encode_poll(self, value: Any) -> bytes:
         """Encode a request to all peers, whose limit the protocol sets. Raises MessageTooBig, NotJSON."""
@@ -197,7 +197,8 @@ class MessageEncoder:
             raise MessageTooBig(len(encoded), INQUIRY_MAX)
         return encoded
 
-    def _check_bytes(self, value: bytes | bytearray | memoryview, about: bytes) -> bytes:
+    def check_bytes(self, value: bytes | bytearray | memoryview, about: bytes) -> bytes:
+        """Return the bytes of a buffer that is sent with the encoded topic `about`. Raises MessageTooBig."""
         # The limit applies to the bytes, as long as their base64 text fits the longest line that peers accept.
         room = max(self._limit, LARGEST_MESSAGE) - GROUP_OVERHEAD - len(about)
         return _within(value, min(self._limit, base64_capacity(room)))

@@ -73,7 +73,7 @@ class Validators:
         for check in self._checks_for(topic):
             try:
                 # Receivers see the decoded JSON, in which a tuple has become a list, for example.
-                value = msgspec.json.decode(prepared.value)
+                value = prepared.decode()
             except msgspec.DecodeError as error:
                 raise InvalidMessage(f"The message was not sent, because no peer could decode it: {error}.") from None
             message = Message(value, prepared.time, origin, 0, 0, prepared.id, topic=topic)

@@ -9,13 +9,16 @@ from math import inf
 from typing import Any
 
 import attrs
-import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
 
 from twisted_p2p.core.actions import PollState, PollUpdate, Receipt, ReceiptUpdate
 from twisted_p2p.core.shellinterface import IPeerShell
-from twisted_p2p.errors import LogError, NotRunning, P2PError, UnknownMessage
+from twisted_p2p.errors import LogError, NotRunning, P2PError, TypeMismatch, UnknownMessage
+from twisted_p2p.net.logratelimit import RateLimitedLog
+from twisted_p2p.nodes.binary_values import UNREADABLE, decode_value
+from twisted_p2p.nodes.values import restore
 
 Progress = Callable[[Receipt], object]
 
@@ -66,6 +69,7 @@ class PendingQueries:
     _polls: dict[int, _OpenPoll] = attrs.field(factory=dict)
     """The pending polls, by number."""
     _numbers: count[int] = attrs.field(factory=lambda: count(1))
+    _log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(Logger()))
 
     def who_has(self, message: str, timeout: float | None, progress: Progress | None) -> Deferred[Receipt]:
         """Start collecting a delivery receipt for a message.
@@ -99,14 +103,15 @@ class PendingQueries:
         if update.receipt is None or update.receipt.complete:
             self._end(update.caller)
 
-    def ask_all(self, value: bytes, topic: str, timeout: float) -> Deferred[dict[str, Any]]:
-        """Send a JSON request to all peers, and return a Deferred of the responses by peer. Raises LogError."""
+    def ask_all(self, value: bytes, topic: str, timeout: float, type: Any = None) -> Deferred[dict[str, Any]]:
+        """Send a JSON request to all peers, and return a Deferred of the responses, as `type`. Raises LogError."""
         answers: dict[str, Any] = {}
 
         def on_answer(peer: str, answer: bytes) -> None:
-            # Ignore a response that cannot be decoded.
-            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-                answers[peer] = msgspec.json.decode(answer)
+            try:
+                answers[peer] = restore(decode_value(answer), type)
+            except (TypeMismatch, *UNREADABLE) as error:
+                self._log.warn("ask_all() omits the response of {peer}. {why}", peer=peer, why=str(error))
 
         return self.poll(value, topic, timeout, on_answer).addCallback(lambda _: answers)
 

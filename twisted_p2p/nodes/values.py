@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import types
 import typing
 from collections.abc import Callable, Hashable, Iterator
 from typing import Any, TypeVar, overload
@@ -12,6 +13,8 @@ import msgspec
 from twisted_p2p.errors import TypeMismatch
 
 T = TypeVar("T")
+TypeExpression = types.UnionType | None
+"""What `type=` accepts besides a class. Type checkers do not derive the value's type from it."""
 
 MAX_REASON_LENGTH = 300
 """The most characters of a validation error that are kept. It may quote what a peer has sent."""

@@ -58,8 +58,7 @@ class ReplyBuffer:
             encoded = self._encode(item)
         except MessageTooBig as error:
             raise AskError(
-                f"An item of the streamed reply is {error.size} bytes as JSON; the limit is {error.limit}. "
-                "The handler must yield smaller items."
+                f"An item of the streamed reply is {error.excess}. The handler must yield smaller items."
             ) from None
         with self._lock:
             self._items.append(encoded)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Generic
 
 import attrs
 import msgspec
@@ -13,10 +13,12 @@ from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.errors import AskError, NoAnswer, NotRunning, P2PError
+from twisted_p2p.nodes.binary_values import MARK_PREFIX, UNREADABLE, decode_value
 from twisted_p2p.nodes.directmessaging import DirectMessaging, EncodedValue
 from twisted_p2p.nodes.expulsionguard import ExpulsionGuard
-from twisted_p2p.nodes.messagecodec import MessageEncoder
+from twisted_p2p.nodes.messagecodec import MessageEncoder, ValueT
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC, CloseStream, OpenStream, PullStream, ReplyPage
+from twisted_p2p.nodes.values import BINARY_TYPES, check_type, restore
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 CLOSE_TIMEOUT = 30.0
@@ -25,7 +27,22 @@ CONCURRENT_READ = "Another consumer is already waiting for this stream. Read it 
 WAIT_CANCELLED = "The stream is incomplete, because a wait for its next item was cancelled. Open a new stream."
 _TOO_OLD = "The peer runs an older version that does not support streamed replies. Use ask(), or upgrade that peer."
 
-_decode_page = msgspec.json.Decoder(ReplyPage).decode
+
+class _RawPage(msgspec.Struct):
+    items: list[msgspec.Raw]
+    done: bool
+
+
+_decode_plain_page = msgspec.json.Decoder(ReplyPage).decode
+_decode_raw_page = msgspec.json.Decoder(_RawPage).decode
+
+
+def _decode_page(json: bytes) -> ReplyPage:
+    """Decode a page: in one step, unless an item may be marked as bytes. Raises one of UNREADABLE."""
+    if MARK_PREFIX not in json:
+        return _decode_plain_page(json)
+    page = _decode_raw_page(json)
+    return ReplyPage([decode_value(bytes(item)) for item in page.items], page.done)
 
 
 @attrs.frozen
@@ -44,11 +61,17 @@ class StreamClient:
     call_soon: Callable[[Callable[[], object]], object]
     expulsion: ExpulsionGuard
 
-    def open(self, peer: str, value: Any, topic: str, timeout: float | None) -> ReplyStream:
-        """Send the request. Raises NotRunning, MessageTooBig, NotJSON, and TypeError or ValueError for `peer`."""
-        encoded = self.encoder.encode(value, msgspec.json.encode(topic))
-        request = OpenStream(secrets.token_hex(8), topic, msgspec.Raw(encoded))
-        return ReplyStream(self, peer, request.id, self.request(peer, request), timeout)
+    def open(self, peer: str, value: Any, topic: str, timeout: float | None, type: Any = None) -> ReplyStream:
+        """Send the request. Raises NotRunning, MessageTooBig, NotJSON, TypeError, ValueError."""
+        check_type(type)
+        about, is_binary = msgspec.json.encode(topic), isinstance(value, BINARY_TYPES)
+        sent = (
+            self.encoder.check_bytes(value, about)
+            if is_binary
+            else msgspec.Raw(self.encoder.encode_direct(value, about))
+        )
+        request = OpenStream(secrets.token_hex(8), topic, sent, is_binary)
+        return ReplyStream(self, peer, request.id, self.request(peer, request), timeout, type)
 
     def request(
         self, peer: str, request: OpenStream | PullStream | CloseStream, timeout: float | None = None
@@ -59,7 +82,7 @@ class StreamClient:
         return self.expulsion.run(lambda: self.directs.ask_raw(peer, encoded, STREAM_TOPIC, timeout))
 
 
-class ReplyStream:
+class ReplyStream(Generic[ValueT]):
     """An asynchronous iterator over the items of a streamed reply, returned by `Node.ask_stream`.
 
     The iteration ends normally only after the handler's last item, or after `close`. Otherwise it raises an exception,
@@ -68,27 +91,34 @@ class ReplyStream:
     """
 
     def __init__(
-        self, client: StreamClient, peer: str, stream_id: str, first: defer.Deferred[bytes], timeout: float | None
+        self,
+        client: StreamClient,
+        peer: str,
+        stream_id: str,
+        first: defer.Deferred[bytes],
+        timeout: float | None,
+        type: Any = None,
     ) -> None:
         """Create the iterator. Applications call `Node.ask_stream` instead."""
         self._client, self._peer, self._id, self._timeout = client, peer, stream_id, timeout
+        self._type = type
         self._pending: defer.Deferred[bytes] | None = first
         """The request for the next page, or None if the stream has ended. It has no reference to this object."""
-        self._items: deque[Any] = deque()
+        self._items: deque[ValueT] = deque()
         self._error: P2PError | None = None
         self._is_waiting = False
 
-    def __aiter__(self) -> ReplyStream:
+    def __aiter__(self) -> ReplyStream[ValueT]:
         return self
 
-    async def __anext__(self) -> Any:
+    async def __anext__(self) -> ValueT:
         """Wait for the next item, and return it."""
         await self._fill()
         if not self._items:
             raise StopAsyncIteration
         return self._items.popleft()
 
-    async def next_batch(self) -> list[Any]:
+    async def next_batch(self) -> list[ValueT]:
         """Wait for items, and return all that have arrived. The list is empty at the end of the stream."""
         await self._fill()
         items = [*self._items]
@@ -121,11 +151,12 @@ class ReplyStream:
             page = _decode_page(await pending)
         except defer.TimeoutError:
             raise NoAnswer(f"The peer sent no item of the stream for {self._timeout:g} s.") from None
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except UNREADABLE:
             page = None
         if page is None or not (page.items or page.done):
             raise AskError("The peer sent an invalid page of the stream.")
-        self._items.extend(page.items)
+        # If an item does not match, the items before it are still delivered.
+        self._items.extend(page.items if self._type is None else (restore(item, self._type) for item in page.items))
         self._pending = None if page.done else self._client.request(self._peer, PullStream(self._id))
 
     def _fail(self, error: P2PError) -> None:
@@ -157,7 +188,7 @@ class ReplyStream:
         closing = defer.maybeDeferred(self._client.request, self._peer, CloseStream(self._id), CLOSE_TIMEOUT)
         closing.addErrback(lambda failure: failure.trap(P2PError))
 
-    def __enter__(self) -> ReplyStream:
+    def __enter__(self) -> ReplyStream[ValueT]:
         return self
 
     def __exit__(self, *_: object) -> None:

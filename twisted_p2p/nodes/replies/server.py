@@ -44,6 +44,7 @@ _UNKNOWN = (
     f"{IDLE_TIMEOUT:g} s. Open a new stream."
 )
 _INVALID = "The peer does not support this stream request."
+_INVALID_BASE64 = "The request is marked as binary, but is not valid base64."
 
 
 class _ServedStream:
@@ -191,11 +192,15 @@ class StreamServer:
             raise AskError(_NO_TOPIC_HANDLER)
         if not self._has_room_for(direct.origin):
             raise AskError(_TOO_MANY)
+        try:
+            value = msgspec.convert(request.value, bytes) if request.binary else request.value
+        except msgspec.ValidationError:
+            raise AskError(_INVALID_BASE64) from None
         buffer = ReplyBuffer(self._encode, self._message_max, lambda: self._call_soon(stream.respond))
         stream: _ServedStream = _ServedStream(self._clock, buffer, lambda: self._on_closed(key, buffer))
         self._streams[key] = stream
         response = stream.pull()
-        asked = Direct(request.value, direct.origin, request.topic, direct.time, True)
+        asked = Direct(value, direct.origin, request.topic, direct.time, True)
         vars(asked)["closed"] = buffer.closed
         stream.start(maybeDeferred(self._handle, asked))
         return response

@@ -14,12 +14,13 @@ StreamId = Annotated[str, msgspec.Meta(max_length=32)]
 """Identifies one of a caller's streams. The caller chooses it, so that it can close a stream before any response."""
 
 
-class OpenStream(msgspec.Struct, frozen=True, tag_field="op", tag="open"):
-    """Calls the handler of `topic` with `value`, and requests the first page."""
+class OpenStream(msgspec.Struct, frozen=True, omit_defaults=True, tag_field="op", tag="open"):
+    """Calls the handler of `topic` with `value`, and requests the first page. `binary` marks base64 bytes."""
 
     id: StreamId
     topic: Annotated[str, msgspec.Meta(max_length=TOPIC_MAX)]
     value: Any
+    binary: bool = False
 
 
 class PullStream(msgspec.Struct, frozen=True, tag_field="op", tag="next"):
