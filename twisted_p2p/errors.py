@@ -18,6 +18,9 @@ class P2PError(Exception):
     def __str__(self) -> str:
         return super().__str__() or (self.__doc__ or "").strip()
 
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({str(self)!r})" if self.args in ((), ("",)) else super().__repr__()
+
 
 class BadAddress(P2PError, ValueError):
     __doc__ = "Invalid address. Use HOST:PORT, with a port from 1 to 65535, and put IPv6 hosts in brackets: [::1]:5050."
@@ -123,6 +126,10 @@ class NoAnswer(P2PError, TimeoutError):
 
 class AskError(P2PError):
     __doc__ = "The remote peer could not handle the request."
+
+
+class NoHandler(AskError):
+    __doc__ = "There is no handler for the topic of the request or direct message."
 
 
 class FileError(P2PError):

@@ -45,7 +45,7 @@ class DirectMessageTests(StreamCase):
         return client, producer
 
     def test_message_without_a_reader_and_any_request_are_refused(self) -> None:
-        self.assertEqual(self.error_of(self.send("psst")), NO_HANDLER)
+        self.assertIn(NO_HANDLER, self.error_of(self.send("psst")))
         client = self.follow()
         self.successResultOf(self.send("psst", "t"))
         (event,) = self.events(client)
@@ -142,6 +142,6 @@ class DirectMessageTests(StreamCase):
 
     def test_closed_console_counts_as_absent(self) -> None:
         self.overview.inbox.add(lambda direct: succeed(False), may_fail=True)
-        self.assertEqual(self.error_of(self.send(1)), NO_HANDLER)
+        self.assertIn(NO_HANDLER, self.error_of(self.send(1)))
         self.follow()
         self.successResultOf(self.send(2))

@@ -336,12 +336,14 @@ class RequestOutcome:
         key: The application's identifier for the request.
         value: The response as encoded JSON.
         why: A description of the failure, if `fault` is set.
+        is_unhandled: Whether it is certain that no handler was or will be called for the request.
     """
 
     key: int
     value: bytes = b"null"
     fault: RequestFault | None = None
     why: str = ""
+    is_unhandled: bool = False
 
 
 @attrs.frozen

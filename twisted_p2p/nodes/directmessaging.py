@@ -19,17 +19,30 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import DirectEvent, RequestCancelled, RequestFault, RequestOutcome, RequestReceived
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
+from twisted_p2p.core.direct.requestserver import UNHANDLED
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
 from twisted_p2p.core.wire import ERROR_MAX
-from twisted_p2p.errors import AskError, LogError, MessageTooBig, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
+from twisted_p2p.errors import (
+    AskError,
+    LogError,
+    MessageTooBig,
+    NoAnswer,
+    NoHandler,
+    NotRunning,
+    P2PError,
+    PeerAway,
+    PeerLost,
+)
 from twisted_p2p.nodes.binary_values import UNREADABLE, decode_value
 from twisted_p2p.nodes.messagecodec import MessageEncoder, ValueT
 from twisted_p2p.nodes.replies.cancellation import CloseSignal
 from twisted_p2p.nodes.replies.producers import is_streamed
-from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
+from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, RequestRefused, from_wire, to_wire
 
+HANDLERS_TOPIC = "p2p.handlers"
+"""The internal topic on which a peer lists its handlers, for `ask_any`."""
 FAILURE_LOG_LIMIT = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
 _UNREADABLE = "The peer cannot decode the message or request as JSON or base64."
@@ -88,7 +101,12 @@ class PendingDelivery(Deferred[Any]):
     A direct message is confirmed when `on_started` is called or this Deferred succeeds. An earlier failure is reported
     to the sender. The blocking and asyncio APIs call `on_started` when the handler starts, or once the message has
     waited 50 ms in their queue; see `networks.confirmation`.
+
+    Attributes:
+        is_concurrent: whether the sender's next message may start once this one has started.
     """
+
+    is_concurrent = False
 
     def __init__(self, canceller: Callable[[Deferred[Any]], None] | None = None) -> None:
         super().__init__(canceller)
@@ -112,15 +130,31 @@ def check_peer(peer: object) -> str:
     return str(peer)
 
 
-def _error_of(fault: RequestFault, why: str) -> P2PError:
+def describe_request(peer: str, topic: str) -> str:
+    """Return the sentence that identifies a request in an error message."""
+    return f"Topic: {topic!r}, peer: {peer[:8]}."
+
+
+def error_of(outcome: RequestOutcome, peer: str, topic: str) -> P2PError:
     """Return the exception for a failed request. A rejection carries only the remote peer's error message."""
-    error = _ERRORS[fault]
-    if fault is RequestFault.REFUSED or not why:
-        return error(from_wire(why))
-    return error(f"{error.__doc__} {why}")
+    assert outcome.fault is not None
+    error, why = _ERRORS[outcome.fault], from_wire(outcome.why)
+    if not topic.startswith(RESERVED_PREFIX):  # the protocol's own clients compare the texts
+        if outcome.fault is RequestFault.LATE:
+            why = describe_request(peer, topic)
+        elif why == NO_HANDLER:
+            return NoHandler(f"{NO_HANDLER} {describe_request(peer, topic)}")
+    return error(why if outcome.fault is RequestFault.REFUSED or not why else f"{error.__doc__} {why}")
 
 
-def _decode_answer(data: bytes) -> Any:
+def _value_of(outcome: RequestOutcome, peer: str, topic: str) -> bytes:
+    if outcome.fault is not None:
+        raise error_of(outcome, peer, topic)
+    return outcome.value
+
+
+def decode_answer(data: bytes) -> Any:
+    """Decode the value of a response. Raises AskError."""
     try:
         return decode_value(data)
     except UNREADABLE:
@@ -163,9 +197,11 @@ class DirectMessaging:
         self._fallback: DirectHandler | None = None
         self._own_prefixes: dict[str, DirectHandler] = {}
         self._shell, self._clock, self._encode_value, self._date = shell, shell.clock, encode, date
+        self.list_handlers: Callable[[], Mapping[str | None, int]] = dict
+        """Returns the `concurrency` of the application's handlers, or 0, by topic. None is the catch-all handler."""
         self._keys = count(1)
         self._internal_encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
-        self._outgoing: dict[int, Deferred[Any]] = {}
+        self._outgoing: dict[int, Deferred[RequestOutcome]] = {}
         """The outgoing requests and messages that have no response yet, by key."""
         self._running_handlers: dict[tuple[str, int], Deferred[Any]] = {}
         """The incoming requests that are being handled, by peer id and request number."""
@@ -186,7 +222,7 @@ class DirectMessaging:
         Returns:
             A Deferred of the response. For a direct message, it fires with None once the message has arrived.
         """
-        return self._send(peer, value, topic, answer, timeout).addCallback(_decode_answer)
+        return self._send(peer, value, topic, answer, timeout).addCallback(decode_answer)
 
     def ask_raw(self, peer: str, value: Any, topic: str, timeout: float | None) -> Deferred[bytes]:
         """Send a request to a peer, and return a Deferred of the response as undecoded JSON."""
@@ -196,6 +232,23 @@ class DirectMessaging:
         to, request = check_peer(peer), OutgoingRequest(next(self._keys), self._encode(value, topic), topic, answer)
         if to == self._shell.peer:
             raise ValueError("A peer cannot send a direct message or request to itself. Use the id of another peer.")
+        return self._submit(to, request, timeout).addCallback(_value_of, to, topic)
+
+    def request(self, peer: str, value: Any, topic: str, timeout: float | None = None) -> Deferred[RequestOutcome]:
+        """Send a request, and return a Deferred of its outcome. A request to this peer itself has no timeout."""
+        request = OutgoingRequest(next(self._keys), self._encode(value, topic), topic)
+        if peer != self._shell.peer:
+            return self._submit(peer, request, timeout)
+
+        def cancel(_: object) -> None:
+            self._outgoing.pop(request.key, None)
+            self._on_withdrawn(RequestCancelled(peer, request.key))
+
+        asked = self._outgoing[request.key] = Deferred(cancel)
+        self._on_request(RequestReceived(peer, request.key, topic, request.value, answer=True))
+        return asked
+
+    def _submit(self, to: str, request: OutgoingRequest, timeout: float | None) -> Deferred[RequestOutcome]:
         asked = self._outgoing[request.key] = Deferred(lambda _: self._cancel(request.key))
         try:
             self._shell.run(lambda core, now: core.ask(to, request, timeout, now))
@@ -221,12 +274,8 @@ class DirectMessaging:
 
     def _on_response(self, answered: RequestOutcome) -> None:
         asked = self._outgoing.pop(answered.key, None)
-        if asked is None:
-            return
-        if answered.fault is not None:
-            asked.errback(_error_of(answered.fault, answered.why))
-        else:
-            asked.callback(answered.value)
+        if asked is not None:
+            asked.callback(answered)
 
     def end(self) -> None:
         """Fail all outgoing requests and cancel all running handlers, because the node has stopped."""
@@ -317,7 +366,8 @@ class DirectMessaging:
             except P2PError:
                 result = Failure()
         if result.check(AskError):
-            self._send_response(peer, number, error=str(result.value))
+            value = UNHANDLED if isinstance(result.value, RequestRefused) else b"null"
+            self._send_response(peer, number, value, str(result.value))
         else:
             self.log_failure("An application request handler failed", result)
             self._send_response(peer, number, error=HANDLER_FAILED)
@@ -337,13 +387,14 @@ class DirectMessaging:
     def _deliver(self, number: int, direct: Direct) -> Deferred[None]:
         """Run the handler of a message, and confirm the message as soon as the handler has started."""
         running = maybeDeferred(self._receive, direct)
-        is_answered = False
+        is_answered, answered = False, Deferred[None]()
 
         def answer(error: str = "") -> None:
             nonlocal is_answered
             if not is_answered and direct.origin in self._queues:  # `end` removes the queues
                 is_answered = True
                 self._send_response(direct.origin, number, error=error)
+                answered.callback(None)
 
         def on_failure(failure: Failure) -> None:
             # A handler can reject a message only synchronously. After that, the message counts as delivered.
@@ -358,7 +409,7 @@ class DirectMessaging:
         handled = running.addCallbacks(lambda _: answer(), on_failure)
         if not isinstance(running, PendingDelivery):
             answer()
-        return handled
+        return answered if isinstance(running, PendingDelivery) and running.is_concurrent else handled
 
     def _receive(self, direct: Direct) -> Any:
         try:
@@ -380,6 +431,10 @@ class DirectMessaging:
 
     def _send_response(self, peer: str, number: int, value: bytes = b"null", error: str = "") -> None:
         text = to_wire(error)[:ERROR_MAX].encode(errors="replace").decode()
+        if peer == self._shell.peer:
+            fault = RequestFault.REFUSED if text else None
+            self._on_response(RequestOutcome(number, value, fault, text, bool(text) and value == UNHANDLED))
+            return
         # While the log cannot be written, all links are closed, so the remote peer is no longer waiting.
         with contextlib.suppress(LogError):
             self._shell.run(lambda core, now: core.answer(peer, number, value, text, now))

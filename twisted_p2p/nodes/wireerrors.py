@@ -7,6 +7,7 @@ bytes can never change. Our code and our users see the clearer texts that are de
 from __future__ import annotations
 
 from twisted_p2p.core.direct.requestserver import BUSY
+from twisted_p2p.errors import AskError
 
 NO_HANDLER = "The peer has no handler for this message or request."
 HANDLER_FAILED = "The peer's handler failed. See that peer's log for the cause."
@@ -38,6 +39,10 @@ _TO_WIRE = {
     FILE_NOT_HELD: "It has no such part of a file.",
 }
 _FROM_WIRE = {wire: text for text, wire in _TO_WIRE.items()}
+
+
+class RequestRefused(AskError):
+    """Raised at the recipient instead of calling a handler. The caller learns that the request is safe to resend."""
 
 
 def to_wire(text: str) -> str:

@@ -12,11 +12,10 @@ from twisted.internet.defer import Deferred, FirstError, gatherResults
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Receipt
-from twisted_p2p.errors import AskError, NoAnswer, NotRunning
+from twisted_p2p.errors import NoAnswer, NoHandler, NotRunning
 from twisted_p2p.nodes.argumentchecks import read_seconds
 from twisted_p2p.nodes.expulsionguard import check_not_expelled
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.wireerrors import NO_HANDLER
 from twisted_p2p.web.apibase import BadRequest, Overloaded, RequestLimitExceeded, TopicField, read_binary
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
@@ -158,9 +157,9 @@ def _unwrap_first_error(failure: Failure) -> Failure:
 
 def _explain_missing_handler(failure: Failure) -> Failure:
     """Replace the recipient's "no handler" error with a message that includes advice."""
-    if failure.check(AskError) and str(failure.value) == NO_HANDLER:
+    if failure.check(NoHandler):
         return Failure(
-            AskError("The recipient has no handler for direct messages. Run p2p follow there to receive them.")
+            NoHandler("The recipient has no handler for direct messages. Run p2p follow there to receive them.")
         )
     return failure
 

@@ -12,7 +12,7 @@ from tests.core.puppet import NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason, RequestReceived
 from twisted_p2p.core.direct import requestserver
-from twisted_p2p.core.direct.requestserver import BUSY, MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS
+from twisted_p2p.core.direct.requestserver import BUSY, MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS, UNHANDLED
 from twisted_p2p.core.files.piecelinkframe import Pieces
 from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.core.wire import Answer, Ask, Letter, Returned
@@ -264,7 +264,7 @@ class RelayedReceiveTests(RelayedCase):
         self.assertEqual(len(self.asked()), MAX_OPEN_REQUESTS)
         self.to_alice.take()
         self.to_alice.send(sealed(self.carol, OWN, Ask(7, ONE), self.incarnation))
-        self.assertEqual(self.read(self.to_alice), [Answer(7, msgspec.Raw(b"null"), BUSY)])
+        self.assertEqual(self.read(self.to_alice), [Answer(7, msgspec.Raw(UNHANDLED), BUSY)])
 
     def test_sender_excluded_by_access_lists_gets_error(self) -> None:
         for access in (

@@ -11,7 +11,7 @@ from tests.core.pair import Pair
 from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core.actions import Reason, RequestCancelled, RequestOutcome, RequestReceived
 from twisted_p2p.core.direct.requestclient import OutgoingRequest
-from twisted_p2p.core.direct.requestserver import BUSY, MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS
+from twisted_p2p.core.direct.requestserver import BUSY, MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS, UNHANDLED
 from twisted_p2p.core.direct.sendqueues import LINK_LINGER
 from twisted_p2p.core.wire import Answer, Ask, Bye, Cancel
 
@@ -153,7 +153,7 @@ class RequestLimitTests(RequestServerCase):
     def test_requests_over_per_peer_limit_get_busy_and_finally_close_link(self) -> None:
         self.line.send(*(Ask(1 + n, ONE) for n in range(MAX_OPEN_PER_PEER + 1)))
         self.assertEqual(self.asked(), [*range(1, MAX_OPEN_PER_PEER + 1)])
-        self.assertEqual(self.answers(), [(MAX_OPEN_PER_PEER + 1, b"null", BUSY)])
+        self.assertEqual(self.answers(), [(MAX_OPEN_PER_PEER + 1, UNHANDLED, BUSY)])
         self.answer(1)
         self.line.send(Ask(MAX_OPEN_PER_PEER + 2, ONE))
         self.assertEqual(self.asked(), [MAX_OPEN_PER_PEER + 2])

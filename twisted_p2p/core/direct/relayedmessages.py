@@ -18,7 +18,7 @@ from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
 from twisted_p2p.core.direct.relaythrottle import RelayedMessageThrottle
 from twisted_p2p.core.direct.requestclient import RESTARTED_ERROR, RequestClient
-from twisted_p2p.core.direct.requestserver import NOT_ADMITTED_ERROR
+from twisted_p2p.core.direct.requestserver import NOT_ADMITTED_ERROR, refusal
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import LONG_LINE_LEVEL, level_of, parse_reachability
@@ -181,10 +181,10 @@ class RelayedMessaging:
                 return
         route = self._get_route(message.origin, relay, theirs).link
         if isinstance(frame, Ask) and not self._admits(message.origin):
-            self.send_queues.send(route, Answer(frame.n, error=NOT_ADMITTED_ERROR))
+            self.send_queues.send(route, refusal(frame.n, NOT_ADMITTED_ERROR))
         elif isinstance(frame, Ask) and is_late:
             # The request predates our restart. Reply with an error, because the sender may have no timeout.
-            self.send_queues.send(route, Answer(frame.n, error=RESTARTED_ERROR))
+            self.send_queues.send(route, refusal(frame.n, RESTARTED_ERROR))
         else:
             self.events.on_relayed_frame(route, frame)
 

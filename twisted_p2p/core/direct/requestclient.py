@@ -14,6 +14,7 @@ import msgspec
 from twisted_p2p.core.actions import Reason, RequestFault, RequestOutcome
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.direct.events import MessagingEvents
+from twisted_p2p.core.direct.requestserver import UNHANDLED
 from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, TOO_LARGE, SendQueues, fits
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.peerentry import ALIVE
@@ -78,6 +79,11 @@ class OutgoingRequest:
     pause: float = 0.0
     resend_at: float = 0.0
     timer: Timer | None = None
+
+    @property
+    def copies_sent(self) -> int:
+        """The number of copies that may have reached the peer."""
+        return self.writes - self.returned
 
 
 @attrs.define(eq=False)
@@ -186,9 +192,9 @@ class RequestClient:
     def _send(self, link: Link, request: OutgoingRequest) -> None:
         if not fits(link, request.value, request.topic):
             self._close(request)
-            fault = RequestFault.LOST if request.writes > request.returned else RequestFault.REFUSED
+            fault = RequestFault.LOST if request.copies_sent > 0 else RequestFault.REFUSED
             why = TOO_LARGE.format(what="message", size=len(request.value), receiver="peer")
-            self.turn.notify(RequestOutcome(request.key, fault=fault, why=why))
+            self.turn.notify(RequestOutcome(request.key, fault=fault, why=why, is_unhandled=request.copies_sent <= 0))
             return
         request.tries += 1
         if link.id >= 0:
@@ -343,7 +349,9 @@ class RequestClient:
             self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST, why=_MAY_HAVE_RESTARTED))
         else:
             fault = RequestFault.REFUSED if frame.error else None
-            self.turn.notify(RequestOutcome(request.key, bytes(frame.value), fault, frame.error))
+            # A refusal applies to one copy. The peer may have accepted another, before or after it.
+            is_unhandled = fault is not None and request.copies_sent <= 1 and bytes(frame.value) == UNHANDLED
+            self.turn.notify(RequestOutcome(request.key, bytes(frame.value), fault, frame.error, is_unhandled))
         self._send_queued(channel)
 
     def on_link_opened(self, link: Link) -> None:
@@ -427,8 +435,9 @@ class RequestClient:
         """Fail all requests to a peer. A request that was sent on an earlier link may have arrived."""
         for request in (*channel.open.values(), *channel.waiting):
             self._close(request)
-            is_lost = fault is RequestFault.AWAY and request.writes > request.returned
-            self.turn.notify(RequestOutcome(request.key, fault=RequestFault.LOST if is_lost else fault, why=why))
+            is_sent = request.copies_sent > 0
+            outcome = RequestFault.LOST if is_sent and fault is RequestFault.AWAY else fault
+            self.turn.notify(RequestOutcome(request.key, fault=outcome, why=why, is_unhandled=not is_sent))
         self._close_channel(channel)
 
 

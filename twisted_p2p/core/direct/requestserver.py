@@ -34,6 +34,15 @@ BUSY = "It has too many questions at the moment."
 NOT_ADMITTED_ERROR = "It does not admit this peer."
 _RESPONSE_LOST = "It has answered, but the answer is lost."
 """Wire format, like `BUSY`: peers compare these error texts, so they must never be reworded."""
+UNHANDLED = b'{"handled":false}'
+"""Wire format: the value of an error response, if no handler was called. A handler can raise any error text, but it
+cannot set this value.
+"""
+
+
+def refusal(number: int, error: str) -> Answer:
+    """Return the error response to a request that has not reached a handler."""
+    return Answer(number, msgspec.Raw(UNHANDLED), error)
 
 
 @attrs.define(eq=False, repr=False)
@@ -108,7 +117,7 @@ class RequestServer:
         peer_requests = self.open.get(peer, {})
         if self.links.penalties.is_banned(peer):
             # A banned peer cannot connect, but it can use a link that we have opened.
-            self.send_queues.send(link, Answer(number, error=NOT_ADMITTED_ERROR))
+            self.send_queues.send(link, refusal(number, NOT_ADMITTED_ERROR))
         elif number in peer_requests:
             self._redirect(peer, peer_requests[number], link)
         elif (peer, number) in self._cache:
@@ -121,7 +130,7 @@ class RequestServer:
             or self._bytes + size > MAX_OPEN_BYTES
         ):
             self.turn.counts["questions_over_bound"] += 1
-            self.send_queues.send(link, Answer(number, error=BUSY))
+            self.send_queues.send(link, refusal(number, BUSY))
             if len(peer_requests) >= MAX_OPEN_PER_PEER:
                 self.links.count_needless_frame(link)
         else:
