@@ -1,4 +1,4 @@
-"""Tests for `twisted_p2p.testing.MemoryNetwork`."""
+"""Tests for `twisted_p2p.testing`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import History, Kind, Message, Node, NotRunning
-from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.testing import MemoryNetwork, make_direct, make_message
 
 
 def received_by(node: Node) -> list[Any]:
@@ -266,3 +266,27 @@ class MemoryNetworkTests(SynchronousTestCase):
         alice.broadcast("hello")
         network.settle()
         self.assertEqual((received, len(alice.nodes_in_network), len(bob.nodes_in_network)), (["hello"], 2, 2))
+
+
+class HandlerArgumentTests(SynchronousTestCase):
+    """`make_message` and `make_direct`."""
+
+    def test_messages_have_the_given_fields_and_distinct_ids(self) -> None:
+        message = make_message({"n": 1}, "orders", origin="b" * 64, time=5.0, cursor=9, replayed=True)
+        fields = message.value, message.topic, message.origin, message.time, message.cursor, message.replayed
+        self.assertEqual(fields, ({"n": 1}, "orders", "b" * 64, 5.0, 9, True))
+        self.assertRegex(message.id, "^[0-9a-f]{64}$")
+        self.assertNotEqual(make_message(1).id, make_message(1).id)
+
+    def test_direct_equals_the_request_that_a_real_handler_receives(self) -> None:
+        network = MemoryNetwork()
+        shop, buyer = network.node(), network.node()
+        received: list[Any] = []
+        shop.on_direct(received.append)
+        network.settle()
+        network.result(buyer.ask(shop.id, "apple", topic="price"))
+        self.assertEqual(received, [make_direct("apple", "price", origin=buyer.id, time=received[0].time)])
+
+    def test_origin_that_is_not_a_peer_id_is_refused(self) -> None:
+        for make in (make_message, make_direct):
+            self.assertRaises(ValueError, make, 1, origin="ann")

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         InvalidMessage,
         JoinError,
         KeyLocked,
+        LogDamaged,
         LogError,
         MembershipError,
         MessageTooBig,
@@ -65,6 +66,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.membertypes import Expulsion, Member
     from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
+    from twisted_p2p.nodes.peer_info import PeerInfo
     from twisted_p2p.nodes.reader import MessageReader
     from twisted_p2p.nodes.replies.cancellation import CloseSignal, StreamClosed
     from twisted_p2p.nodes.replies.client import ReplyStream
@@ -106,6 +108,7 @@ __all__ = [
     "JoinError",
     "KeyLocked",
     "Kind",
+    "LogDamaged",
     "LogError",
     "Member",
     "MembershipError",
@@ -123,6 +126,7 @@ __all__ = [
     "NotRunning",
     "P2PError",
     "PeerAway",
+    "PeerInfo",
     "PeerLost",
     "Progress",
     "Reason",
@@ -167,6 +171,7 @@ _DEFINING_MODULES = {
     "Member": "nodes.membertypes",
     "Message": "nodes.messagecodec",
     "Node": "nodes.node",
+    "PeerInfo": "nodes.peer_info",
     "MessageReader": "nodes.reader",
     "ReplyStream": "nodes.replies.client",
     "CloseSignal": "nodes.replies.cancellation",

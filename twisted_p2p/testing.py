@@ -13,13 +13,16 @@
 
 The nodes and the protocol are real. Only the sockets, the keys and the time are simulated. The simulation is
 deterministic: the same seed and the same calls always give the same result.
+
+To test one callback or handler without a network, call it with the result of `make_message` or `make_direct`.
 """
 
 from __future__ import annotations
 
 import hashlib
+import secrets
 from collections.abc import Coroutine, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
@@ -27,6 +30,9 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.wire import History
+from twisted_p2p.nodes.argumentchecks import read_topic
+from twisted_p2p.nodes.directmessaging import Direct, check_peer
+from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings, read_config
 from twisted_p2p.sim.corechecks import members_known
@@ -36,6 +42,41 @@ from twisted_p2p.sim.nodeshell import SimProcess
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
+
+T = TypeVar("T")
+
+_SENDER = "a" * 64
+
+
+def make_message(
+    value: T, topic: str = "", *, origin: str = _SENDER, time: float = 0.0, cursor: int = 0, replayed: bool = False
+) -> Message[T]:
+    """Return a `Message` with a new id, for calling a subscriber or a validator in a test.
+
+        on_order(make_message(Order(7, "tea"), topic="orders"))
+
+    The value is not converted: pass what the callback expects to receive.
+
+    Raises:
+        TypeError, ValueError: the topic or the peer id is invalid.
+    """
+    group = secrets.token_hex(32)
+    return Message(
+        value, time, check_peer(origin), 1, 1, group, cursor=cursor, replayed=replayed, topic=read_topic(topic)
+    )
+
+
+def make_direct(
+    value: T, topic: str = "", *, origin: str = _SENDER, time: float = 0.0, is_question: bool = True
+) -> Direct[T]:
+    """Return a `Direct` for calling an `on_direct` handler in a test. By default it is a request, as from `ask`.
+
+        assert price(make_direct("apple")) == 3
+
+    Raises:
+        TypeError, ValueError: the topic or the peer id is invalid.
+    """
+    return Direct(value, check_peer(origin), read_topic(topic), time, is_question)
 
 
 class MemoryNetwork:

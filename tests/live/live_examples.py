@@ -254,7 +254,7 @@ def test_readme_program_exchanges_messages_and_leaves_on_empty_line(peers: Peers
 
 def test_python_guide_network_program_joins_broadcasts_and_lists_peers(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "guides/python.md", "## Blocking API").replace("start(5051)", "start(0)")
+    program = page_block(DOCS / "guides/python.md", "## Blocking API").replace("port=5051", "port=0")
     program = program.replace("join_network() ", f'join_network("127.0.0.1", {genesis.port}) ')
     plain = peers.process(sys.executable, "-c", program, name="plain")
     genesis.wait_messages("hello")

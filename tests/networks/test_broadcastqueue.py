@@ -28,6 +28,31 @@ class PublishingTests(NetworkCase):
             batches += 1
         self.assertEqual(got, [b"%d" % number for number in range(5000)])
 
+    def test_broadcast_all_keeps_the_call_order_and_sends_nothing_if_one_value_is_invalid(self) -> None:
+        self.peer.start()
+        self.peer.broadcast("a")
+        self.assertRaises(MessageTooBig, self.peer.broadcast_all, ["lost", "big"])
+        self.assertRaises(TypeError, self.peer.broadcast_all, "text")
+        self.assertEqual(self.peer.broadcast_all([]), [])
+        self.assertEqual(self.peer.broadcast_all(iter("bc")), [f"id of {each}" + "0" * 16 for each in "bc"])
+        self.peer.broadcast("d")
+        got: list[bytes] = []
+        while b"d" not in got:
+            got += self.node.batches.get(timeout=THREAD_TIMEOUT)[0]
+        self.assertEqual(got, [b"a", b"b", b"c", b"d"])
+
+    def test_broadcast_all_passes_one_batch_and_counts_towards_backpressure(self) -> None:
+        self.peer.start()
+        self.node.accepts = False
+        self.peer.broadcast_all(["x"] * (UNACCEPTED_MAX + 1))
+        messages, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT)
+        self.assertEqual(len(messages), UNACCEPTED_MAX + 1)
+        blocked, _ = self.node_thread.publishing.begin_all([self.node.prepare("y")])
+        self.in_reactor(lambda: None)
+        self.assertFalse(blocked.done())
+        self.in_reactor(lambda: accepted.callback(None))
+        blocked.result(THREAD_TIMEOUT)
+
     def test_oversized_message_raises_immediately(self) -> None:
         self.peer.start()
         self.assertRaises(MessageTooBig, self.peer.broadcast, "big")

@@ -45,7 +45,7 @@ GROUPS = {
         "Fork",
         "Banned",
     ],
-    "Member list": ["Member", "Expulsion"],
+    "Live peers and the member list": ["PeerInfo", "Member", "Expulsion"],
     "Signatures": ["verify"],
     "Settings": ["Config", "LAN", "WAN", "TEST", "History"],
     "Errors": [],
@@ -97,7 +97,8 @@ def api_page() -> str:
         for name in names:
             parts += profile(name) if isinstance(public[name], twisted_p2p.Config) else described(name, public[name])
     parts.append("## Testing your application\n\nIn `twisted_p2p.testing`.\n")
-    parts += described("MemoryNetwork", testing.MemoryNetwork)
+    for name in ("MemoryNetwork", "make_message", "make_direct"):
+        parts += described(name, getattr(testing, name))
     return "\n".join(parts).rstrip() + "\n"
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import attrs
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, repr=False)
 class Config:
     """The protocol settings of one peer. Durations are in seconds and sizes in bytes."""
 
@@ -416,6 +416,11 @@ class Config:
                 raise TypeError(f"{field.name} must be a {'whole ' * is_whole}number, not {value!r}.")
             if not value >= 0:
                 raise ValueError(f"{field.name} must be 0 or greater, not {value!r}.")
+
+    def __repr__(self) -> str:
+        """Show only the settings that differ from their defaults, because there are over a hundred."""
+        changed = [each.name for each in attrs.fields(type(self)) if getattr(self, each.name) != each.default]
+        return f"{type(self).__name__}({', '.join(f'{name}={getattr(self, name)!r}' for name in changed)})"
 
 
 LAN = Config()

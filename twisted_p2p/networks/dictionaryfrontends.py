@@ -68,9 +68,9 @@ class Dictionary(_ThreadedDictionary):
         del scores["bob"]
         print(dict(scores))
 
-    It has all the methods of a dict, is thread-safe, and stays writable while this peer is alone or partitioned. Keys
-    are strings of up to 1 KiB, and values are JSON of up to 64 KiB. Reads return copies, so to change a list you must
-    assign it again.
+    It is a `MutableMapping`; `dict(scores)` makes a local copy. It is thread-safe, and stays writable while this peer
+    is alone or partitioned. Keys are strings of up to 1 KiB, and values are JSON of up to 64 KiB. Reads return copies,
+    so to change a list you must assign it again.
 
     The dictionary is eventually consistent. If two peers set a key concurrently, the same value wins at every peer, and
     `on_change` notifies the peer whose value lost.

@@ -96,6 +96,7 @@ class Contacts:
         """
         store_role(self._shell, False)
         self._classify([address])
+        self._failures.pop(address, None)
         return self._join_and_wait(address)
 
     def _join_and_wait(self, address: Address) -> Deferred[None]:
@@ -187,7 +188,6 @@ class Contacts:
             if not self.is_muted:
                 self._retries.on_failure(why, changed.after, self._shell.clock.seconds())
         elif changed.kind is Kind.READY:
-            self._failures = {}
             self._retries.on_joined()
             if not self._discovers and self._given():
                 self.search.stop()

@@ -58,6 +58,12 @@ class NewcomerTests(SynchronousTestCase):
             (node or self.ann).broadcast(number)
             self.network.advance(0.05)
 
+    def test_timeout_ends_the_iteration_after_the_history(self) -> None:
+        self.send(0, 10)
+        collector = HistoryCollector(self.network.node().all_messages(timeout=2))
+        self.network.result(collector.done)
+        self.assertEqual((collector.items, collector.errors), ([*range(10)], []))
+
     def test_reader_delivers_archived_and_live_messages_once_and_in_order(self) -> None:
         self.send(0, 50)
         newcomer = self.network.node()

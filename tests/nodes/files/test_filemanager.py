@@ -112,6 +112,20 @@ class FetchTests(FileTestCase):
         with self.assertRaisesRegex(FileError, "64 MiB"):
             self.network.result(self.alice.share(bytes(MAX_IN_MEMORY_BYTES)))
 
+    def test_memory_limit_counts_equal_bytes_once_and_its_error_names_the_total_and_unshare(self) -> None:
+        weights, newer = bytes(40 << 20), b"x" * (30 << 20)
+        first = self.network.result(self.alice.share(weights, "weights"))
+        self.assertEqual(self.network.result(self.alice.share(weights, "weights")), first)
+        with self.assertRaisesRegex(FileError, "already shares 41,943,040.*64 MiB in total.*unshare"):
+            self.network.result(self.alice.share(newer))
+        self.alice.unshare(first)
+        self.assertEqual(self.network.result(self.alice.share(newer))["size"], len(newer))
+
+    def test_memory_limit_counts_the_bytes_of_a_view_and_not_its_items(self) -> None:
+        floats: Any = memoryview(bytes(MAX_IN_MEMORY_BYTES + 8)).cast("d")
+        with self.assertRaisesRegex(FileError, "more than 64 MiB"):
+            self.network.result(self.alice.share(floats))
+
     def test_unknown_file_raises_file_absent_at_the_timeout(self) -> None:
         began = self.network.world.now
         with self.assertRaisesRegex(FileAbsent, "for 20 s, and all live peers deny having it"):

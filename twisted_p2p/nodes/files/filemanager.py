@@ -128,9 +128,7 @@ class FileManager:
     async def _share(self, file: AnyPath | bytes, name: str | None) -> dict[str, Any]:
         offer: BytesInMemory | FileOnDisk
         if isinstance(file, bytes | bytearray | memoryview):
-            if len(file) + self.serving.in_memory > MAX_IN_MEMORY_BYTES:
-                raise FileError("Cannot share more than 64 MiB from memory. Write the data to a file and share that.")
-            offer = BytesInMemory.of(bytes(file))
+            offer = self._offer_in_memory(file)
         else:
             offer = await self._hash(file)
         if name is not None:
@@ -141,6 +139,20 @@ class FileManager:
             # The application may now announce the file, and no other peer has it yet.
             await self.serving.sync_in_thread()
         return descriptor_of(offer)
+
+    def _offer_in_memory(self, data: bytes | bytearray | memoryview) -> BytesInMemory:
+        """Hash bytes, and check that what they add to the earlier offers fits into the limit. Raises FileError."""
+        size = memoryview(data).nbytes
+        if size > MAX_IN_MEMORY_BYTES:
+            raise FileError("Cannot share more than 64 MiB from memory. Write the data to a file and share that.")
+        offer, total = BytesInMemory.of(bytes(data)), self.serving.in_memory
+        is_new = not isinstance(self.serving.offers.get(offer.manifest.id), BytesInMemory)
+        if is_new and total + size > MAX_IN_MEMORY_BYTES:
+            raise FileError(
+                f"Cannot share {size:,} more bytes from memory: this peer already shares {total:,}, and the limit is "
+                "64 MiB in total. Call unshare() for data that is no longer needed, or share a file instead."
+            )
+        return offer
 
     async def _hash(self, file: AnyPath) -> FileOnDisk:
         """Hash a file, unless it is already offered and unchanged. Raises FileError."""

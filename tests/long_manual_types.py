@@ -1,0 +1,62 @@
+"""Type-checks the manual's Python examples against the package, as a user's editor would."""
+
+from __future__ import annotations
+
+import importlib.util
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from twisted.trial.unittest import SkipTest, SynchronousTestCase
+
+ROOT = Path(__file__).resolve().parents[1]
+LENIENT = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-any-generics, disable-error-code=var-annotated\n"
+"""Examples need no annotations. The flags are set per file, so that mypy can reuse its cache of the package."""
+DECLARED_TYPES = """
+from typing_extensions import assert_type
+
+from twisted_p2p import AsyncNetwork, Message, Network
+from twisted_p2p.testing import make_message
+
+peer = Network(port=5050)
+assert_type(peer.id, str)
+assert_type(peer.peers[0].nick, str)
+assert_type(peer.nodes_in_network[0]["peer"], str)
+assert_type(peer.connections[0]["port"], int)
+assert_type(peer.fetch("id"), bytes)
+assert_type(make_message(1), Message[int])
+peer.fetch("id", "folder", delete=True)
+peer.messages().close()
+peer.all_messages().close()
+
+
+async def main(other: AsyncNetwork) -> None:
+    assert_type(await other.fetch("id"), bytes)
+"""
+
+
+def examples() -> Iterator[tuple[str, str]]:
+    """Yield a module name and the source of each example. Blank lines give it the line numbers of its page."""
+    for page in (ROOT / "README.md", *sorted((ROOT / "docs/guides").glob("*.md"))):
+        text = page.read_text(encoding="utf-8")
+        for found in re.finditer(r"(?ms)^```python\n(.*?)^```", text):
+            line = text.count("\n", 0, found.start(1))
+            yield f"{page.stem.replace('-', '_')}_md_{line}", LENIENT + "\n" * (line - 1) + found[1]
+
+
+class ManualTypeTests(SynchronousTestCase):
+    """One run of mypy checks all examples."""
+
+    def test_examples_and_declared_types_pass_mypy(self) -> None:
+        if importlib.util.find_spec("mypy") is None:
+            raise SkipTest("mypy is not installed")
+        folder, sources = Path(self.mktemp()).absolute(), dict(examples())
+        self.assertGreater(len(sources), 10)
+        folder.mkdir()
+        for name, source in {**sources, "declared_types": DECLARED_TYPES}.items():
+            (folder / f"{name}.py").write_text(source, encoding="utf-8")
+        command = [sys.executable, "-m", "mypy", "--follow-imports=silent", str(folder)]
+        result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)  # our own files
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
