@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Generator
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from twisted.web.server import NOT_DONE_YET, Request
@@ -28,6 +28,8 @@ from twisted_p2p.web.taskprogress import TaskEventStream
 
 CATCH_UP_TIMEOUT = 10.0
 """Seconds for which a listing of a topic waits for messages that other peers already have."""
+_ID_SCHEMA = {"type": "string", "pattern": "^[0-9a-f]{64}$"}
+_FILE_SCHEMA = {"anyOf": [_ID_SCHEMA, {"type": "object", "properties": {"file": _ID_SCHEMA}, "required": ["file"]}]}
 
 
 class ShareRequestBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -45,7 +47,7 @@ class ShareRequestBody(msgspec.Struct, forbid_unknown_fields=True):
 class FetchRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/fetches`. `file` and `path` are as for `Node.fetch`."""
 
-    file: Any
+    file: Annotated[Any, msgspec.Meta(extra_json_schema=_FILE_SCHEMA)]
     path: str
     timeout: float = 60.0
     overwrite: bool = False

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from twisted.web.server import NOT_DONE_YET, Request
@@ -37,7 +37,7 @@ class ShareFolderBody(msgspec.Struct, forbid_unknown_fields=True):
 class FetchFolderBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/folder-fetches`. `folder` may also be a bare name. The rest is as for `Node.fetch`."""
 
-    folder: Any
+    folder: Annotated[Any, msgspec.Meta(extra_json_schema={"type": ["string", "object"]})]
     path: str | None = None
     timeout: float = 60.0
     delete: bool = False

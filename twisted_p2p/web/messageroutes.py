@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Literal, NoReturn, TypeVar
+from typing import Annotated, Any, ClassVar, Literal, NoReturn, TypeVar
 
 import attrs
 import msgspec
@@ -32,6 +32,7 @@ _MIN_RECEIPT_TIMEOUT = 0.05
 """The minimum wait for receipts, in seconds. The peer needs this time to determine the recipients."""
 
 T = TypeVar("T")
+_Recipient = Annotated[str, msgspec.Meta(extra_json_schema={"minLength": 1})]
 
 
 class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -47,10 +48,12 @@ class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
         timeout: Seconds after which to respond regardless.
     """
 
+    extra_json_schema: ClassVar[JsonObject] = {"oneOf": [{"required": ["value"]}, {"required": ["values"]}]}
+
     value: Any = UNSET
-    values: list[Any] | UnsetType = UNSET
+    values: Annotated[list[Any], msgspec.Meta(extra_json_schema={"minItems": 1})] | UnsetType = UNSET
     topic: TopicField = ""
-    to: str | UnsetType = UNSET
+    to: _Recipient | UnsetType = UNSET
     wait: Literal["", "one", "all"] = ""
     timeout: float = DEFAULT_RECEIPT_TIMEOUT
     binary: bool = False
@@ -61,7 +64,7 @@ class QuestionRequestBody(msgspec.Struct, forbid_unknown_fields=True):
 
     value: Any = None
     topic: TopicField = ""
-    to: str | UnsetType = UNSET
+    to: _Recipient | UnsetType = UNSET
     timeout: float = 5.0
     binary: bool = False
 

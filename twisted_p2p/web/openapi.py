@@ -136,6 +136,8 @@ def _document(schema: _Json, struct: type) -> _Json:
         schema["description"] = " ".join(summary.split())
         for name, text in re.findall(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", section, re.MULTILINE):
             schema["properties"][name]["description"] = " ".join(text.split())
+    # Constraints between fields, which the handler checks itself in order to give a better error.
+    schema |= getattr(struct, "extra_json_schema", {})
     if issubclass(struct, ResponseBody):
         # A generated client must accept the fields of later releases.
         schema.pop("additionalProperties", None)
