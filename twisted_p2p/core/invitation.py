@@ -15,8 +15,7 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, islice
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.addressparsing import read_host, read_port
 from twisted_p2p.core.unicodeforms import normalise
 from twisted_p2p.errors import BadAddress

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import isfinite
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import BannedBy
 from twisted_p2p.core.directory.peerentry import LEFT
 from twisted_p2p.core.links.access import AccessRules

@@ -6,8 +6,7 @@ import heapq
 from collections.abc import Callable
 from itertools import count
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.localhealth import LocalHealth
 
 _ROUNDING = 1e-6

@@ -6,8 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import (
     Action,
     Actions,

@@ -9,8 +9,7 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE, has_sent_all
 
 MIN_BUFFER_SIZE = 2**16

@@ -8,8 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from ipaddress import IPv4Address
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.net.netinterfaces import DISCARD_PORT, InterfaceAddress, InterfaceKind, interface_addresses
 from twisted_p2p.system.nettables import ArpTable, Route, read_arp_table, read_routes
 

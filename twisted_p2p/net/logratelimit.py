@@ -7,9 +7,10 @@ import time
 from collections.abc import Callable, Hashable
 from typing import Any
 
-import attrs
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+
+from twisted_p2p import lazy_attrs as attrs
 
 MAX_LINES = 10
 PERIOD = 60.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.errors import LogDamaged, NotRunning
 from twisted_p2p.nodes.callbackregistry import Callback

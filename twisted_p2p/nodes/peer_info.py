@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.queries import directory_of

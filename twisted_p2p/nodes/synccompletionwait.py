@@ -6,11 +6,11 @@ from collections.abc import Callable, Coroutine, Mapping
 from math import inf
 from typing import Any, TypeVar
 
-import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import NotCaughtUp, NotRunning

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.broadcast.echoalgorithm import short_id
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.statussnapshot import state_of

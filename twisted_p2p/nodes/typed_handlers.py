@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import attrs
 import msgspec
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.errors import AskError, TypeMismatch
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.values import check_type, restore

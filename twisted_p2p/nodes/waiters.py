@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import attrs
 from twisted.internet.defer import Deferred, fail
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.errors import NotRunning
 
 

@@ -6,8 +6,7 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import dictionaryformat
 from twisted_p2p.store.auxiliarydatabase import SideDatabase, transaction

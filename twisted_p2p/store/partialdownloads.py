@@ -17,8 +17,7 @@ import stat
 from collections.abc import Generator
 from pathlib import Path
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.file_access import copy_access

@@ -10,8 +10,7 @@ from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.files.manifest import FILE_MAX, Manifest, piece_size
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.pathvalidation import AnyPath, BadPath, full_path

@@ -9,8 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
 from twisted_p2p.store.auxiliarydatabase import SideDatabase
 from twisted_p2p.store.dbsalvage import DamagedDatabase, DamagedRow

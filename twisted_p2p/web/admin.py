@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import attrs
 import msgspec
 from twisted.internet.defer import Deferred
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.queries import is_leave_acknowledged, roster_of

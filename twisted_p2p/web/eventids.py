@@ -5,8 +5,7 @@ Like a cursor, an id consists only of digits, because a client may store it as a
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.queries import log_created_at
 from twisted_p2p.nodes.node import Node
 

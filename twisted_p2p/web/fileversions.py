@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.nodes.files.resulttypes import FileDescriptor
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.store.safefilenames import safe_name

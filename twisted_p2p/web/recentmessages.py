@@ -6,8 +6,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import CURSOR_BITS, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged

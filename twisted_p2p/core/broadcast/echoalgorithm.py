@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from base64 import urlsafe_b64encode
 
-import attrs
 import msgspec
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.events import BundleEvents, CarriedRequest

@@ -15,8 +15,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Iterator
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.events import BundleEvents
 from twisted_p2p.core.broadcast.streampositions import StreamPositions

@@ -5,8 +5,7 @@ Keys are free to create (Sybil attack), and each stream occupies a slot for a lo
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.tokenbuckets import TokenBuckets

@@ -16,8 +16,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Container, Mapping
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.interfaces import IMessageLog, Stream

@@ -15,9 +15,9 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping
 
-import attrs
 import msgspec
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.core.directory.hashtree import bucket_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream

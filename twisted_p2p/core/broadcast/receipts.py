@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Receipt, ReceiptUpdate
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.interfaces import Stream

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container, Mapping
 from heapq import nsmallest
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.broadcast.forgottenstreams import Tombstones
 from twisted_p2p.core.directory.hashtree import BucketDigest, bucket_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream

@@ -5,8 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.broadcast.originbans import OriginBans
 from twisted_p2p.core.interfaces import IMessageLog, Stream

@@ -10,8 +10,7 @@ import base64
 from collections.abc import Container
 from itertools import count
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.boundeddict import put_bounded

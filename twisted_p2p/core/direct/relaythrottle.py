@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from typing import Protocol
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import PauseReading
 from twisted_p2p.core.direct.sendqueues import SendQueues
 from twisted_p2p.core.links.linkstate import Link

@@ -10,8 +10,7 @@ import random
 from collections.abc import Iterator, Sequence
 from itertools import chain, zip_longest
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membersatbroadcast import PresenceHistory
 from twisted_p2p.core.directory.reachabilityformat import Reachability, parse_reachability, relay_name
 from twisted_p2p.core.directory.samplingset import DrawSet

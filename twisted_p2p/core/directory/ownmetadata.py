@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from math import inf
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext

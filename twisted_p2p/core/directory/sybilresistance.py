@@ -14,8 +14,7 @@ from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from itertools import chain
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.samplingset import DrawSet
 from twisted_p2p.core.ipaddressranges import NARROW_PREFIXES, WIDE_PREFIXES, group_of, is_address
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hashlib
 
-import attrs
+from twisted_p2p import lazy_attrs as attrs
 
 MIN_PIECE_SIZE = 2**18
 """The piece size in bytes, for files of up to `TARGET_PIECE_COUNT` pieces."""

@@ -11,8 +11,7 @@ import hmac
 import ipaddress
 from collections.abc import Iterable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import RefusalReason
 from twisted_p2p.core.ipaddressranges import parse_ip_address
 

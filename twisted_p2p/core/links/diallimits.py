@@ -6,8 +6,7 @@ and in total, bound the traffic that can be directed at a third party, regardles
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.sybilresistance import range_of
 from twisted_p2p.core.ipaddressranges import is_address, is_public, is_this_machine, is_unusable_address

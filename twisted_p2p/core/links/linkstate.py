@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import enum
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason, SizeProblem
 from twisted_p2p.core.links.inboundthrottle import LinkThrottle
 from twisted_p2p.core.memberlist.admissionrules import Denial

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Banned, Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.membership import Membership

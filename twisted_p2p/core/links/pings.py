@@ -10,8 +10,7 @@ from math import ceil
 from operator import attrgetter
 from typing import Protocol
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.events import ConnectionEvents
 from twisted_p2p.core.links.linkstate import Link

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.invitation import Invitation, member_prefix

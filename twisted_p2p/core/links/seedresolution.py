@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.ipaddressranges import is_address
 from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from hashlib import blake2b
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.memberlist.admissionrules import (

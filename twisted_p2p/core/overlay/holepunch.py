@@ -11,8 +11,7 @@ traffic. libp2p's DCUtR works similarly, but here the relay itself supplies the 
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of, parse_reachability

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.linkstate import LinkPurpose
 from twisted_p2p.core.overlay.activeview import Overlay

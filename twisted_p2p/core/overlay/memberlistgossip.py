@@ -15,8 +15,7 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 from math import inf
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.directory.reachabilityformat import MEMBER_LIST_LEVEL, level_of
 from twisted_p2p.core.links.linkmanager import LinkManager

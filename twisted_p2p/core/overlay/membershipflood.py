@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.peerentry import LEFT, MembershipUpdate
 from twisted_p2p.core.links.linkmanager import LinkManager

@@ -5,8 +5,7 @@ The address is only a seed. If no suitable peer is there, being in any network i
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.links.linkmanager import LinkManager
 from twisted_p2p.core.links.linkstate import Address, DialAttempt, Link, LinkPurpose

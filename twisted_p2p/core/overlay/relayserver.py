@@ -8,8 +8,7 @@ Unlike there, no reservation is needed, because a client already has a link to i
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import JoinCircuit, Reason
 from twisted_p2p.core.directory.reachabilityformat import PUNCH_LEVEL, level_of
 from twisted_p2p.core.links.inboundlimits import oldest_of_largest_group

@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.interfaces import COPIED_KEY, IMessageLog
 from twisted_p2p.core.links.linkstate import Link, LinkPurpose
 from twisted_p2p.core.memberlist.admissionrules import listing_denial

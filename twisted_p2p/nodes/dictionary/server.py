@@ -5,8 +5,7 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.tokenbuckets import OverdraftBucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.lwwmap import PARTS

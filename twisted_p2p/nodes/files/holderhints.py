@@ -7,8 +7,7 @@ import contextlib
 from collections.abc import Iterable
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 
 PREFIX_LENGTH = 4

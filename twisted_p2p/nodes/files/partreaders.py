@@ -6,8 +6,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.piecelinks import PieceLink

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.files.pieceselector import SLOW_PIECE_TIMEOUT
 from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.core.folders.smallfilebatches import batch_name, split_into_batches

@@ -6,8 +6,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, TypeVar
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.core.folders.smallfilebatches import MAX_BATCH_BYTES

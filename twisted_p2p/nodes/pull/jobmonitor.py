@@ -6,8 +6,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Protocol
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.net.logratelimit import BoundedLog
 from twisted_p2p.nodes.pull.jobtypes import NAMED_MAX, PullJob, describe

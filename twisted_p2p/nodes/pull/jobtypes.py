@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Generic, TypeVar
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.nodes.pull.sourcefailures import SourceError
 
 T = TypeVar("T")

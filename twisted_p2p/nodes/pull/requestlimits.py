@@ -5,9 +5,9 @@ from __future__ import annotations
 from bisect import insort
 from collections import deque
 
-import attrs
 from twisted.internet.defer import Deferred
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.nodes.pull.jobtypes import PullJob
 
 REQUESTS_MAX = 16

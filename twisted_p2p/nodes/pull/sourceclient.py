@@ -6,9 +6,9 @@ import random
 from collections.abc import Callable, Hashable
 from typing import Any
 
-import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.direct.requestclient import TOO_OLD
 from twisted_p2p.errors import AskError, LogError, NoAnswer, PeerAway, PeerLost
 from twisted_p2p.nodes.directmessaging import DirectMessaging

@@ -7,8 +7,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 
 RECORDS_MAX = 4_096

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Generic
 
-import attrs
 import msgspec
 from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.errors import AskError, NoAnswer, NotRunning, P2PError
 from twisted_p2p.nodes.binary_values import MARK_PREFIX, UNREADABLE, decode_value
 from twisted_p2p.nodes.directmessaging import DirectMessaging, EncodedValue

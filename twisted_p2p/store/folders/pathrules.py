@@ -6,8 +6,7 @@ import os
 import re
 import sys
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.unicodeforms import normalise
 from twisted_p2p.store.safefilenames import invalid_windows_component
 from twisted_p2p.system import disk

@@ -7,8 +7,7 @@ import os
 import re
 from collections.abc import Container, Iterable, Iterator
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.folders.batchsync import sync_files
 from twisted_p2p.store.folders.filehashing import HashedFile, Steps, hash_path, opened_file, write_all
 from twisted_p2p.system import disk

@@ -19,9 +19,9 @@ import sqlite3
 import threading
 from pathlib import Path
 
-import attrs
 from twisted.logger import Logger
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.log.indexdatabase import JOURNAL_BYTES, PAGE_BYTES, set_synchronous
 from twisted_p2p.store.log.segments import SegmentFiles, list_segments
 from twisted_p2p.system import disk

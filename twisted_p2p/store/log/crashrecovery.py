@@ -5,8 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterator
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.log import retentiongaptable
 from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.indexdatabase import read_state

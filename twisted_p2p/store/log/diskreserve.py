@@ -8,8 +8,7 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.system import disk
 
 MAX_RESERVE = 4_194_304

@@ -11,7 +11,7 @@ import contextlib
 import sqlite3
 from collections.abc import Iterator
 
-import attrs
+from twisted_p2p import lazy_attrs as attrs
 
 _LOOKAHEAD = 20_000
 """Rows whose holes one successful check covers, so that a reader does not cause a check for each hole."""

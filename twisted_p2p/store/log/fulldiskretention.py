@@ -6,8 +6,7 @@ import contextlib
 import sqlite3
 from collections.abc import Callable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.config import Config
 from twisted_p2p.store.log.backgroundsync import Checkpointer
 from twisted_p2p.store.log.expiry import RetentionEnforcer

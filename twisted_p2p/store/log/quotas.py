@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import Stream
 

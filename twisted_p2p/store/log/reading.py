@@ -6,8 +6,7 @@ import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.interfaces import LogEntry, Stream
 from twisted_p2p.store.log.entrynumberholes import HoleVerifier
 from twisted_p2p.store.log.indexsearch import first_of_newest, first_seq, first_since, lowest_seq

@@ -13,8 +13,7 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.log.segmentformat import SegmentRecord, TurnChanges, encode_record, parse_records
 from twisted_p2p.system import disk
 

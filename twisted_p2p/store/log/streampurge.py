@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.log import retentiongaptable
 from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
 

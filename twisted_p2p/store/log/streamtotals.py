@@ -5,8 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.store.log.quotas import OriginShares, OriginUsage
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.log.segmentformat import EntryRow, StoredPeer, TurnChanges, line_checksum
 from twisted_p2p.store.log.streamtotals import LogTotals, StreamRow
 

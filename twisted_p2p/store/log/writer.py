@@ -6,8 +6,7 @@ import contextlib
 import sqlite3
 from collections.abc import Sequence
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.store.log import unindexedwrites as batching
 from twisted_p2p.store.log.backgroundsync import ENTRY_BYTES, INDEX_BYTES, Checkpointer
 from twisted_p2p.store.log.compaction import compact_sparsest, pop_empty_segments

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from math import inf
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import queries
 from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
 from twisted_p2p.core.memberlist.roster import Roster

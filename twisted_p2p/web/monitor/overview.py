@@ -6,8 +6,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.directory.metadata import read_about
