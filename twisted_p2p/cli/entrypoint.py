@@ -247,6 +247,11 @@ def make_parser(with_run: bool = False) -> _CommandParser:
             metavar="JSON",
             help="send a JSON value instead of text; - reads it from standard input",
         )
+        command.add_argument(
+            "--binary",
+            metavar="FILE",
+            help="send the bytes of a file instead of text; - reads them from standard input",
+        )
         command.add_argument("--topic", type=parse_text, default="", help="the topic to send on [default: none]")
         to = command.add_argument(
             "--to",

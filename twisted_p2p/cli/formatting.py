@@ -184,9 +184,10 @@ def state_text(peer: Mapping[str, Any]) -> str:
 def answer_lines(answers: Sequence[Mapping[str, Any]], paint: TerminalColours) -> list[str]:
     """Return the output of `p2p ask`: one line per response."""
     width = max((width_of(name_of(answer)) for answer in answers), default=0)
+    texts = [sanitise_text(text_of(answer["answer"], answer.get("binary", False))) for answer in answers]
     return [
-        f"{paint.name(answer['peer'], padded(name_of(answer), width))}  {sanitise_text(text_of(answer['answer']))}"
-        for answer in answers
+        f"{paint.name(answer['peer'], padded(name_of(answer), width))}  {text}"
+        for answer, text in zip(answers, texts, strict=True)
     ]
 
 

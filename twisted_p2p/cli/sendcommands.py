@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import contextlib
 import json
 import time
 from argparse import Namespace
@@ -31,6 +33,8 @@ def send(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p send`. Return 0 once another peer has the message or, with --wait-all, once all peers have it."""
     if options.lines and (options.text is not None or options.value not in (None, _STDIN_ARGUMENT)):
         raise CommandLineError("--lines reads standard input and cannot be combined with TEXT or --value JSON.")
+    if options.lines and options.binary is not None:
+        raise CommandLineError("--binary sends one message and cannot be combined with --lines.")
     fields = _request_fields(options)
     fields["wait"] = "all" if options.wait_all else "one"
     answer, refused, started_at = None, 0, time.monotonic()
@@ -38,7 +42,8 @@ def send(peer: ControlClient, screen: Screen, options: Namespace) -> int:
         if values and options.lines:
             answer = _post_lines(peer, screen, fields, values, faults, answer)
         elif values:
-            answer = peer.request("POST", "/api/messages", {**fields, "values": [*values.values()]}, options.timeout)
+            with _stating_binary_size(values[0], options):
+                answer = peer.request("POST", "/api/messages", {**fields, "values": [values[0]]}, options.timeout)
         refused += len(faults)
         for fault in describe_faults(faults):
             screen.print_error(f"Not sent: {fault}")
@@ -66,7 +71,19 @@ def send(peer: ControlClient, screen: Screen, options: Namespace) -> int:
 def _request_fields(options: Namespace) -> dict[str, Any]:
     """Return the fields common to messages and requests. `to` is omitted to reach all peers."""
     recipient = {} if options.to is None else {"to": options.to}
-    return {"topic": options.topic, "timeout": options.timeout, **recipient}
+    binary = {} if options.binary is None else {"binary": True}
+    return {"topic": options.topic, "timeout": options.timeout, **recipient, **binary}
+
+
+@contextlib.contextmanager
+def _stating_binary_size(value: Any, options: Namespace) -> Iterator[None]:
+    """Report an oversized file by its own size, also if the peer has refused the whole HTTP request unread."""
+    try:
+        yield
+    except RequestTooLarge as error:
+        if options.binary is None or f" {(size := len(base64.b64decode(value)))} bytes" in str(error):
+            raise
+        raise RequestTooLarge(f"With {size} bytes, the data is {_TOO_LARGE_MESSAGE}") from None
 
 
 def _post_lines(
@@ -137,7 +154,12 @@ def read_single_message(options: Namespace, screen: Screen) -> Iterator[Batch]:
     Raises:
         CommandLineError
     """
-    if options.text is not None or options.value not in (None, _STDIN_ARGUMENT):
+    # `p2p set` has no --binary.
+    if (
+        getattr(options, "binary", None) is not None
+        or options.text is not None
+        or options.value not in (None, _STDIN_ARGUMENT)
+    ):
         yield {0: _argument_value(options, screen)}, []
     elif data := screen.read():
         fields = _decode_stdin(data, screen)
@@ -149,12 +171,18 @@ def _decode_stdin(data: bytes, screen: Screen) -> str:
     try:
         text = decode_text(data, screen.encoding)
     except ValueError as error:
-        raise CommandLineError(f"Standard input is not text (use p2p share for binary files): {error}") from None
+        raise CommandLineError(
+            f"Standard input is not text (use p2p send --binary, or p2p share for large files): {error}"
+        ) from None
     return text.removesuffix("\n").removesuffix("\r")
 
 
 def _argument_value(options: Namespace, screen: Screen) -> Any:
     """Return the value given on the command line, or None. Raises CommandLineError."""
+    if getattr(options, "binary", None) is not None:
+        if options.text is not None or options.value is not None:
+            raise CommandLineError("--binary cannot be combined with a text argument or --value.")
+        return base64.b64encode(_read_binary(options.binary, screen)).decode()
     if options.text is not None and options.value is not None:
         raise CommandLineError("Give either a text argument or --value, not both.")
     if options.value is None:
@@ -162,6 +190,20 @@ def _argument_value(options: Namespace, screen: Screen) -> Any:
     return _parse_value_option(
         _decode_stdin(screen.read(), screen) if options.value == _STDIN_ARGUMENT else options.value
     )
+
+
+def _read_binary(path: str, screen: Screen) -> bytes:
+    """Read the file of --binary, which may be a pipe or endless. Raises CommandLineError, RequestRejected."""
+    if path == _STDIN_ARGUMENT:
+        return screen.read()
+    try:
+        with open(path, "rb") as file:
+            data = file.read(LARGEST_BODY + 1)
+    except OSError as error:
+        raise CommandLineError(f"Cannot read {path}: {error.strerror}.") from None
+    if len(data) > LARGEST_BODY:
+        raise RequestTooLarge(f"{path} is {_TOO_LARGE_MESSAGE}")
+    return data
 
 
 def _parse_value_option(text: str) -> Any:
@@ -228,7 +270,8 @@ def _batch(lines: Iterable[InputLine], is_json: bool) -> Batch:
 def ask(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p ask`. Return 0 if any peer responded."""
     request = {"value": _argument_value(options, screen), **_request_fields(options)}
-    answers = peer.request("POST", "/api/questions", request, options.timeout)
+    with _stating_binary_size(request["value"], options):
+        answers = peer.request("POST", "/api/questions", request, options.timeout)
     if options.json:
         screen.print_json(answers)
     else:
