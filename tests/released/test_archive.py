@@ -29,6 +29,7 @@ class ArchiveTests(SynchronousTestCase):
                 database = open_sqlite(str(path), "p2p")
                 self.addCleanup(database.close)
                 self.assertEqual(database.cursor_of(peer), cursor)
+                before[0] = [(*row, False) for row in before[0]]  # the new column is_binary
                 self.assertEqual([old.execute(f"SELECT * FROM {table}").fetchall() for table in tables], before)
                 texts = [f"{number} from the genesis" for number in range(3)]
                 lines = database.page(0, 10**6).lines

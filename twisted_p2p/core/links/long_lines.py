@@ -71,7 +71,8 @@ class LongLines:
         """Handle complete lines, of which the longest has `longest` bytes."""
         self.forget(link)
         config = self.turn.config
-        if link.is_open and longest > max(config.line_max, config.message_max * 3 // 2):
+        # Bytes are sent as base64, and a relayed message is encoded as base64 again.
+        if link.is_open and longest > max(config.line_max, config.message_max * 2):
             self.report(link, SizeProblem.ABOVE_OUR_SETTING, longest)
 
     def forget(self, link: Link) -> None:

@@ -18,13 +18,14 @@ class MessageRow(NamedTuple):
 
     Attributes:
         place: the zero-based index among the decodable messages of its bundle.
-        value: the value as JSON.
+        value: the value as JSON; for bytes, a base64 string.
     """
 
     place: int
     topic: str
     time: float
     value: str
+    is_binary: bool
 
 
 def messages_in(line: bytes) -> list[Message]:
@@ -40,6 +41,12 @@ def rows_of(line: bytes) -> list[MessageRow]:
     such topics.
     """
     return [
-        MessageRow(place, message.topic.replace("\0", ""), message.time, _encode(message.message).decode())
+        MessageRow(
+            place,
+            message.topic.replace("\0", ""),
+            message.time,
+            _encode(message.message).decode(),
+            isinstance(message.message, bytes),
+        )
         for place, message in enumerate(messages_in(line))
     ]

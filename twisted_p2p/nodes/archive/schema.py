@@ -7,7 +7,12 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.nodes.archive.spreadsheetview import POSTGRESQL_SHEET, SQLITE_SHEET
+from twisted_p2p.nodes.archive.spreadsheetview import (
+    POSTGRESQL_BINARY_SHEET,
+    POSTGRESQL_SHEET,
+    SQLITE_BINARY_SHEET,
+    SQLITE_SHEET,
+)
 
 DATABASE_TIMEOUT = 10
 """Seconds to wait for a database connection, and for locks that other programs hold."""
@@ -70,12 +75,17 @@ SQLITE = SqlDialect(
             *_INDEXES,
         ),
         ("CREATE TABLE p2p_peers (peer TEXT PRIMARY KEY, nick TEXT, about TEXT)", SQLITE_SHEET),
+        (
+            "ALTER TABLE p2p_messages ADD COLUMN is_binary INTEGER NOT NULL DEFAULT 0",
+            "DROP VIEW IF EXISTS p2p_sheet",
+            SQLITE_BINARY_SHEET,
+        ),
     ),
     add_peer=_ADD_PEER.format(about="%s"),
     add_message=(
-        "INSERT INTO p2p_messages (bundle, place, topic, time, value, origin, epoch, seq) "
+        "INSERT INTO p2p_messages (bundle, place, topic, time, value, is_binary, origin, epoch, seq) "
         "SELECT number, %s, %s, %s, (SELECT CASE WHEN json_valid(text) THEN text END FROM (SELECT %s AS text)), "
-        "origin, epoch, seq FROM p2p_bundles WHERE number = %s"
+        "%s, origin, epoch, seq FROM p2p_bundles WHERE number = %s"
     ),
     fatal_errors=(
         ("not a database", "is not an SQLite database, and was left unchanged. Use another file."),
@@ -107,11 +117,12 @@ POSTGRESQL = SqlDialect(
             "'BEGIN RETURN text::jsonb; EXCEPTION WHEN OTHERS THEN RETURN NULL; END'",
         ),
         ("CREATE TABLE p2p_peers (peer TEXT PRIMARY KEY, nick TEXT, about JSONB)", POSTGRESQL_SHEET),
+        ("ALTER TABLE p2p_messages ADD COLUMN is_binary BOOLEAN NOT NULL DEFAULT FALSE", POSTGRESQL_BINARY_SHEET),
     ),
     add_peer=_ADD_PEER.format(about="p2p_value(%s)"),
     add_message=(
-        "INSERT INTO p2p_messages (bundle, place, topic, time, value, origin, epoch, seq) "
-        "SELECT number, %s, %s, %s, p2p_value(%s), origin, epoch, seq FROM p2p_bundles WHERE number = %s"
+        "INSERT INTO p2p_messages (bundle, place, topic, time, value, is_binary, origin, epoch, seq) "
+        "SELECT number, %s, %s, %s, p2p_value(%s), %s, origin, epoch, seq FROM p2p_bundles WHERE number = %s"
     ),
     transient_errors=(
         (
