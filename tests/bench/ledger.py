@@ -14,6 +14,11 @@ def text(number: int, size: int) -> str:
     return f"{number:0{DIGITS}d}{time.monotonic():{_CLOCK}.9f}".ljust(size, "x")
 
 
+def sent_at(payload: str) -> float:
+    """Return when a payload was created, on the system-wide monotonic clock."""
+    return float(payload[DIGITS : DIGITS + _CLOCK])
+
+
 class Ledger:
     """Checks payloads, whose numbers increase by one per publisher for the lifetime of the network."""
 
@@ -44,4 +49,4 @@ class Ledger:
         self.last = time.monotonic()
         if self._timed:
             for number, each in zip(numbers, texts, strict=True):
-                self.delays[number] = self.last - float(each[DIGITS : DIGITS + _CLOCK])
+                self.delays[number] = self.last - sent_at(each)

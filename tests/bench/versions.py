@@ -1,0 +1,164 @@
+"""Compare two versions in one run: catch-up, start-up, bulk rate, idle CPU and large messages.
+
+    python -m tests.bench.versions [--before 1.2.0] [--after .] [--rounds 5] [--cases catch-up start bulk idle big]
+
+A version is a release in tests/released, a checkout or a commit. Each round runs both versions, in alternating order.
+Figures are medians, and ratios are the median and the range of the rounds' ratios.
+
+catch-up: a peer returns and lacks `--behind` single messages, while another peer broadcasts 20 messages per second.
+Times start when the peer is ready. start: the CPU time of a `Network` until it has joined, also as a multiple of that
+of a Twisted program with one TLS connection. bulk, idle and big: the scenarios `one`, `idle` and `big` of `python -m
+tests.bench`. Linux only.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from statistics import median
+
+from tests.bench import footprint, scenarios
+from tests.bench.meters import enter_network_namespace, machine, thread_seconds
+from tests.bench.network import Network
+from tests.bench.report import figure, write
+from tests.bench.scenarios import Load
+from tests.bench.systems import System
+from tests.released import HERE as RELEASES
+from tests.released import unpack
+
+ROOT = Path(__file__).resolve().parents[2]
+MISSED_SIZE, FRESH_SIZE, FRESH_RATE = 100, 50, 20.0
+STARTS = 3
+"""The starts of each program per round, of which the median counts."""
+
+Figures = dict[str, float]
+
+
+def checkout(version: str, folder: Path) -> str:
+    """Return the directory with the code of a version, which is unpacked into `folder` if necessary."""
+    if (RELEASES / version / "code.tar.xz").is_file():
+        unpack(RELEASES / version / "code.tar.xz", folder)
+    elif Path(version, "twisted_p2p").is_dir():
+        folder = Path(version).resolve()
+    else:
+        archive = subprocess.check_output(["git", "archive", version, "twisted_p2p"], cwd=ROOT)
+        folder.mkdir()
+        subprocess.run(["tar", "-x", "-C", str(folder)], input=archive, check=True)
+    # Installed packages have bytecode.
+    subprocess.run([sys.executable, "-m", "compileall", "-q", str(folder / "twisted_p2p")], check=True)
+    return str(folder)
+
+
+def catch_up(tree: str, options: argparse.Namespace) -> Figures:
+    """Measure a peer that returns to two others."""
+    with Network(System("ours", tree), 2) as network, tempfile.TemporaryDirectory() as folder:
+        network.join()
+        command = [sys.executable, str(ROOT / "tests/bench/returning.py"), tree, folder, str(network.ports[1])]
+        subprocess.run([*command, "0", "0"], check=True)
+        network.publish({0: options.behind}, MISSED_SIZE, 1)
+        network.workers[1].send(do="publish", count=10**6, size=FRESH_SIZE, burst=1, rate=FRESH_RATE)
+        found = json.loads(subprocess.check_output([*command, str(options.behind), str(MISSED_SIZE)]))
+    return {
+        "wait for the first missed message, ms": found["first_ms"],
+        "missed messages per second": found["a_second"],
+        "longest delay of a fresh message, ms": found["fresh_ms"],
+    }
+
+
+def cpu_to_join(member: str, tree: str, peers: int) -> float:
+    """Return the CPU seconds that a program of `member.py` needs to connect."""
+    found = []
+    with footprint.hosts(member, peers) as others:
+        command = footprint.command(member, others.receive("port")["port"], 0, "")
+        environment = {**os.environ, "PYTHONPATH": tree}
+        for _ in range(STARTS):
+            with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
+                try:
+                    footprint.wait(process, "joined")
+                    found.append(thread_seconds(process.pid))
+                finally:
+                    process.kill()
+    return median(found)
+
+
+def start(tree: str, options: argparse.Namespace) -> Figures:
+    """Measure the start of a `Network`, and of the bare Twisted program."""
+    ours, bare = (cpu_to_join(member, tree, options.peers) for member in ("network", "tls"))
+    return {"start-up CPU, s": ours, "start-up CPU, times bare Twisted with TLS": ours / bare}
+
+
+def scenario(name: str, labels: dict[str, str]) -> Callable[[str, argparse.Namespace], Figures]:
+    """Return a case that runs a scenario on a new network, and reports the measurements that have a label."""
+
+    def measure(tree: str, options: argparse.Namespace) -> Figures:
+        with Network(System("ours", tree), options.peers) as network:
+            network.join()
+            found = scenarios.SCENARIOS[name](network, Load(options.messages, idle=options.idle))
+        if found.get("lost") or found.get("wrong"):
+            sys.exit(f"The scenario {name} lost or reordered messages with {tree}: {found}")
+        return {label: found[key] for key, label in labels.items()}
+
+    return measure
+
+
+CASES = {
+    "catch-up": catch_up,
+    "start": start,
+    "bulk": scenario("one", {"a_second": "bulk: deliveries per second", "cpu_us": "bulk: CPU µs per delivery"}),
+    "idle": scenario("idle", {"core_percent": "idle: % of a core"}),
+    "big": scenario("big", {"a_second": "64 KiB: deliveries per second", "cpu_us": "64 KiB: CPU µs per delivery"}),
+}
+
+
+def table(names: list[str], rounds: dict[str, tuple[list[float], list[float]]]) -> str:
+    """Return a Markdown table with both versions' medians, and the ratio of the second to the first."""
+    lines = [f"| | {names[0]} | {names[1]} | ratio | range |", "|---" * 5 + "|"]
+    for label, (before, after) in rounds.items():
+        ratios = [new / old if old else float("inf") for old, new in zip(before, after, strict=True)]
+        cells = [label, figure(median(before)), figure(median(after)), f"{median(ratios):.2f}"]
+        lines.append(f"| {' | '.join(cells)} | {min(ratios):.2f} to {max(ratios):.2f} |")
+    return "\n".join(lines)
+
+
+def main() -> None:
+    """Run the benchmark and print the results."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.bench.versions", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--before", default="1.2.0", metavar="VERSION")
+    parser.add_argument("--after", default=".", metavar="VERSION")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES])
+    parser.add_argument("--peers", type=int, default=8, help="network size, except for catch-up")
+    parser.add_argument("--behind", type=int, default=10_000, help="messages that the returning peer has missed")
+    parser.add_argument("--messages", type=int, default=300_000, help="messages for bulk; big sends one in 300")
+    parser.add_argument("--idle", type=float, default=10.0, help="duration of the idle measurement, in seconds")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    options = parser.parse_args()
+    enter_network_namespace()
+    rounds: dict[str, tuple[list[float], list[float]]] = {}
+    with tempfile.TemporaryDirectory() as folder:
+        os.environ["XDG_STATE_HOME"] = folder
+        trees = [checkout(getattr(options, name), Path(folder, name)) for name in ("before", "after")]
+        for case in options.cases:
+            for number in range(options.rounds):
+                for side in (1, 0) if number % 2 else (0, 1):
+                    found = CASES[case](trees[side], options)
+                    print(("before", "after")[side], json.dumps(found, ensure_ascii=False), file=sys.stderr, flush=True)
+                    for label, value in found.items():
+                        rounds.setdefault(label, ([], []))[side].append(value)
+    names = ["this version" if name == "." else name for name in (options.before, options.after)]
+    text = f"{table(names, rounds)}\n\n{options.peers} peers, {options.rounds} rounds, {machine()}."
+    print(text)
+    if options.write:
+        write(options.write, text)
+
+
+if __name__ == "__main__":
+    main()
