@@ -14,9 +14,11 @@ import time
 from pathlib import Path
 from typing import Any
 
-sys.path[:0] = [sys.argv[1], str(Path(__file__).resolve().parents[2])]
-importlib.import_module("twisted_p2p")
-del sys.path[0]  # import `tests` from this checkout
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+if __name__ == "__main__":
+    sys.path.insert(0, sys.argv[1])
+    importlib.import_module("twisted_p2p")
+    del sys.path[0]  # import `tests` from this checkout
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater, react
