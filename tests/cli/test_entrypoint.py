@@ -309,6 +309,27 @@ class SendAndAskTests(CommandCase):
         for value in ("{", "hello", "NaN", '"\\ud800"', "[" * 100_000):
             self.assertRaises(CommandLineError, self.run_p2p, "send", "--value", value)
 
+    def test_binary_sends_the_exact_bytes_of_a_file_or_of_stdin(self) -> None:
+        path = Path(self.mktemp())
+        path.write_bytes(b"\xff\r\n")
+        self.assertEqual(self.run_p2p("send", "--binary", str(path)), EXIT_SUCCESS)
+        self.assertEqual(self.run_p2p("send", "--binary", "-"), EXIT_SUCCESS)
+        self.assertEqual(self.received, [b"\xff\r\n", b""])
+        for words in ([f"{path}.missing"], ["-", "text"], ["-", "--value", "1"], ["-", "--lines"]):
+            self.assertRaises(CommandLineError, self.run_p2p, "send", "--binary", *words)
+
+    def test_oversized_binary_is_reported_by_its_own_length(self) -> None:
+        for size in (300_000, 3_000_000):
+            error = self.assertRaises(RequestRejected, self.run_p2p, "send", "--binary", "-", typed=bytes(size))
+            self.assertIn(f" {size} bytes", str(error))
+
+    def test_ask_shows_a_binary_response_by_its_length_or_as_marked_json(self) -> None:
+        self.bob.on_direct(lambda direct: direct.value * 2)
+        self.run_p2p("ask", "--binary", "-", typed=b"\xff")
+        self.assertIn("  <binary, 2 bytes>\n", self.printed())
+        self.run_p2p("ask", "--json", "--binary", "-", typed=b"\xff")
+        self.assertIn('"answer":"//8=","binary":true', self.printed())
+
     def test_send_lines_waits_for_a_restart_and_sends_each_line_once(self) -> None:
 
         class Restarted(MemoryControlClient):

@@ -294,7 +294,7 @@ def test_released_postgresql_archive_is_migrated_and_documented_queries_work(
     archive.store_metadata({"a" * 64: {"nick": "Ann"}, US: {"nick": "nul \0"}})
     archive.store_metadata({"a" * 64: {"nick": "Ann Lee"}})
     # This timestamp is outside PostgreSQL's range.
-    archive.write(US, [bundle(2, "late", topic="orders", time=1e300)], 6, since=5)
+    archive.write(US, [bundle(2, "late", b"late", topic="orders", time=1e300)], 6, since=5)
     archive.close()
     manual = (ROOT / "docs" / "guides/archive.md").read_text()
     [query] = re.findall(r"-- PostgreSQL\n(.*?)```", manual, re.DOTALL)
@@ -314,4 +314,5 @@ def test_released_postgresql_archive_is_migrated_and_documented_queries_work(
         "1970-01-01 00:00:05.000,Ann Lee,'=1+1",
         "1970-01-01 00:00:05.000,Ann Lee,",
         ",Ann Lee,late",
+        ',Ann Lee,"<binary, 4 bytes>"',
     ], shown.stderr

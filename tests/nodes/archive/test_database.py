@@ -173,6 +173,13 @@ class DatabaseTests(SynchronousTestCase):
             [("=HYPERLINK(1)", "miner")],
         )
 
+    def test_bytes_are_marked_and_shown_by_their_length(self) -> None:
+        self.database.write(US, [bundle(1, b"\xfb", "+w==", b"")], 9)
+        rows = self.query("SELECT value, is_binary FROM p2p_messages ORDER BY place")
+        self.assertEqual(rows, [('"+w=="', 1), ('"+w=="', 0), ('""', 1)])
+        shown = self.query("SELECT message FROM p2p_sheet ORDER BY place")
+        self.assertEqual(shown, [("<binary, 1 bytes>",), ("'+w==",), ("<binary, 0 bytes>",)])
+
     def test_sqlite_queries_in_the_manual_return_the_expected_rows(self) -> None:
         self.database.store_metadata({ANN: {"nick": "Ann"}})
         self.database.write(US, [bundle(1, {"price": 99}, {"price": 101}, topic="orders")], 9)
