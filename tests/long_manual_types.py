@@ -15,9 +15,11 @@ ROOT = Path(__file__).resolve().parents[1]
 LENIENT = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-any-generics, disable-error-code=var-annotated\n"
 """Examples need no annotations. The flags are set per file, so that mypy can reuse its cache of the package."""
 DECLARED_TYPES = """
+from typing import Any
+
 from typing_extensions import assert_type
 
-from twisted_p2p import AsyncNetwork, Message, Network
+from twisted_p2p import AsyncNetwork, Direct, Message, Network, Node
 from twisted_p2p.testing import make_message
 
 peer = Network(port=5050)
@@ -32,8 +34,30 @@ peer.messages().close()
 peer.all_messages().close()
 
 
+def double(request: Direct[int]) -> int:
+    return 2 * request.value
+
+
+peer.on_direct(double, type=int)
+peer.on_direct(double, type=str)  # type: ignore[arg-type]
+peer.on_direct(print, type=int | None)
+assert_type(peer.ask("id", 1), Any)
+assert_type(peer.ask("id", 1, type=list[int]), list[int])
+assert_type(peer.ask_all(1, type=int), dict[str, int])
+assert_type(next(peer.ask_stream("id", 1, type=int)), int)
+
+
 async def main(other: AsyncNetwork) -> None:
     assert_type(await other.fetch("id"), bytes)
+    assert_type(await other.ask("id", 1, type=int), int)
+    assert_type(await other.ask_all(1, type=int), dict[str, int])
+    assert_type(await anext(other.ask_stream("id", 1, type=int)), int)
+
+
+async def with_twisted(node: Node) -> None:
+    assert_type(await node.ask("id", 1, type=int), int)
+    assert_type(await node.ask_all(1, type=int), dict[str, int])
+    assert_type(await anext(node.ask_stream("id", 1, type=int)), int)
 """
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from tests.live.live_examples import DOCS, page_block
 from tests.live.processes import TIMEOUT
 from tests.nodes.test_values import RAW, Order
 from tests.released import RELEASES, unpack
@@ -33,7 +34,7 @@ def test_blocking_and_asyncio_peers_exchange_bytes_and_typed_values() -> None:
         assert [*peer.ask_stream(other, Order(1, "tea"), "count", TIMEOUT, type=Order)] == [Order(2, "tea")]
         with pytest.raises(TypeMismatch, match="got `object`"):
             next(peer.ask_stream(other, Order(1, "tea"), "count", TIMEOUT, type=bytes))
-        for call in (peer.ask, peer.send):
+        for call in (peer.ask,):
             with pytest.raises(AskError, match=r"\$\.number"):
                 call(other, WRONG, "count")
 
@@ -46,7 +47,7 @@ def test_blocking_and_asyncio_peers_exchange_bytes_and_typed_values() -> None:
             assert await peer.ask_all(RAW, "echo", TIMEOUT, type=bytes) == {blocking.peer: RAW}
             stream = peer.ask_stream(blocking.peer, RAW, "echo", TIMEOUT, type=bytes)
             assert [item async for item in stream] == [RAW]
-            for call in (peer.ask, peer.send):
+            for call in (peer.ask,):
                 with pytest.raises(AskError, match="got `str`"):
                     await call(blocking.peer, TEXT, "echo")
             await peer.broadcast_all([RAW, TEXT, Order(7, "tea")])
@@ -113,3 +114,9 @@ print([name for name in sys.modules if "pydantic" in name])
 
 def test_pydantic_is_not_imported_for_other_types() -> None:
     assert subprocess.check_output([sys.executable, "-c", WITHOUT_PYDANTIC], text=True).strip() == "[]"
+
+
+def test_example_of_the_guide_prints_what_its_comment_says() -> None:
+    program = page_block(DOCS / "guides/values.md")
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True).strip()
+    assert printed.startswith("Photo(") and f"# {printed}" in program

@@ -17,7 +17,9 @@ class ForwardingTests(SynchronousTestCase):
         network = MemoryNetwork()
         ann = network.node()
         [release] = [each for each in RELEASES if each.name == "1.2.0"]
-        add_released(network.world, release).start([network.world.peers[0].address])
+        old = add_released(network.world, release)
+        old.start()
+        old.join([network.world.peers[0].address])
         bob = network.node()
         network.advance(10)
         network.partition([ann], [bob])

@@ -84,6 +84,13 @@ class NewcomerTests(SynchronousTestCase):
             [each.message for each in self.network.result(Deferred.fromCoroutine(again.next_batch()))], [80, 81, 82]
         )
 
+    def test_archived_bytes_stay_distinct_from_strings(self) -> None:
+        self.ann.broadcast_all([b"a", "YQ=="])
+        self.send(0, 50)
+        collector = HistoryCollector(self.network.node().all_messages())
+        self.network.advance(10)
+        self.assertEqual(collector.items, [b"a", "YQ==", *range(50)])
+
     def test_reader_waits_for_an_archive_that_lags(self) -> None:
         self.send(0, 20)
         self.writer.stop()
