@@ -32,7 +32,7 @@ def threaded(peer: Any) -> ThreadedPeer:
 
 
 def message(value: Any, seq: int = 1) -> Message:
-    return Message(value, 0.0, A, 1, seq, "0" * 64)
+    return Message(value, 0.0, "b" * 64, 1, seq, "0" * 64)
 
 
 class FakeNode:
@@ -88,6 +88,9 @@ class FakeNode:
 
     def on_messages(self, callback: Any) -> None:
         self.messages_callback = callback
+
+    def attach_callbacks(self, callbacks: Any, on_own: Any) -> None:
+        self.own_callback = on_own
 
     def on_fork(self, callback: Any) -> None:
         self.fork = callback

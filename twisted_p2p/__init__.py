@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.peer_info import PeerInfo
+    from twisted_p2p.nodes.pubsub.handle import Subscription
     from twisted_p2p.nodes.reader import MessageReader
     from twisted_p2p.nodes.replies.cancellation import CloseSignal, StreamClosed
     from twisted_p2p.nodes.replies.client import ReplyStream
@@ -133,6 +134,7 @@ __all__ = [
     "Receipt",
     "ReplyStream",
     "StreamClosed",
+    "Subscription",
     "TypeMismatch",
     "UnknownMember",
     "UnknownMessage",
@@ -176,6 +178,7 @@ _DEFINING_MODULES = {
     "ReplyStream": "nodes.replies.client",
     "CloseSignal": "nodes.replies.cancellation",
     "StreamClosed": "nodes.replies.cancellation",
+    "Subscription": "nodes.pubsub.handle",
     "MonitoredNode": "web.monitorednode",
     "verify": "nodes.signatures",
 }

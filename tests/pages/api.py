@@ -31,6 +31,7 @@ GROUPS = {
     "Shared dictionaries (CRDT)": ["Dictionary", "AsyncDictionary", "NodeDictionary", "Change"],
     "Messages and events": [
         "Message",
+        "Subscription",
         "Receipt",
         "Direct",
         "CloseSignal",
@@ -51,7 +52,14 @@ GROUPS = {
     "Errors": [],
 }
 """The public names by section. The errors are collected automatically."""
-NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary", "ReplyStream", "CloseSignal")
+NO_PUBLIC_CONSTRUCTOR = (
+    "Dictionary",
+    "AsyncDictionary",
+    "NodeDictionary",
+    "ReplyStream",
+    "CloseSignal",
+    "Subscription",
+)
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
 SHARED_BASES = ("NetworkBase", "EventSubscriptions", "_ThreadedDictionary")
 """Base classes without a section of their own. Their members are listed under each class that inherits them."""
@@ -68,6 +76,8 @@ LOW_LEVEL = {
         "dictionaries",
         "offers",
         "use_validators",
+        "attach_callbacks",
+        "subscription_counts",
         "prepare",
         "broadcast_prepared",
         "lines",

@@ -18,6 +18,7 @@ from twisted_p2p.networks.networkbase import NetworkBase
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer
 from twisted_p2p.networks.replystreams import AsyncReplyStream
+from twisted_p2p.networks.subscription_loop import SubscriptionLoop
 from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.argumentchecks import (
     check_callback,
@@ -68,7 +69,8 @@ class AsyncNetwork(NetworkBase):
         """Create a peer without starting it. The arguments and exceptions are the same as for `Network`."""
         self.__caller: LoopCaller | None = None
         self.__peer = ThreadedPeer(host, settings, self.__make_caller, port)
-        NetworkBase.__init__(self, self.__peer, may_wait=True, on_added=self.__adopt_current_loop)
+        self.__subscriptions = SubscriptionLoop(self.__peer.callbacks.subscriptions)
+        NetworkBase.__init__(self, self.__peer, True, self.__adopt_current_loop, self.__subscriptions.make_consumer)
 
     def __make_caller(self, reactor: Any, is_over: Callable[[], bool]) -> LoopCaller:
         self.__caller = LoopCaller(reactor, is_over)
@@ -79,6 +81,7 @@ class AsyncNetwork(NetworkBase):
         if self.__caller is not None:
             with contextlib.suppress(RuntimeError):  # `messages` may be called before a loop runs
                 self.__caller.adopt_current_loop()
+                self.__subscriptions.adopt_current_loop()
 
     def __node_thread(self) -> NodeThread:
         """Return the thread of the running peer. Raises NotRunning."""
@@ -105,7 +108,7 @@ class AsyncNetwork(NetworkBase):
         self.__adopt_current_loop()
         log_error = await asyncio.shield(in_thread(self.__peer.stop))
         if self.__caller is not None:
-            await self.__caller.finish(DELIVER_TIMEOUT)
+            await self.__caller.finish(await self.__subscriptions.finish(DELIVER_TIMEOUT))
         if log_error is not None:
             raise log_error
 

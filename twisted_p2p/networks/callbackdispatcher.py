@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 from twisted.logger import Logger
@@ -12,11 +12,10 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Fork, Gap
 from twisted_p2p.nodes.callbackregistry import Callback, CallbackRegistry
 from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.pubsub.hub import MAX_HELD as MAX_HELD
+from twisted_p2p.nodes.pubsub.hub import MAX_HELD_BYTES as MAX_HELD_BYTES
+from twisted_p2p.nodes.value_copies import copy_message
 
-MAX_HELD = 10_000
-"""Events held for callbacks. A program that never adds one keeps them for as long as it runs, so the limit is low."""
-MAX_HELD_BYTES = 8 * 1024 * 1024
-"""Bytes of JSON in the held messages."""
 REPLAY_DELAY = 0.25
 """Seconds between a new callback and the replay, so that callbacks added right after it get the held events too."""
 
@@ -76,6 +75,11 @@ class Dispatcher:
         else:
             self._deliver(event, self._callbacks.of(type(event)))
 
+    def dispatch_own(self, message: Message) -> None:
+        """Call the callbacks that want one of this peer's own messages. Such a message is never held."""
+        self.replay()
+        self._deliver(message, [each for each in self._callbacks.of(Message) if each.own])
+
     def replay(self) -> None:
         """Deliver held events to the callbacks that were added since the last call."""
         if not self._is_holding:
@@ -100,14 +104,17 @@ class Dispatcher:
     def _snapshot(self) -> dict[type, tuple[Callback, ...]]:
         return {kind: self._callbacks.of(kind) for kind in _HELD_TYPES}
 
-    def _deliver(self, event: object, callbacks: tuple[Callback, ...]) -> bool:
-        """Return whether any of the callbacks wanted the event."""
-        is_wanted = False
+    def _deliver(self, event: object, callbacks: Sequence[Callback]) -> bool:
+        """Return whether any of the callbacks wanted the event. Only the last one gets the original of a message."""
+        previous = None
         for callback in callbacks:
             if callback.wants(event):
-                is_wanted = True
-                self._call(callback, event)
-        return is_wanted
+                if previous is not None and not previous.is_removed:
+                    self._call(previous, copy_message(event) if isinstance(event, Message) else event)
+                previous = callback
+        if previous is not None and not previous.is_removed:
+            self._call(previous, event)
+        return previous is not None
 
     def _hold(self, event: object) -> None:
         if len(self._held) >= MAX_HELD or self._held_bytes >= MAX_HELD_BYTES:

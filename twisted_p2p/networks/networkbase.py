@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.net.afterfork import check_for_fork
@@ -16,6 +16,9 @@ from twisted_p2p.nodes.peer_info import PeerInfo, describe_running
 from twisted_p2p.nodes.subscriptionmethods import EventSubscriptions
 from twisted_p2p.nodes.topicfilters import TopicFilter, Topics
 
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.pubsub.consumer import Consumer, SubscriptionOptions
+
 
 class NetworkBase(EventSubscriptions):
     """Reads the state of a peer that runs in background threads, and registers its callbacks.
@@ -23,17 +26,33 @@ class NetworkBase(EventSubscriptions):
     Args:
         may_wait: whether callbacks may be coroutine functions.
         on_added: called after each new callback has been registered.
+        make_consumer: creates the consumer of a new subscription. The default uses threads.
     """
 
-    def __init__(self, peer: ThreadedPeer, may_wait: bool = False, on_added: Callable[[], object] = bool) -> None:
-        def add(kind: type, callback: Callable[[Any], object], topic: TopicFilter) -> None:
-            peer.add_callback(kind, callback, topic)
+    def __init__(
+        self,
+        peer: ThreadedPeer,
+        may_wait: bool = False,
+        on_added: Callable[[], object] = bool,
+        make_consumer: Callable[[SubscriptionOptions], Consumer] | None = None,
+    ) -> None:
+        def add(kind: type, callback: Callable[[Any], object], topic: TopicFilter, own: bool) -> None:
+            peer.add_callback(kind, callback, topic, own)
             on_added()
+
+        def subscribe(options: SubscriptionOptions) -> Consumer:
+            check_for_fork()
+            on_added()
+            if make_consumer is not None:
+                return make_consumer(options)
+            from twisted_p2p.networks.subscription_threads import ThreadConsumer  # imported lazily: many use none
+
+            return ThreadConsumer(peer.callbacks.subscriptions, options)
 
         def remove(callback: Callable[[Any], Any]) -> bool:
             return peer.validators.remove(callback) | peer.callbacks.remove(callback)
 
-        EventSubscriptions.__init__(self, add, remove, may_wait)
+        EventSubscriptions.__init__(self, add, remove, subscribe, may_wait)
         self.__peer = peer
 
     def __init_subclass__(cls, **arguments: Any) -> None:

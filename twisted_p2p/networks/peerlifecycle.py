@@ -165,10 +165,12 @@ class ThreadedPeer:
         node_thread.check_thread()
         return node_thread
 
-    def add_callback(self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None) -> None:
+    def add_callback(
+        self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None, own: bool = False
+    ) -> None:
         """Add a callback as `CallbackRegistry.add` does, and deliver the messages that are held for it."""
         check_for_fork()
-        self.callbacks.add(kind, function, topic)
+        self.callbacks.add(kind, function, topic, own)
         node_thread = self.node_thread
         if node_thread is not None:
             node_thread.on_callback_added()

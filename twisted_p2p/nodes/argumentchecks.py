@@ -8,6 +8,7 @@ import math
 import re
 import threading
 from collections.abc import Collection
+from typing import Any
 
 from twisted_p2p.core.addressparsing import canonical_ban_subject
 from twisted_p2p.core.wire import TOPIC_MAX
@@ -134,7 +135,7 @@ def read_patterns(value: object, topics: Collection[str] = ()) -> TopicPatterns:
     Args:
         topics: literal topics that the result also selects.
     """
-    patterns = [*value] if isinstance(value, Collection) and not isinstance(value, str | bytes) else [value]
+    patterns: list[Any] = [*value] if isinstance(value, Collection) and not isinstance(value, str | bytes) else [value]
     if not patterns:
         raise ValueError("A list of patterns must not be empty. Use the pattern '>' for all topics.")
     for pattern in patterns:

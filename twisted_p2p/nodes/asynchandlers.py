@@ -14,7 +14,7 @@ from twisted_p2p.nodes.reader import MessageReader
 
 
 @attrs.define(eq=False, repr=False)
-class _Subscription:
+class _LogConsumer:
     """A coroutine function, and its position in the log.
 
     Attributes:
@@ -38,12 +38,12 @@ class AsyncHandlers:
 
     def __init__(self, report_gap: Callable[[Gap], object]) -> None:
         self._report_gap = report_gap
-        self._subscriptions: list[_Subscription] = []
+        self._subscriptions: list[_LogConsumer] = []
         self._is_ended = False
 
     def add(self, callback: Callback, reader: MessageReader) -> None:
         """Pass the messages of `reader` to a coroutine function, until it is removed or the node stops."""
-        subscription = _Subscription(callback, reader)
+        subscription = _LogConsumer(callback, reader)
         self._subscriptions.append(subscription)
         subscription.running = Deferred.fromCoroutine(self._run(subscription))
 
@@ -59,7 +59,7 @@ class AsyncHandlers:
             if subscription.running is not None:
                 subscription.running.cancel()
 
-    async def _run(self, subscription: _Subscription) -> None:
+    async def _run(self, subscription: _LogConsumer) -> None:
         callback = subscription.callback
         while not (callback.is_removed or self._is_ended):
             try:

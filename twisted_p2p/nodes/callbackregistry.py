@@ -12,6 +12,7 @@ from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.errors import AskError
 from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
 from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
@@ -33,12 +34,14 @@ class Callback:
 
     Attributes:
         topic: the topic filter; None matches all topics.
+        own: whether it also gets this peer's own messages.
         is_removed: whether the application has unregistered the function, which must then not be called.
         log: a rate-limited log for its exceptions, which other peers can trigger with every message.
     """
 
     function: Callable[[Any], Any]
     topic: TopicFilter = None
+    own: bool = attrs.field(default=False, kw_only=True)
     is_removed: bool = False
     log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log))
 
@@ -53,17 +56,21 @@ class CallbackRegistry:
     """The callbacks that an application has registered with one peer. All methods are thread-safe."""
 
     def __init__(self) -> None:
+        self.subscriptions = SubscriptionHub()
         self._by_kind: dict[type, list[Callback]] = {}
         self._handlers: dict[str | None, Callback] = {}
         """The `on_direct` handlers by topic. The key None holds the default handler."""
 
-    def add(self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None) -> Callback:
+    def add(
+        self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None, own: bool = False
+    ) -> Callback:
         """Register a function for all events of class `kind`, such as `Message` or `Gap`.
 
         Args:
             topic: deliver only the messages on these topics; None means all topics.
+            own: also deliver this peer's own messages.
         """
-        callback = Callback(function, topic)
+        callback = Callback(function, topic, own=own)
         self._by_kind.setdefault(kind, []).append(callback)
         return callback
 
@@ -99,7 +106,14 @@ class CallbackRegistry:
             callback.is_removed = True
             if callback in each:
                 each.remove(callback)
-        return bool(found or removed)
+        return self.subscriptions.remove_callback(function) | bool(found or removed)
+
+    @property
+    def wants_own(self) -> bool:
+        """Whether a callback or a subscription takes this peer's own messages."""
+        return any(each.own for each in self.of(Message)) or any(
+            each.options.own for each in self.subscriptions.consumers
+        )
 
     def of(self, kind: type) -> tuple[Callback, ...]:
         """Return the callbacks for an event class, in registration order."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -26,19 +27,22 @@ from twisted_p2p.nodes.messagedelivery import MessageDelivery
 from twisted_p2p.nodes.neighboursyncwait import NeighbourWait
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pendingqueries import PendingQueries
+from twisted_p2p.nodes.pubsub.hub import calling_consumer, when_drained, when_processed
 from twisted_p2p.nodes.pull.puller import Puller
-from twisted_p2p.nodes.reader import LogWaiters
+from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.nodes.replies.client import StreamClient
 from twisted_p2p.nodes.replies.server import StreamServer
 from twisted_p2p.nodes.replies.wire import STREAM_TOPIC
 from twisted_p2p.nodes.seedcontacts import Contacts
 from twisted_p2p.nodes.size_warnings import SizeWarnings
+from twisted_p2p.nodes.topicfilters import TopicFilter
 from twisted_p2p.nodes.topologyresponder import MAP_TOPIC, TopologyReporter
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.registry import DictionaryRegistry
+    from twisted_p2p.nodes.pubsub.consumer import Consumer, SubscriptionOptions
 
 
 class NodeComponents:
@@ -60,11 +64,16 @@ class NodeComponents:
         self.directory = PeerDirectory()
         self.contacts = Contacts(shell, settings.join, settings.discovers)
         self.callbacks = CallbackRegistry()
-        self._listeners = MessageDelivery(shell.peer, self.callbacks)
+        self.subscriptions = self.callbacks.subscriptions
+        self.subscriptions.report_gap = self.callbacks.call
+        self.subscriptions.start(self)
+        self.delivery = MessageDelivery(shell.peer, self.callbacks)
         self.encoder = MessageEncoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
         self._size_warnings = SizeWarnings(shell.core.config)
         self.readers = LogWaiters(shell)
-        self.outbox = Outbox(shell, self.encoder, self._wake_readers)
+        self.outbox = Outbox(
+            shell, self.encoder, self._wake_readers, lambda groups: self.delivery.publish(shell, groups)
+        )
         self.topology = TopologyReporter(shell)
         self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
@@ -134,7 +143,7 @@ class NodeComponents:
             # Stopping anything here would affect the parent's connections.
             return succeed(None)
         # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
-        self.is_stopping = True
+        self.is_stopping = self.subscriptions.is_stopping = True
         self.outbox.close()
         self.async_handlers.end()
         self.stream_server.end()
@@ -147,9 +156,10 @@ class NodeComponents:
             self.dictionaries.end()
         left = self.shell.leave()
         self.directory.stopService()
-        return left.addBoth(self._on_left)
+        return left.addBoth(self._on_left, calling_consumer.get())
 
-    def _on_left(self, result: None) -> None:
+    def _on_left(self, result: None, stopper: Consumer | None) -> None:
+        self.subscriptions.cancel(spared=stopper)
         self.readers.end()
         self.catching_up.end()
         self.directs.end()
@@ -179,6 +189,35 @@ class NodeComponents:
         if not self.is_listening:
             raise NotRunning()
 
+    # --- subscribers
+
+    def make_consumer(self, options: SubscriptionOptions) -> Consumer:
+        """Create the consumer of a new subscription. Raises NotRunning if the node has been stopped."""
+        from twisted_p2p.nodes.pubsub.deferreds import DeferredConsumer  # imported lazily: many use none
+
+        self.check_not_stopped()
+        return DeferredConsumer(self.subscriptions, options, self.shell.clock)
+
+    def add_coroutine(self, function: Callable[[Any], object], topic: TopicFilter, own: bool) -> None:
+        """Register a coroutine function for `on_message`."""
+        self.check_not_forked()
+        reader = MessageReader(self.readers, self.shell.peer, None, own, topic)
+        self.async_handlers.add(self.callbacks.add(AsyncHandlers, function), reader)
+
+    def when_caught_up(self, timeout: float | None) -> Deferred[None]:
+        """Wait for the other members' messages, and then for the callbacks of the subscriptions, unless one calls."""
+        hub, clock = self.subscriptions, self.shell.clock
+        until = None if timeout is None else clock.seconds() + timeout
+
+        def drain(_: None) -> Deferred[None] | None:
+            if not (consumers := hub.with_callbacks()):
+                return None
+            drained = when_drained(lambda settle: when_processed(consumers, settle), clock, until)
+            return drained.addCallback(lambda _: self.check_not_stopped())
+
+        caught_up = self.catching_up.wait(timeout)
+        return caught_up if hub.is_calling else caught_up.addCallback(drain)
+
     # --- events from the shell
 
     def on_shell_event(self, event: ApplicationEvent) -> None:
@@ -187,11 +226,12 @@ class NodeComponents:
             self.directs.on_core_event(event)
             return
         if isinstance(event, Deliver):
-            self._listeners.on_bundles(event.bundles)
+            self.delivery.on_bundles(event.bundles)
         elif isinstance(event, Changed):
             self.directory.update(event)
         elif isinstance(event, Gap):
             self.async_handlers.on_gap_reported(event)
+            self.subscriptions.put_gap(event)
             self.callbacks.call(event)
         elif isinstance(event, ReceiptUpdate):
             self.inquiries.on_receipt(event)
@@ -200,7 +240,7 @@ class NodeComponents:
         elif isinstance(event, SizeMismatch):
             self._size_warnings.record(event, self.shell.clock.seconds())
         else:
-            self._listeners.on_fork(event)
+            self.delivery.on_fork(event)
         self._wake_readers()
 
     def _wake_readers(self) -> None:

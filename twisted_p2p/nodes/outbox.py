@@ -36,9 +36,17 @@ class Outbox:
 
     Args:
         on_published: called whenever the log has accepted or rejected messages.
+        broadcast: passes encoded groups to the shell. The default is the shell's own method.
     """
 
-    def __init__(self, shell: IPeerShell, encoder: MessageEncoder, on_published: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        shell: IPeerShell,
+        encoder: MessageEncoder,
+        on_published: Callable[[], object],
+        broadcast: Callable[[list[bytes]], object] | None = None,
+    ) -> None:
+        self._broadcast = broadcast or (lambda groups: shell.broadcast(groups))
         self._shell, self._encoder, self._on_published = shell, encoder, on_published
         self._batches: deque[_QueuedBatch] = deque()
         self._flushing: IDelayedCall | None = None
@@ -91,7 +99,7 @@ class Outbox:
             try:
                 groups = self._encoder.groups(message for batch in batches for message in batch.messages)
                 if groups:
-                    self._shell.broadcast(groups)
+                    self._broadcast(groups)
                     self.published += sum(len(batch.messages) for batch in batches)
             except LogError:
                 result = Failure()

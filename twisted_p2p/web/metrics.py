@@ -138,6 +138,8 @@ def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     )
     text = "Streamed replies that are open, or abandoned: closed, but with a handler that is still running."
     yield Metric("p2p_reply_streams", "gauge", text, by_label("state", Node.reply_streams.of(node)))
+    text = "Messages that subscriptions have not delivered: dropped from a full queue, or mismatched with their type."
+    yield counter("p2p_subscription_skipped_total", text, by_label("reason", Node.subscription_counts(node)))
     yield counter("p2p_rejected_total", "Message bundles that a validator has rejected.", state.rejected)
     yield gauge("p2p_banned_senders", "Number of banned peers whose broadcasts are ignored.", state.banned_origins)
     messages = by_label("direction", {"in": vitals.figures.received_count, "out": node.said})

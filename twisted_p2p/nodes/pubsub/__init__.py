@@ -1,0 +1,1 @@
+"""Subscriptions: independent consumers of broadcasts, each with its own bounded queue."""

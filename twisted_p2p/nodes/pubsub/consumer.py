@@ -1,0 +1,251 @@
+"""The part of a subscription that is the same for threads, asyncio and Twisted."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Any, ClassVar, Protocol
+
+import attrs
+from msgspec.structs import replace
+from twisted.logger import Logger
+
+from twisted_p2p.core.actions import Gap
+from twisted_p2p.errors import NotRunning, TypeMismatch
+from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR
+from twisted_p2p.net.logratelimit import RateLimitedLog
+from twisted_p2p.nodes.argumentchecks import check_callback, read_patterns, read_seconds
+from twisted_p2p.nodes.listenerqueue import QueueBarrier
+from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.pubsub.queue import SubscriptionQueue
+from twisted_p2p.nodes.topicfilters import TopicPatterns
+from twisted_p2p.nodes.value_copies import PackedMessage
+from twisted_p2p.nodes.values import check_type, restore
+from twisted_p2p.settings import read_flag
+
+_log = Logger()
+
+
+def _read_patterns(value: object) -> TopicPatterns:
+    if callable(value):
+        raise TypeError("subscribe takes the pattern first, and then the callback: subscribe('cam.*', callback).")
+    return read_patterns(value)
+
+
+def _read_latest(value: object) -> bool:
+    return read_flag("latest", value)
+
+
+def _read_own(value: object) -> bool:
+    return read_flag("own", value)
+
+
+def _read_timeout(value: object) -> float | None:
+    return read_seconds("timeout", value)
+
+
+@attrs.frozen
+class SubscriptionOptions:
+    """The arguments of `subscribe`. The constructor raises TypeError or ValueError if one is invalid."""
+
+    patterns: TopicPatterns = attrs.field(converter=_read_patterns)
+    callback: Callable[[Message], object] | None
+    type: Any
+    latest: bool = attrs.field(converter=_read_latest)
+    own: bool = attrs.field(converter=_read_own)
+    on_gap: Callable[[Gap], object] | None
+    timeout: float | None = attrs.field(converter=_read_timeout)
+    max_messages: int
+    max_bytes: int
+
+    def __attrs_post_init__(self) -> None:
+        check_type(self.type)
+        if self.on_gap is not None:
+            check_callback("on_gap", self.on_gap)
+        if self.callback is not None and self.timeout is not None:
+            raise ValueError("timeout ends an iteration, and cannot be combined with a callback.")
+        for name, limit in (("max_messages", self.max_messages), ("max_bytes", self.max_bytes)):
+            if not isinstance(limit, int) or isinstance(limit, bool) or limit < 1:
+                raise ValueError(f"{name} must be an integer of at least 1, not {limit!r}.")
+
+
+class ConsumerOwner(Protocol):
+    """The members of `SubscriptionHub` that a subscription uses. That class documents them."""
+
+    has_ended: bool
+    is_stopping: bool
+    is_inherited: bool
+    report_gap: Callable[[Gap], object]
+
+    def add(self, consumer: Consumer) -> None:
+        """Add a subscription."""
+
+    def remove(self, consumer: Consumer) -> None:
+        """Remove a closed subscription."""
+
+
+class Consumer:
+    """Takes the messages of one subscription from its queue. Subclasses add waiting, and run the callback.
+
+    Attributes:
+        name: the patterns, for log lines.
+        mismatched: the number of messages that were skipped because of their value.
+    """
+
+    is_blocking: ClassVar[bool] = False
+    """Whether the callback runs in a thread, and the iteration uses `for` rather than `async for`."""
+
+    def __init__(self, hub: ConsumerOwner, options: SubscriptionOptions) -> None:
+        self.hub, self.options, self.callback = hub, options, options.callback
+        self.name = ", ".join(map(repr, sorted(options.patterns)))
+        self.queue = SubscriptionQueue(options.latest, options.max_messages, options.max_bytes)
+        self.is_closed = False
+        self.mismatched = 0
+        self._counting = threading.RLock()
+        # Otherwise an invalid message would replace a valid one, and the subscriber would get neither.
+        self._converts_on_arrival = options.latest and options.type is not None
+        self._log = RateLimitedLog(_log)
+        self._logged_drops = 0
+
+    # --- for subclasses
+
+    def start(self) -> None:
+        """Start the thread or task of the callback, if there is a callback and it has none."""
+        raise NotImplementedError
+
+    def next_blocking(self, timeout: float | None) -> Message | None:
+        """Wait for the next message. Return None at the timeout, or if the subscription or the peer has ended."""
+        raise TypeError("This peer is asynchronous. Read its subscriptions with `async for`, or pass a callback.")
+
+    async def next_async(self, timeout: float | None) -> Message | None:
+        """Wait like `next_blocking`, without blocking the event loop."""
+        raise TypeError("A Network is blocking. Read its subscriptions with `for`, or use AsyncNetwork.")
+
+    def log_failure(self, error: BaseException) -> None:
+        """Log the exception that is being handled, unless the callback has only used a peer that is stopping."""
+        if not (self.hub.is_stopping and isinstance(error, NotRunning | SystemExit)):
+            self._log.failure("The callback of the subscription to {pattern} failed", pattern=self.name)
+
+    # --- producing
+
+    def wants(self, event: Message | Gap) -> bool:
+        """Return whether the subscription takes a message, or a gap in the peer's log."""
+        return self.options.on_gap is not None if isinstance(event, Gap) else event.topic in self.options.patterns
+
+    def put(self, items: Sequence[PackedMessage | Gap]) -> None:
+        """Queue messages and gaps. This never waits for the subscriber."""
+        if self._converts_on_arrival:
+            items = [each for each in map(self._convert_packed, items) if each is not None]
+        if self.is_closed or not items:
+            return
+        self.queue.put(items)
+        if self.queue.dropped != self._logged_drops:
+            self._logged_drops = self.queue.dropped
+            self._log.warn(
+                "The subscription to {pattern} is too slow: its queue is full, and {n} messages have been dropped so "
+                "far. Read it faster, raise max_messages or max_bytes, or close it.",
+                pattern=self.name,
+                n=self._logged_drops,
+            )
+
+    def put_barrier(self, barrier: QueueBarrier) -> None:
+        """Queue a barrier, which is notified when the callback reaches it or the subscription is closed."""
+        self.queue.put([barrier])
+        if self.is_closed:
+            self.queue.clear()
+
+    def _convert_packed(self, item: PackedMessage | Gap) -> PackedMessage | Gap | None:
+        if isinstance(item, Gap):
+            return item
+        message = self._convert(item)
+        return None if message is None else PackedMessage(message, item.size, False)
+
+    # --- consuming
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether no further messages will be queued. Read this before `poll`, to miss no message."""
+        return self.is_closed or self.hub.has_ended
+
+    def poll(self) -> Message | None:
+        """Return the next message, after reporting the gaps before it, or None if no message is queued.
+
+        Raises:
+            NotRunning: this process is a forked child.
+        """
+        if self.hub.is_inherited:
+            raise NotRunning(FORKED_CHILD_ERROR)
+        while not self.is_closed and (item := self.queue.take()) is not None:
+            if isinstance(item, PackedMessage):
+                message = item.message if self._converts_on_arrival else self._convert(item)
+                if message is not None:
+                    return message
+            elif isinstance(item, QueueBarrier):
+                item.reached()
+            else:
+                self._report(item)
+        return None
+
+    def _report(self, gap: Gap) -> None:
+        try:
+            (self.options.on_gap or self.hub.report_gap)(gap)
+        except BaseException as error:
+            if self.callback is None:
+                raise  # the exception leaves the application's loop, as Ctrl-C must
+            self.log_failure(error)
+
+    def _convert(self, item: PackedMessage) -> Message | None:
+        """Return the message with a value of its own, or None if the value does not have the subscription's type."""
+        try:
+            value = item.unpack()
+            if self.options.type is not None:
+                value = restore(value, self.options.type)
+        except (TypeMismatch, RecursionError) as error:
+            self.skip(item.message, error)
+            return None
+        return item.message if value is item.message.message else replace(item.message, message=value)
+
+    def skip(self, message: Message, error: Exception) -> None:
+        """Count and log a message whose value the subscription cannot use."""
+        with self._counting:
+            self.mismatched += 1
+        self._log.warn(
+            "The subscription to {pattern} skipped a message from {peer} on the topic {topic!r}: {error}",
+            pattern=self.name,
+            peer=message.origin,
+            topic=message.topic,
+            error="".join(c if c.isprintable() else " " for c in str(error)),
+        )
+
+    def counts(self) -> Counter[str]:
+        """Return the numbers of `dropped` and `mismatched` messages."""
+        return Counter(dropped=self.queue.dropped, mismatched=self.mismatched)
+
+    # --- ending
+
+    def close(self) -> None:
+        """Discard the queue, and end the iteration or the callback's thread or task."""
+        if not self.is_closed:
+            self.is_closed = True
+            self.hub.remove(self)
+            self.queue.clear()
+            self.queue.wake()
+
+    def interrupt(self) -> None:
+        """Cancel the running call of the callback, if that is possible."""
+
+    def abandon(self) -> None:
+        """Discard the messages that the callback has not received, because the peer no longer waits for it."""
+        if left := len(self.queue):
+            _log.warn(
+                "{n} received messages were not delivered to the subscription to {pattern} before the peer stopped.",
+                n=left,
+                pattern=self.name,
+            )
+        self.queue.clear()
+
+    def reset_after_fork(self) -> None:
+        """Forget the parent's messages, threads and locks."""
+        self.queue.reset()
+        self._counting, self._log = threading.RLock(), RateLimitedLog(_log)

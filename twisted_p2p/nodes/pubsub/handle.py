@@ -1,0 +1,99 @@
+"""`Subscription`, the handle that `subscribe` returns."""
+
+from __future__ import annotations
+
+from typing import Generic, TypeVar
+
+from twisted_p2p.net.afterfork import check_for_fork
+from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.pubsub.consumer import Consumer
+
+T = TypeVar("T")
+
+
+class Subscription(Generic[T]):
+    """The result of `Network.subscribe`. A `with` or `async with` block closes it at the end.
+
+    If it has no callback, iterate over it: with `for` on a `Network`, and with `async for` on an `AsyncNetwork` or a
+    `Node`. Each item is a `Message`. The iteration ends when the subscription is closed, at its `timeout`, or when the
+    peer has stopped and the queue is empty. Cancelling a wait loses no message. If several threads or tasks iterate,
+    each message goes to one of them.
+
+    A subscription with a callback stays open even if you drop the handle. One without a callback is then closed.
+    """
+
+    def __init__(self, consumer: Consumer) -> None:
+        self._consumer = consumer
+
+    @property
+    def pending(self) -> int:
+        """The number of messages in the queue."""
+        return len(self._consumer.queue)
+
+    @property
+    def dropped(self) -> int:
+        """The number of messages that were dropped from the full queue. Those that `latest` replaces do not count."""
+        return self._consumer.queue.dropped
+
+    @property
+    def mismatched(self) -> int:
+        """The number of messages that were skipped because their value did not match `type`."""
+        return self._consumer.mismatched
+
+    @property
+    def closed(self) -> bool:
+        """Whether the subscription has been closed. Stopping the peer does not close it."""
+        return self._consumer.is_closed
+
+    def close(self) -> None:
+        """Unsubscribe, and discard the queued messages. A call of the callback that has started runs to completion.
+
+        This does not wait, and may be called more than once.
+        """
+        check_for_fork()
+        self._consumer.close()
+
+    def __enter__(self) -> Subscription[T]:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Subscription[T]:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Subscription[T]:
+        return self
+
+    def __next__(self) -> Message[T]:
+        self._check_readable()
+        message = self._consumer.next_blocking(self._consumer.options.timeout)
+        if message is None:
+            raise StopIteration
+        return message
+
+    def __aiter__(self) -> Subscription[T]:
+        return self
+
+    async def __anext__(self) -> Message[T]:
+        self._check_readable()
+        message = await self._consumer.next_async(self._consumer.options.timeout)
+        if message is None:
+            raise StopAsyncIteration
+        return message
+
+    def _check_readable(self) -> None:
+        check_for_fork()
+        if self._consumer.callback is not None:
+            raise TypeError("This subscription passes its messages to a callback. To iterate, subscribe without one.")
+
+    def __repr__(self) -> str:
+        state = "closed" if self.closed else f"{self.pending} pending"
+        return f"<Subscription to {self._consumer.name}: {state}, {self.dropped} dropped, {self.mismatched} mismatched>"
+
+    def __del__(self) -> None:
+        if self._consumer.callback is None:
+            self.close()

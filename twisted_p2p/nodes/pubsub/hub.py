@@ -1,0 +1,249 @@
+"""Distributes a peer's messages to its subscriptions, and follows the peer's starts and stops."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections import Counter
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from twisted_p2p.core.actions import CURSOR_BITS, Gap
+from twisted_p2p.errors import NotCaughtUp
+from twisted_p2p.net.afterfork import register_fork_hook
+from twisted_p2p.nodes.listenerqueue import QueueBarrier
+from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.value_copies import PackedMessage, pack
+
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.pubsub.consumer import Consumer
+
+MAX_HELD = 10_000
+"""Events held during start-up. A program that never ends its setup keeps them while it runs, so the limit is low."""
+MAX_HELD_BYTES = 8 * 1024 * 1024
+"""Bytes of JSON in the held messages."""
+
+calling_consumer: ContextVar[Consumer | None] = ContextVar("calling_consumer", default=None)
+"""The subscription whose callback is the caller. Waiting for that subscription would deadlock."""
+
+_log = Logger()
+
+
+class _StartupBuffer:
+    """The first messages and gaps of a run, for subscriptions that the program has not made yet."""
+
+    def __init__(self) -> None:
+        self._items: list[PackedMessage | Gap] = []
+        self._bytes = 0
+        self._overflow: Gap | None = None
+
+    def add(self, events: Sequence[Message | Gap]) -> None:
+        for event in events:
+            if len(self._items) >= MAX_HELD or self._bytes >= MAX_HELD_BYTES:
+                first = event.cursor >> CURSOR_BITS if self._overflow is None else self._overflow.first
+                self._overflow = Gap("", 0, first, events[-1].cursor >> CURSOR_BITS)
+                return
+            with contextlib.suppress(RecursionError):  # no subscription could read the value either
+                item = event if isinstance(event, Gap) else pack(event)
+                self._items.append(item)
+                self._bytes += 0 if isinstance(item, Gap) else item.size
+
+    def replay(self, consumer: Consumer) -> None:
+        consumer.put([item for item in self._items if consumer.wants(item if isinstance(item, Gap) else item.message)])
+        if self._overflow is not None:
+            consumer.put([self._overflow])
+            _log.warn(
+                "Messages arrived before the subscription to {pattern} was made, and did not fit in the buffer. "
+                "Subscribe before start(), or read the messages from the log with messages(after=cursor).",
+                pattern=consumer.name,
+            )
+
+
+class SubscriptionHub:
+    """The subscriptions of one peer. The hub of a `Network` outlives its runs. All methods are thread-safe.
+
+    Attributes:
+        consumers: one for each open subscription. The tuple is replaced, so that readers need no lock.
+        run: identifies the current run of the peer; None while the peer is not running.
+        has_ended: whether the peer has stopped, and has not been started again.
+        is_stopping: whether the peer is stopping or has stopped, so that callbacks may fail with NotRunning.
+        is_inherited: whether this process is a forked child, and the peer runs in the parent.
+        report_gap: passes a gap to the peer's `on_gap` callbacks.
+    """
+
+    def __init__(self) -> None:
+        self.consumers: tuple[Consumer, ...] = ()
+        self.run: object = None
+        self.has_ended = self.is_stopping = self.is_inherited = False
+        self.report_gap: Callable[[Gap], object] = bool
+        self._held: _StartupBuffer | None = None
+        self._closed_counts: Counter[str] = Counter()
+        self._lock = threading.RLock()  # reentrant, because the garbage collector may close a subscription
+
+    # --- subscriptions
+
+    def add(self, consumer: Consumer) -> None:
+        """Add a subscription, with the held messages that it wants. Raises RuntimeError if its thread cannot start."""
+        with self._lock:
+            if (held := self._held) is not None:
+                held.replay(consumer)
+            self.consumers = (*self.consumers, consumer)
+        if self.run is not None:
+            try:
+                consumer.start()
+            except RuntimeError:
+                consumer.close()
+                raise
+
+    def remove(self, consumer: Consumer) -> None:
+        """Remove a closed subscription. This ends the setup, as removing a callback does."""
+        self.end_setup()
+        with self._lock:
+            if consumer in self.consumers:
+                self.consumers = tuple(each for each in self.consumers if each is not consumer)
+                self._closed_counts.update(consumer.counts())
+
+    def remove_callback(self, function: Callable[[Any], Any]) -> bool:
+        """Close the subscriptions that call `function`, and return whether there were any."""
+        found = [each for each in self.consumers if each.callback is not None and each.callback == function]
+        for consumer in found:
+            consumer.close()
+        return bool(found)
+
+    def counts(self) -> Counter[str]:
+        """Return the numbers of `dropped` and `mismatched` messages of all subscriptions, including closed ones."""
+        with self._lock:
+            return sum((each.counts() for each in self.consumers), self._closed_counts.copy())
+
+    # --- events, in the reactor thread
+
+    def put_messages(self, messages: list[Message], is_own: bool = False) -> None:
+        """Queue copies of the messages for the subscriptions that want them."""
+        packed: dict[int, PackedMessage] = {}
+        for consumer in self.consumers if is_own else self._hold(messages):
+            if is_own and not consumer.options.own:
+                continue
+            wanted = []
+            for index, message in enumerate(messages):
+                if consumer.wants(message):
+                    try:
+                        if index not in packed:
+                            packed[index] = pack(message)
+                        wanted.append(packed[index])
+                    except RecursionError as error:
+                        consumer.skip(message, error)
+            consumer.put(wanted)
+
+    def put_gap(self, gap: Gap) -> None:
+        """Queue a gap in the peer's log for the subscriptions that have their own gap callback."""
+        for consumer in self._hold([gap]):
+            if consumer.wants(gap):
+                consumer.put([gap])
+
+    def _hold(self, events: Sequence[Message | Gap]) -> tuple[Consumer, ...]:
+        """Hold events if the setup has not ended, and return the consumers that will not get them in a replay."""
+        held = self._held
+        if held is None:
+            return self.consumers
+        with self._lock:
+            held.add(events)
+            return self.consumers
+
+    # --- lifecycle
+
+    def prepare_threads(self, is_holding: bool) -> None:
+        """Prepare for a run in background threads.
+
+        Args:
+            is_holding: whether to hold messages until `end_setup`, for the subscriptions that are added by then.
+        """
+        self._held = _StartupBuffer() if is_holding else None
+        register_fork_hook(self, SubscriptionHub._close_after_fork)
+
+    def end_setup(self) -> None:
+        """Discard the held messages, and hold no further ones."""
+        self._held = None
+
+    def start(self, run: object) -> None:
+        """Record that the peer is running, and start the callbacks."""
+        self.has_ended = self.is_stopping = self.is_inherited = False
+        self.run = run
+        self.resume()
+
+    def resume(self) -> None:
+        """Start the thread or task of each callback that has none."""
+        for consumer in self.consumers:
+            try:
+                consumer.start()
+            except RuntimeError:
+                _log.failure("Cannot start the subscription to {pattern}", pattern=consumer.name)
+
+    def end(self) -> None:
+        """Record that the peer has stopped. Each iteration ends once its queue is empty."""
+        self.run, self.has_ended, self.is_stopping = None, True, True
+        for consumer in self.consumers:
+            consumer.queue.wake()
+
+    def cancel(self, spared: Consumer | None) -> None:
+        """End like `end`, but discard the queues of the callbacks, and cancel their calls, except that of `spared`."""
+        consumers = self.with_callbacks()
+        for consumer in consumers:
+            consumer.abandon()
+        self.end()
+        for consumer in consumers:
+            if consumer is not spared:
+                consumer.interrupt()
+
+    def with_callbacks(self) -> list[Consumer]:
+        """Return the subscriptions that have a callback."""
+        return [each for each in self.consumers if each.callback is not None]
+
+    @property
+    def is_calling(self) -> bool:
+        """Whether the caller is the callback of one of these subscriptions, even a closed one."""
+        consumer = calling_consumer.get()
+        return consumer is not None and consumer.hub is self
+
+    def _close_after_fork(self) -> None:
+        self._lock, self._held = threading.RLock(), None
+        self.run, self.is_inherited = None, self.is_inherited or self.run is not None
+        for consumer in self.consumers:
+            consumer.reset_after_fork()
+
+
+def when_processed(consumers: Sequence[Consumer], notify: Callable[[], object]) -> None:
+    """Call `notify` once, in any thread, when the callbacks have finished with all messages that are queued now."""
+    countdown = [True] + [False] * len(consumers)
+
+    def on_reached() -> None:
+        if countdown.pop():  # atomic, unlike a counter
+            notify()
+
+    for consumer in consumers:
+        consumer.put_barrier(QueueBarrier(on_reached))
+    on_reached()
+
+
+def when_drained(begin: Callable[[Callable[[], object]], object], clock: Any, until: float | None) -> Deferred[None]:
+    """Return a Deferred for the last step of `when_caught_up`, which fails with NotCaughtUp at the time `until`.
+
+    Args:
+        begin: receives a function, to be called in the reactor thread once the callbacks have finished.
+    """
+    drained: Deferred[None] = Deferred()
+
+    def settle() -> None:
+        if not drained.called:
+            drained.callback(None)
+
+    def on_timeout(*_: object) -> None:
+        raise NotCaughtUp("All messages have arrived, but the callbacks did not process them before the timeout.")
+
+    begin(settle)
+    if until is not None and not drained.called:
+        drained.addTimeout(max(0.0, until - clock.seconds()), clock, on_timeout)
+    return drained

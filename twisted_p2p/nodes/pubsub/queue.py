@@ -1,0 +1,172 @@
+"""The bounded queue of one subscription."""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable
+
+from twisted_p2p.core.actions import CURSOR_BITS, Gap
+from twisted_p2p.nodes.listenerqueue import QueueBarrier
+from twisted_p2p.nodes.usertext import normalise_name
+from twisted_p2p.nodes.value_copies import PackedMessage
+
+MAX_GAPS = 1_000
+"""The number of streams whose losses are reported separately. One gap without a stream covers all further losses."""
+
+QueueItem = PackedMessage | Gap | QueueBarrier
+
+
+class SubscriptionQueue:
+    """A thread-safe queue that drops its oldest messages when it is full, and returns gaps in their place.
+
+    Only `take` waits for the lock. All other methods leave their work to the thread that holds it. The network's thread
+    therefore never waits for a consumer, even if a signal handler has interrupted that consumer to stop the peer.
+
+    Args:
+        latest: a message replaces the queued message of its topic, and inherits its position, so that no topic starves.
+        max_bytes: the limit for all values together. A single larger message is still queued.
+
+    Attributes:
+        dropped: the number of messages that did not fit. Replaced messages do not count.
+    """
+
+    def __init__(self, latest: bool, max_messages: int, max_bytes: int) -> None:
+        self._latest, self._max_messages, self._max_bytes = latest, max_messages, max_bytes
+        self._keys = itertools.count()
+        self.dropped = 0
+        self.reset()
+
+    def reset(self) -> None:
+        """Forget all items and waiters, and replace the lock. For use in a forked child process."""
+        self._lock = threading.Lock()
+        self._arrived: deque[QueueItem | None] = deque()
+        """The items that are not in `_items` yet. None stands for a call of `clear`."""
+        self._items: OrderedDict[int | str, QueueItem] = OrderedDict()
+        self._count = self._bytes = 0
+        self._lost: dict[tuple[str, int], Gap] = {}
+        """The dropped ranges, by stream. They precede all queued items."""
+        self._due: deque[QueueBarrier] = deque()
+        """The barriers whose preceding messages were dropped."""
+        self._released: deque[QueueBarrier] = deque()
+        """The barriers that `clear` has removed, and that must be notified outside the lock."""
+        self._waiters: dict[Callable[[], object], bool] = {}
+
+    def __len__(self) -> int:
+        return self._count
+
+    def put(self, items: Iterable[QueueItem]) -> None:
+        """Append items, and wake the waiters."""
+        self._arrived.extend(items)
+        self._settle()
+        self.wake()
+
+    def clear(self) -> None:
+        """Discard all messages and gaps, and notify all barriers."""
+        self._arrived.append(None)
+        self._settle()
+
+    def take(self) -> QueueItem | None:
+        """Remove and return the first item, or return None if the queue is empty."""
+        item: QueueItem | None = None
+        with self._lock:
+            self._merge()
+            if self._lost:
+                item = self._lost.pop(next(iter(self._lost)))
+            elif self._due:
+                item = self._due.popleft()
+            elif self._items:
+                item = self._pop()
+        self._settle()
+        return item
+
+    # --- waiting
+
+    def add_waiter(self, wake: Callable[[], object]) -> None:
+        """Call `wake` once, in any thread, at the next `put` or `wake`. Call `take` again after adding a waiter."""
+        self._waiters[wake] = True
+
+    def remove_waiter(self, wake: Callable[[], object]) -> None:
+        """Unregister a waiter, if it has not been called yet."""
+        self._waiters.pop(wake, False)
+
+    def wake(self) -> None:
+        """Call and unregister all waiters."""
+        for wake in self._waiters.copy():
+            if self._waiters.pop(wake, False):
+                wake()
+
+    # --- internals
+
+    def _settle(self) -> None:
+        """Merge the new items, unless another thread holds the lock: that thread calls this method afterwards."""
+        while self._arrived and self._lock.acquire(blocking=False):
+            try:
+                self._merge()
+            finally:
+                self._lock.release()
+        while self._released:
+            try:
+                barrier = self._released.popleft()
+            except IndexError:  # another thread has taken it
+                return
+            barrier.reached()
+
+    def _merge(self) -> None:
+        while self._arrived:
+            item = self._arrived.popleft()
+            if item is None:
+                self._clear()
+                continue
+            self._insert(item)
+            while self._count > self._max_messages or (self._bytes > self._max_bytes and self._count > 1):
+                self._drop(self._pop())
+
+    def _insert(self, item: QueueItem) -> None:
+        key: int | str = next(self._keys)
+        if self._latest and isinstance(item, PackedMessage):
+            key = normalise_name(item.message.topic)
+            previous = self._items.get(key)
+            if previous is not None:
+                if item.message.late:
+                    return
+                self._account(previous, -1)
+        self._items[key] = item
+        self._account(item, 1)
+
+    def _pop(self) -> QueueItem:
+        _, item = self._items.popitem(last=False)
+        self._account(item, -1)
+        return item
+
+    def _account(self, item: QueueItem, sign: int) -> None:
+        if not isinstance(item, QueueBarrier):
+            self._count += sign
+        if isinstance(item, PackedMessage):
+            self._bytes += sign * item.size
+
+    def _drop(self, item: QueueItem) -> None:
+        if isinstance(item, QueueBarrier):
+            self._due.append(item)
+        elif isinstance(item, Gap):
+            self._record_loss(item.origin, item.epoch, item.first, item.last, item.number)
+        else:
+            self.dropped += 1
+            message = item.message
+            self._record_loss(message.origin, message.epoch, message.seq, message.seq, message.cursor >> CURSOR_BITS)
+
+    def _record_loss(self, origin: str, epoch: int, first: int, last: int, entry: int) -> None:
+        if origin and len(self._lost) >= MAX_GAPS and (origin, epoch) not in self._lost:
+            origin, epoch, first, last = "", 0, entry, entry
+        known = self._lost.get((origin, epoch))
+        if known is not None:
+            first, last = min(first, known.first), max(last, known.last)
+        self._lost[origin, epoch] = Gap(origin, epoch, first, last)
+
+    def _clear(self) -> None:
+        self._released += [*self._due, *(item for item in self._items.values() if isinstance(item, QueueBarrier))]
+        self._items.clear()
+        self._lost.clear()
+        self._due.clear()
+        self._count = self._bytes = 0
