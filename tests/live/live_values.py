@@ -105,7 +105,7 @@ from twisted_p2p.testing import MemoryNetwork
 Order = dataclasses.make_dataclass("Order", [("raw", bytes)])
 network = MemoryNetwork()
 ann, bob = network.node(), network.node()
-bob.on_direct(lambda direct: direct.value, type=Order)
+bob.on_direct(lambda request: request.value, type=Order)
 network.settle()
 assert network.result(ann.ask(bob.peer, Order(b"x"), type=Order)) == Order(b"x")
 print([name for name in sys.modules if "pydantic" in name])

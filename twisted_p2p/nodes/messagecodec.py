@@ -180,7 +180,8 @@ class MessageEncoder:
         else:
             about += _BINARY_MEMBER
             encoded = compact(_encode(self.check_bytes(value, about)))
-        return Prepared(self._prefix, next(self._numbers), time, encoded, about)
+        # This skips the Python-level constructor of a named tuple, which takes a quarter of this method's time.
+        return tuple.__new__(Prepared, (self._prefix, next(self._numbers), time, encoded, about))
 
     def encode_direct(self, value: Any, about: bytes = b"") -> bytes:
         """Encode the value of a direct message, request or response for `decode_value`. Raises like `encode`."""
