@@ -105,7 +105,7 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
     wire.ResponseRandomNode: {"node": st.none() | records},
     wire.AskNodesToConnect: {},
     wire.ConnectableNodes: {"nodes": st.lists(records, max_size=3)},
-    wire.NodeConnAddr: {"urgent": st.booleans()},
+    wire.NodeConnAddr: {"urgent": st.booleans(), "spare": st.booleans() | st.just(msgspec.UNSET)},
     wire.NodeConnAnswer: {"accepted": st.booleans()},
     wire.GiveNodesInNetwork: {"after": st.just("") | peers},
     wire.NodesInNetwork: {
@@ -136,6 +136,9 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
     wire.Graft: {"streams": streams, "n": numbers},
     wire.Prune: {"n": numbers},
     wire.Floor: {"origin": peers, "epoch": numbers, "asked": counts, "first": seqs, "next": counts},
+    wire.TreeLinks: {"eager": st.lists(peers, max_size=3), "lazy": st.lists(peers, max_size=3)},
+    wire.Fanout: {"epoch": numbers, "seq": seqs, "peers": st.lists(peers, max_size=3)},
+    wire.Missed: {"peer": peers},
     wire.Ask: {
         "n": counts,
         "value": values,

@@ -16,6 +16,7 @@ from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
+from twisted_p2p.core.broadcast.fanout import OriginFanout
 from twisted_p2p.core.broadcast.graftserver import GraftServer
 from twisted_p2p.core.broadcast.initialstatetransfer import Baseline
 from twisted_p2p.core.broadcast.newstreamlimits import NewStreamLimit
@@ -26,6 +27,7 @@ from twisted_p2p.core.broadcast.refusedbundles import RefusedBundles
 from twisted_p2p.core.broadcast.scattergather import Polls
 from twisted_p2p.core.broadcast.streampositions import StreamPositions
 from twisted_p2p.core.broadcast.tree import BroadcastTree
+from twisted_p2p.core.broadcast.tree_map import TreeMap
 from twisted_p2p.core.broadcast.unfulfilledannouncements import Promises
 from twisted_p2p.core.broadcast.validation import BundleFilter, ValidationRule
 from twisted_p2p.core.config import Config
@@ -58,6 +60,7 @@ from twisted_p2p.core.overlay.join import JoinProcedure
 from twisted_p2p.core.overlay.memberlistenforcement import MemberListEnforcer
 from twisted_p2p.core.overlay.memberlistgossip import MemberListGossip
 from twisted_p2p.core.overlay.membershipflood import MembershipFlood
+from twisted_p2p.core.overlay.mesh import FullMesh
 from twisted_p2p.core.overlay.networkmerge import NetworkMerge
 from twisted_p2p.core.overlay.reachabilitycheck import ReachabilityMonitor
 from twisted_p2p.core.overlay.relayserver import RelayServer
@@ -110,6 +113,7 @@ class CoreComponents:
 
         # --- overlay
         overlay = self.overlay = Overlay(turn, self.peer, membership, links, events)
+        self.mesh = FullMesh(turn, membership, overlay)
         self.relay_server = RelayServer(turn, links, overlay, events, has_piece_links)
         self.punching = HolePuncher(turn, membership, links, events, is_supported=shares_ports)
         self.direct_links = DirectLinks(turn, membership, overlay, self.punching)
@@ -148,6 +152,8 @@ class CoreComponents:
         self.catchup = CatchUp(turn, membership, links, positions, push, self.promises, events)
         self.serving = GraftServer(turn, links, positions, push)
         self.tree = BroadcastTree(turn, links, push, self.catchup)
+        self.tree_map = TreeMap(turn, self.peer, membership, links, self.sender.flows)
+        self.fanout = OriginFanout(turn, membership, links, self.sender, self.catchup, self.tree, self.tree_map)
         self.baseline = Baseline(turn, membership, links, positions, push, wanted=history, events=events)
         self.antientropy = GossipAntiEntropy(
             turn, membership, links, positions, push, self.catchup, self.baseline, events

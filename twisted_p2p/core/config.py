@@ -273,6 +273,13 @@ class Config:
     The rest follows in the next turn of the event loop, so that pings get through. A link that carries large messages
     and proves to be fast gets up to eight times as much.
     """
+    fanout_burst: int = 32_768
+    fanout_interval: float = 0.03
+    """The bytes that a peer of a small network may send straight to all neighbours per interval, counting each copy.
+
+    Such broadcasts take one hop. Larger or faster ones take the tree, which spares the sender's uplink. A guess: a
+    tenth of a slow uplink. A burst of 0 disables this fan-out, and the additional links for it.
+    """
     prune_interval: float = 1.0
     """The interval between reference bundles, whose paths shape the Plumtree broadcast tree."""
     prune_delay: float = 0.2
@@ -435,6 +442,7 @@ WAN = Config(
     departed_probe_interval=30.0,
     probe_timeout=3.0,
     suspicion_timeout=12.0,
+    fanout_interval=0.25,
     prune_interval=3.0,
     reference_keep=9.0,
     prune_delay=1.0,

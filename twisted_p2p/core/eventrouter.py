@@ -167,16 +167,22 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         core.member_gossip.on_neighbour_up(link)
         core.reach.on_neighbour_up(link)
         core.direct_links.on_neighbour_up()
+        core.mesh.on_neighbour_up(link.peer)
         core.flood.introduce(link)
         core.antientropy.on_neighbour_up(link)
 
     def on_neighbour_down(self, link: Link, reason: Reason) -> None:
         core = self._core
+        core.fanout.on_link_lost(link)
         if reason is not Reason.REPLACED:
             core.tree.on_link_lost(link)
             core.reach.on_neighbour_down(link)
             self.on_direct_links_needed()
         core.antientropy.on_link_lost(link)
+
+    def is_tree_link(self, link: Link) -> bool:
+        flow = self._core.sender.flows.get(link.id)
+        return flow is not None and flow.live and flow.eager
 
     def on_direct_links_needed(self) -> None:
         self._core.direct_links.search_soon()
@@ -197,6 +203,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_probe_succeeded(self, link: Link) -> None:
         self._core.antientropy.compare(link)
+        self._core.mesh.on_probe_succeeded(link.peer)
         self._core.member_gossip.on_probe_succeeded(link)
 
     def on_no_network(self, is_intended: bool) -> None:
@@ -220,6 +227,15 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         self._core.receipts.on_published(stream, seq, groups)
+
+    def on_pushing_own(self, stream: Stream, seq: int, size: int) -> Container[str]:
+        return self._core.fanout.cover(stream, seq, size)
+
+    def on_announced(self, stream: Stream, position: int) -> None:
+        self._core.fanout.on_announced(stream, position)
+
+    def on_requested(self, link: Link, stream: Stream, seq: int) -> None:
+        self._core.fanout.on_requested(link, stream, seq)
 
     def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
         core = self._core

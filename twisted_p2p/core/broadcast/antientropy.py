@@ -348,6 +348,7 @@ class GossipAntiEntropy:
                 self.push.sender.mark_caught_up(link, stream, position)
             if position > ours:
                 self.catchup.on_remote_position(link, stream, position, delay_request=True)
+                self.events.on_announced(stream, position)
 
     def _finish_first_round(self, link: Link, comparison: Comparison) -> None:
         """Record the first round with a non-neighbour, and compare again once the bundles in transit have arrived."""

@@ -94,17 +94,26 @@ class BundleSender:
         """Push a new bundle on all eager links, and announce its position on the lazy links.
 
         Our own bundles are sent only after they are committed to the log. Otherwise a seq could be reused for a
-        different bundle after a crash.
+        different bundle after a crash. With `broadcast.fanout`, the origin pushes to the peers that it covers, and they
+        skip each other.
 
         Args:
             source: The link on which the bundle arrived, if any.
         """
         write = self.turn.write_payload if is_own else self.turn.forward
+        covered = self.events.on_pushing_own(stream, seq, len(line)) if is_own and source is None else ()
+        arrival = None if source is None else self.flows.get(source.id)
+        coverage = arrival.coverage if arrival is not None else None
+        if coverage is not None and not coverage.includes(stream, seq):
+            coverage = None
         for flow in self.flows.values():
             if flow.link is source:
                 if flow.cursor.get(stream) == seq + 1:
                     del flow.cursor[stream]
-            elif flow.eager or not flow.live:
+            elif coverage is not None and flow.link.peer in coverage.peers and flow.live and stream not in flow.cursor:
+                if flow.link.peer in coverage.watched and stream not in flow.unannounced:
+                    self.events.on_not_pushed(flow, stream)
+            elif flow.eager or not flow.live or flow.link.peer in covered:
                 self._push(flow, stream, seq, line, write)
             else:
                 if flow.cursor and stream not in flow.owed:
@@ -123,13 +132,23 @@ class BundleSender:
             if cursor == seq + 1:
                 return
         link, size = flow.link, len(line)
-        if flow.live and not link.congested and size <= link.line_limit and self.turn.payload_budget(link.id) > 0:
+        if self.can_push(flow, size):
             write(link.id, line)
             link.count_payload(size)
             return
         flow.cursor[stream] = seq
         if flow.live:
             self._owe(flow, stream)
+
+    def can_push(self, flow: LinkFlow, size: int) -> bool:
+        """Return whether a link can take a bundle of `size` bytes in this turn."""
+        link = flow.link
+        return flow.live and not link.congested and size <= link.line_limit and self.turn.payload_budget(link.id) > 0
+
+    def covering(self, stream: Stream, seq: int) -> LinkFlow | None:
+        """Return the flow to a bundle's origin if that origin pushes the bundle to us by fan-out."""
+        flows = self.flows.values()
+        return next((flow for flow in flows if flow.coverage is not None and flow.coverage.includes(stream, seq)), None)
 
     # --- sending bundles from the log
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Protocol
 
 import attrs
@@ -36,6 +36,15 @@ class BundleEvents(Protocol):
     def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         """Handle a bundle that the local peer has built from these message groups."""
 
+    def on_pushing_own(self, stream: Stream, seq: int, size: int) -> Container[str]:
+        """Handle our own bundle before it is sent. Return the neighbours that get it even if their links are lazy."""
+
+    def on_announced(self, stream: Stream, position: int) -> None:
+        """Handle a neighbour's announcement of bundles that we lack."""
+
+    def on_requested(self, link: Link, stream: Stream, seq: int) -> None:
+        """Handle a neighbour's request for a stream that we hold up to bundle `seq`."""
+
     def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
         """Handle the next bundle of a stream. `link` is None if the bundle is our own or was buffered."""
 
@@ -55,7 +64,7 @@ class BundleEvents(Protocol):
         """Handle a duplicate bundle from a neighbour."""
 
     def on_not_pushed(self, flow: LinkFlow, stream: Stream) -> None:
-        """Handle a new bundle that was not sent on a link because the link is lazy."""
+        """Handle a new bundle that was not sent on a link because the link is lazy, or its origin covers the peer."""
 
     def on_stream_forgotten(self, stream: Stream) -> None:
         """Handle the removal of a stream's position."""

@@ -67,6 +67,7 @@ class GraftServer:
                 continue
             if position < ours:
                 sender.send_from(flow, stream, position)
+                self.push.events.on_requested(link, stream, ours - 1)
             else:
                 flow.wait_at(stream, position)
                 sender.send_floor(link, stream, position)

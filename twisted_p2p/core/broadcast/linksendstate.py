@@ -6,6 +6,28 @@ import attrs
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkstate import Link
+from twisted_p2p.core.wire import Fanout, TreeLinks
+
+
+@attrs.define(eq=False)
+class Coverage:
+    """The peers to which a neighbour pushes its own stream itself, including us. See `broadcast.fanout`.
+
+    Attributes:
+        first: The first seq to which this applies.
+        watched: The peers among `peers` to which we announce the stream.
+        reported_at: When we last notified the origin that each of them had missed a bundle.
+    """
+
+    stream: Stream
+    first: int
+    peers: frozenset[str]
+    watched: frozenset[str]
+    reported_at: dict[str, float] = attrs.field(factory=dict)
+
+    def includes(self, stream: Stream, seq: int) -> bool:
+        """Return whether the origin has pushed this bundle to `peers`."""
+        return seq >= self.first and stream == self.stream
 
 
 @attrs.define(eq=False)
@@ -38,6 +60,15 @@ class LinkFlow:
     """The lengths of bundles that were looked up for a FLOOR, so that repeated requests do not read them again."""
     grafts_sent: int = 0
     grafts_received: int = 0
+    links_sent: TreeLinks | None = None
+    links_received: TreeLinks | None = None
+    """The last report of each end's links. See `broadcast.tree_map`."""
+    fanout_sent: Fanout | None = None
+    coverage: Coverage | None = None
+    is_in_doubt: bool = False
+    """Whether the neighbour has missed a bundle that we pushed, and has not answered a ping since."""
+    is_awaited: bool = False
+    """Whether a timer is running for an announced bundle that this neighbour should have pushed as its origin."""
 
     # --- the neighbour's positions
 

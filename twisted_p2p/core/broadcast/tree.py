@@ -87,7 +87,7 @@ class BroadcastTree:
             return
         if age >= config.prune_interval:
             self._marked_at = now
-            self.turn.timers.after(config.prune_delay, self._prune)
+            self.turn.timers.after(config.prune_delay, self._prune_duplicates)
         self._marker, self._duplicates = (stream, seq), {}
         self._parent = source.id if source is not None else 0
 
@@ -118,20 +118,28 @@ class BroadcastTree:
 
     def on_duplicate(self, flow: LinkFlow, stream: Stream, seq: int) -> None:
         """Prune a link that delivers a duplicate of the marker. On a slow link, the duplicate may arrive late."""
-        if (stream, seq) != self._marker:
+        if (stream, seq) != self._marker or self._is_fanout_duplicate(flow, stream, seq):
             return
         if self.turn.now - self._marked_at > self.turn.config.prune_delay:
-            self._prune_one(flow)
+            self.prune(flow)
         else:
             self._duplicates[flow.link.id] = flow
 
-    def _prune(self) -> None:
+    def _is_fanout_duplicate(self, flow: LinkFlow, stream: Stream, seq: int) -> bool:
+        """Return whether a duplicate comes from within the origin's fan-out, and is therefore no sign of a cycle."""
+        origin = self.push.sender.covering(stream, seq)
+        if origin is None or origin.coverage is None:
+            return False
+        return flow is origin or flow.link.peer in origin.coverage.peers
+
+    def _prune_duplicates(self) -> None:
         """Prune the links that delivered duplicates of the marker. By now, all peers have chosen the same marker."""
         duplicates, self._duplicates = self._duplicates, {}
         for flow in duplicates.values():
-            self._prune_one(flow)
+            self.prune(flow)
 
-    def _prune_one(self, flow: LinkFlow) -> None:
+    def prune(self, flow: LinkFlow) -> None:
+        """Make a link lazy, unless it delivered the marker or is the last eager link."""
         if flow.eager and flow.link.id != self._parent and self._has_other_eager(flow):
             flow.make_lazy()
             self.turn.counts["pruned"] += 1
@@ -141,7 +149,7 @@ class BroadcastTree:
         """Prune a link that was grafted needlessly, because the missing bundle arrived along the tree after all."""
         flow = self.push.flows.get(link_id)
         if flow is not None:
-            self._prune_one(flow)
+            self.prune(flow)
 
     def on_prune(self, link: Link, frame: wire.Prune) -> None:
         """Stop pushing on a link as requested, unless it delivered the marker or is the last eager link."""

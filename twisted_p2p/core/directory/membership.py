@@ -93,6 +93,13 @@ class Membership:
         """Whether the directory holds only a sample of the network."""
         return bool(self.turn.config.max_known)
 
+    @property
+    def is_small(self) -> bool:
+        """Whether the network uses fan-out, because all other peers fit into the active view. Two peers need none."""
+        config = self.turn.config
+        fits = 1 < self.live_peers.living <= min(config.active_max, wire.FANOUT_MAX)
+        return fits and config.fanout_burst > 0 and not config.max_known
+
     def others(self, status: str = ALIVE) -> Iterator[Record]:
         """Yield the records of all other peers with this status."""
         for peer, entry in self.entries.items():

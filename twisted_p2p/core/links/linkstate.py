@@ -150,7 +150,9 @@ class Link:
     """Our address as observed by the remote end."""
     is_open: bool = False
     is_neighbour: bool = False
-    """Whether the remote peer is a neighbour. Only `core.overlay` sets this, `is_drawn` and `is_asked`."""
+    """Whether the remote peer is a neighbour. Only `core.overlay` sets this and the next three flags."""
+    is_spare: bool = False
+    """Whether either end requested this neighbour link only for the full mesh of a small network."""
     is_drawn: bool = False
     """Whether we selected this neighbour to diversify the address ranges of our neighbours."""
     is_asked: bool = False

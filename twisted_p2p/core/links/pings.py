@@ -134,7 +134,9 @@ class PingMonitor:
                 self.ping(watch.link)
         idle.sort(key=attrgetter("seen_at"))
         due = self.turn.now - self.turn.config.ping_interval / 2
-        for watch in idle[: ceil(len(self._watches) / _IDLE_PING_INTERVALS)]:
+        # Spare links share the pings of the others, so that a full mesh costs no more while it is idle.
+        counted = max(1, sum(not watch.link.is_spare for watch in self._watches.values()))
+        for watch in idle[: ceil(counted / _IDLE_PING_INTERVALS)]:
             if watch.seen_at < due:
                 self.ping(watch.link)
 

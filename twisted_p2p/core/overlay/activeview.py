@@ -13,6 +13,7 @@ from itertools import chain, islice
 from math import ceil, log10
 
 import attrs
+from msgspec import UNSET
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.directory.membership import Membership
@@ -55,11 +56,13 @@ class _NeighbourRequest:
     Attributes:
         link: The link on which the request was sent, once the dial has succeeded.
         drawn: Whether the peer was chosen at random by address range.
+        spare: Whether the link is wanted only for the full mesh.
     """
 
     link: Link | None = None
     urgent: bool = False
     drawn: bool = False
+    spare: bool = False
 
 
 @attrs.define(eq=False, repr=False)
@@ -138,6 +141,11 @@ class Overlay:
         """The neighbours that are not publicly reachable."""
         return [link for link in self.active.values() if self.is_nat_neighbour(link)]
 
+    @property
+    def spare(self) -> list[Link]:
+        """The neighbours that were added only for the full mesh of a small network. See `overlay.mesh`."""
+        return [link for link in self.active.values() if link.is_spare]
+
     def is_nat_neighbour(self, link: Link) -> bool:
         """Return whether the peer on `link` is not publicly reachable."""
         entry = self.membership.entries.get(link.peer)
@@ -165,6 +173,26 @@ class Overlay:
         """Send this peer an urgent request if neighbours are missing, even while other requests are pending."""
         if not self.leaving and len(self.view) < self.target and self._may_ask(record):
             self._request(record, urgent=True)
+
+    def request_spare(self, record: Record) -> bool:
+        """Request a spare link if the view has room and the peer may be dialled. Return whether that is so."""
+        self._expire_refusals()
+        is_possible = len(self.view) + len(self._requests) < self.capacity and self._may_ask(record)
+        if is_possible:
+            self.turn.counts["spare_requests"] += 1
+            self._request(record, spare=True)
+        return is_possible
+
+    def close_spare_links(self) -> None:
+        """Close the spare links that neither the tree nor the target needs. The rest become ordinary links."""
+        for link in self._unused_spare_links():
+            if link.is_asked and len(self.view) > self.target:
+                self.links.hang_up(link, Reason.DISPLACED)
+        for link in self.spare:
+            link.is_spare = False
+
+    def _unused_spare_links(self) -> list[Link]:
+        return [link for link in self.spare if not (self.events.is_tree_link(link) or self.is_nat_neighbour(link))]
 
     def refill(self) -> None:
         """Send as many neighbour requests as there are free slots in the active view."""
@@ -233,8 +261,8 @@ class Overlay:
             self.refill()
         return bool(self._requests) or self.links.dials.is_dialling_any()
 
-    def _request(self, record: Record, urgent: bool = False, drawn: bool = False) -> None:
-        self._requests[record.peer] = _NeighbourRequest(urgent=urgent, drawn=drawn)
+    def _request(self, record: Record, urgent: bool = False, drawn: bool = False, spare: bool = False) -> None:
+        self._requests[record.peer] = _NeighbourRequest(urgent=urgent, drawn=drawn, spare=spare)
         self.links.dial(LinkPurpose.NEIGHBOUR, (record.ip_addr, record.port), record.peer)
 
     @property
@@ -264,9 +292,12 @@ class Overlay:
         order.
         """
         offered, self._offered = self._offered, []
+        self._expire_refusals()
+        return filter(self._may_ask, chain(self._former, offered, self.membership.live_peers.draw_reachable()))
+
+    def _expire_refusals(self) -> None:
         now = self.turn.now
         self._refused = {peer: until for peer, until in self._refused.items() if until > now}
-        return filter(self._may_ask, chain(self._former, offered, self.membership.live_peers.draw_reachable()))
 
     def _may_ask(self, record: Record) -> bool:
         peer = record.peer
@@ -283,9 +314,10 @@ class Overlay:
             return
         wanted = self._requests.get(link.peer)
         urgent |= self._insisting or self._is_alone or (wanted is not None and wanted.urgent)
-        self._requests[link.peer] = _NeighbourRequest(link, urgent, wanted is not None and wanted.drawn)
+        spare = wanted is not None and wanted.spare and not urgent
+        self._requests[link.peer] = _NeighbourRequest(link, urgent, wanted is not None and wanted.drawn, spare)
         link.is_asked = True
-        self.links.send(link, NodeConnAddr(urgent))
+        self.links.send(link, NodeConnAddr(urgent, spare or UNSET))
 
     def _is_unwanted(self, peer: str) -> bool:
         """Return whether to send no request to `peer`. A banned peer can have an open link, because we probe it."""
@@ -333,7 +365,7 @@ class Overlay:
                 self._refused[link.peer] = self.turn.now + self.turn.config.refused_pause
         if frame.accepted and not self.leaving:
             link.is_drawn = request is not None and request.link is link and request.drawn
-            self._add(link)
+            self._add(link, is_spare=request is not None and request.link is link and request.spare)
             if link.attempt.is_arranged:
                 return  # This peer cannot be dialled after a restart.
             before = [peer for peer in self.anchors if peer != link.peer]
@@ -368,15 +400,16 @@ class Overlay:
         if link.is_neighbour:
             self.links.send(link, NodeConnAnswer(True))
             return
-        accepted = self._accepts(link, frame.urgent)
+        is_spare = frame.spare is True
+        accepted = self._accepts(link, frame.urgent, is_spare)
         self.links.send(link, NodeConnAnswer(accepted))
         if accepted:
-            self._add(link)
+            self._add(link, is_spare)
         elif frame.urgent and self.is_nat_neighbour(link):
             # The client has no other relay. This reason lets it tell its user that no slot is free.
             self.links.hang_up(link, Reason.TOO_MANY)
 
-    def _accepts(self, link: Link, urgent: bool) -> bool:
+    def _accepts(self, link: Link, urgent: bool, is_spare: bool) -> bool:
         """Return whether to accept a neighbour request.
 
         If two peers send each other requests at the same time, both use the request of the lower id.
@@ -395,7 +428,9 @@ class Overlay:
             return self._relay_slots.accepts(self.nat_neighbours, link, urgent)
         if len(self.view) < self.capacity:
             return True
-        return self._is_crowded(link) or (urgent and self._may_displace(link))
+        if is_spare:
+            return False
+        return bool(self._unused_spare_links()) or self._is_crowded(link) or (urgent and self._may_displace(link))
 
     # --- address ranges
 
@@ -458,10 +493,10 @@ class Overlay:
 
     # --- changing the view
 
-    def _add(self, link: Link) -> None:
+    def _add(self, link: Link, is_spare: bool) -> None:
         """Add a neighbour link. It replaces any older link to that peer, which would not ask if the old link worked.
 
-        If the view is full, a random neighbour from the fullest address range is evicted.
+        If the view is full, a spare link is closed, or else a random neighbour from the fullest address range.
         """
         old = self.active.get(link.peer)
         if old is None:
@@ -469,6 +504,7 @@ class Overlay:
         self.active[link.peer] = link
         self._refusals = 0
         link.is_neighbour = True
+        link.is_spare = is_spare
         if old is not None:
             old.is_neighbour = False
             self.events.on_neighbour_down(old, Reason.REPLACED)
@@ -483,9 +519,8 @@ class Overlay:
         """Evict a neighbour for `newcomer` if all slots of its kind (dialable or NATed) are taken."""
         nat_neighbours, evicted = self.nat_neighbours, None
         if not self.is_nat_neighbour(newcomer):
-            evicted = (
-                self.turn.rng.choice(self._eviction_candidates(newcomer)) if len(self.view) >= self.capacity else None
-            )
+            if len(self.view) >= self.capacity:
+                evicted = self.turn.rng.choice(self._unused_spare_links() or self._eviction_candidates(newcomer))
         elif len(nat_neighbours) >= self.turn.config.guests_max:
             evicted = self._relay_slots.choose_eviction(nat_neighbours, newcomer)
         if evicted is not None:

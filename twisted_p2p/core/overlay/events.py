@@ -19,6 +19,9 @@ class OverlayEvents(Protocol):
     def on_neighbour_down(self, link: Link, reason: Reason) -> None:
         """Handle the loss of a neighbour. The link itself may stay open."""
 
+    def is_tree_link(self, link: Link) -> bool:
+        """Return whether a neighbour link is part of the broadcast tree."""
+
     def on_direct_links_needed(self) -> None:
         """Handle a need for direct links to peers behind NAT: this peer is unreachable, or has lost a neighbour."""
 

@@ -161,9 +161,15 @@ class ConnectableNodes(Struct, frozen=True, tag_field="title", tag="#CONNECTABLE
 
 
 class NodeConnAddr(Struct, frozen=True, tag_field="title", tag="#NODE_CONN_ADDR"):
-    """Requests to become neighbours on this link. `urgent` is HyParView's high priority, which must not be refused."""
+    """Requests to become neighbours on this link.
+
+    Attributes:
+        urgent: HyParView's high priority, which must not be refused.
+        spare: The sender has enough neighbours, and wants the link only for fan-out.
+    """
 
     urgent: bool = False
+    spare: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class NodeConnAnswer(Struct, frozen=True, tag_field="title", tag="#NODE_CONN_ANSWER"):
@@ -322,6 +328,34 @@ class Floor(Struct, frozen=True, tag_field="title", tag="#FLOOR"):
     next: Count
 
 
+# --- fan-out in small networks
+
+FANOUT_MAX = 32
+"""The most other peers in a network that uses fan-out, whatever the size of the active view."""
+FanoutPeers = Annotated[list[PeerId], Meta(max_length=FANOUT_MAX)]
+
+
+class TreeLinks(Struct, frozen=True, tag_field="title", tag="#TREE_LINKS"):
+    """The peers to which the sender has eager and lazy links."""
+
+    eager: FanoutPeers
+    lazy: FanoutPeers
+
+
+class Fanout(Struct, frozen=True, tag_field="title", tag="#FANOUT"):
+    """The peers to which the sender itself pushes its stream `epoch`, from bundle `seq` on."""
+
+    epoch: Number
+    seq: Seq
+    peers: FanoutPeers
+
+
+class Missed(Struct, frozen=True, tag_field="title", tag="#MISSED"):
+    """Notifies an origin that `peer`, which its FANOUT lists, has requested its bundles from the sender."""
+
+    peer: PeerId
+
+
 # --- direct messages and requests
 
 
@@ -477,6 +511,9 @@ Frame = (
     | Graft
     | Prune
     | Floor
+    | TreeLinks
+    | Fanout
+    | Missed
     | Ask
     | Answer
     | Cancel
