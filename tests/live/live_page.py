@@ -24,9 +24,8 @@ NEEDS_BROWSER = pytest.mark.skipif(PROGRAM is None, reason="Chromium is not inst
 NICK = "<u>ann</u>"
 
 
-HARMLESS = r"""import("/static/words.js").then(({plain, line, formatValue}) => [
-  plain("a\nb\tc\x1b\x07\x9b\u202e\u2066\u200f"), line(" a\n b\x00"), formatValue("a\u202db\u2069c"),
-  formatValue({a: [1, "x"]}),
+HARMLESS = r"""import("/static/words.js").then(({plain, line}) => [
+  plain("a\nb\tc\x1b\x07\x9b\u202e\u2066\u200f"), line(" a\n b\x00"), plain("a\u202db\u2069c"),
 ])"""
 
 
@@ -62,7 +61,7 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
         assert "\u202e" not in page.text
         assert page.run("document.title").startswith("No problems")
 
-        assert page.run(HARMLESS) == ["a\nb\tc", "a b", "abc", '{"a":[1,"x"]}']
+        assert page.run(HARMLESS) == ["a\nb\tc", "a b", "abc"]
 
         # A message from another day is shown with its date.
         clock = "import('/static/words.js').then(({clock}) => [clock(Date.now() / 1000), clock(1e9)])"
@@ -117,7 +116,9 @@ def test_dictionary_tab_updates_live_and_escapes_remote_text(tmp_path: Path) -> 
         assert page.run("document.querySelectorAll('#shared u, #shared img').length") == 0
         theirs["ann"] = "forty"
         del theirs["<u>bob</u>"]
-        page.wait("document.getElementById('shared').textContent.endsWith('annforty')")
+        page.wait("document.getElementById('shared').textContent.endsWith('ann\"forty\"')")
+        theirs["ann"] = 2**63 + 1
+        page.wait(f"document.getElementById('shared').textContent.endsWith('ann{2**63 + 1}')")
         assert page.run("document.title").startswith("No problems")
         assert page.logged_errors == []
 

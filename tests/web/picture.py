@@ -21,7 +21,7 @@ ANIMATION_MIDPOINT = 0.35
 
 def main(path: Path) -> None:
     """Save a screenshot just after the user has sent a message."""
-    stage = [sys.executable, "-m", "tests.web.stage", "--peers", "18", "--port", "0", "--pace", "0.4"]
+    stage = [sys.executable, "-m", "tests.web.stage", "--peers", "18", "--port", "0", "--pace", "0.6"]
     with subprocess.Popen(stage, stdout=subprocess.PIPE, text=True) as running, tempfile.TemporaryDirectory() as folder:
         try:
             assert running.stdout is not None

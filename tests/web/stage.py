@@ -7,6 +7,7 @@ python -m tests.web.stage --crowd 1000
 from __future__ import annotations
 
 import argparse
+import itertools
 import random
 import time
 from types import SimpleNamespace
@@ -29,18 +30,18 @@ NAMES = """
 ann bob carol dave eve frank grace heidi ivan judy kim leo mia nils olga paul quinn rosa sam tara uma vic wanda xeno
 yara zoë abel bea cleo dora emil fay gus hana ida jan kai lena max nora otis pia ravi siri tom ulla vera will yuki zita
 """
-SAMPLE_MESSAGES = """hello from the second
-who takes the late shift?
-I do
-coffee?
-the new price list is out
-restarting in five minutes
-back again
-thanks!
-order 20418 has left the house
-does anybody else see the rain?
-door 3 is open
-and closed"""
+SAMPLE_MESSAGES: list[tuple[str, Any]] = [
+    ("", "who takes the late shift?"),
+    ("", "restarting in five minutes"),
+    ("doors.3", "open"),
+    ("doors.3", "closed"),
+    ("sensors.cellar", {"celsius": 11.5, "humidity": 71}),
+    ("sensors.hall", {"celsius": 20.0, "humidity": 44}),
+    ("stock.tea", 42),
+    ("cam.front", b"\xff\xd8\xff\xe0" + bytes(48_000)),
+    ("orders", {"order": 20418, "items": [{"sku": f"tea-{number}", "count": number} for number in range(1, 7)]}),
+]
+"""Pairs of a topic and a value."""
 LINKS = 8
 
 
@@ -60,6 +61,7 @@ class Stage:
         self.nodes = [self.network.node(about={"nick": name}) for name in names]
         self.overview = NodeOverview(self.nodes[0], time.time)
         self.pace = pace
+        self.samples = itertools.cycle(SAMPLE_MESSAGES)
         if has_trouble:
             self.nodes[17].outline.warnings = lambda: ["disk-slow"]
             self.network.settle(600)
@@ -77,7 +79,8 @@ class Stage:
         """Broadcast a message from a random peer."""
         speaker = self.chance.choice(self.nodes)
         if speaker.peer in {str(entry["peer"]) for entry in self.nodes[0].nodes_in_network}:
-            speaker.broadcast(self.chance.choice(SAMPLE_MESSAGES.splitlines()))
+            topic, value = next(self.samples)
+            speaker.broadcast(value, topic=topic)
 
 
 class CrowdOverview(NodeOverview):
@@ -169,7 +172,7 @@ class Crowd(Stage):
         """Append a message from a random faked peer to the log."""
         self.seq += 1
         node, speaker = self.nodes[0], self.chance.choice(self.peers[1:])
-        message = self.encoder.prepare(self.chance.choice(SAMPLE_MESSAGES.splitlines()), time.time())
+        message = self.encoder.prepare(next(self.samples)[1], time.time())
         line = bundle_line(speaker, self.seq, 1, "0" * 128, b"[%b]" % b",".join(self.encoder.groups([message])))
         node.shell.core.log.append((speaker, self.seq), 1, line, self.network.world.now)
         node._Node__parts.readers.wake()

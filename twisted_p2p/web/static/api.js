@@ -1,5 +1,7 @@
 /** Client for the peer's HTTP API. */
 
+import { parseExcept } from "./json.js";
+
 const STREAM_IDLE_TIMEOUT = 40_000; // ms until a silent stream is considered dead; keepalives come every 15 s
 const RESPONSE_TIMEOUT = 15_000; // ms; a suspended peer accepts requests but never responds
 const TOKEN_STORAGE_KEY = "p2p-token";
@@ -53,17 +55,19 @@ export async function get(path, signal) {
   return (await request(path, { signal: AbortSignal.any([signal, AbortSignal.timeout(RESPONSE_TIMEOUT)]) })).json();
 }
 
-export async function post(path, value) {
+/** Send `body`, which is JSON text, and return the response. */
+export async function post(path, body) {
   const headers = { "Content-Type": "application/json" };
-  return (await request(path, { method: "POST", headers, body: JSON.stringify(value) })).json();
+  return (await request(path, { method: "POST", headers, body })).json();
 }
 
 /**
  * Yield batches of server-sent events, as lists of {id, data}, until `signal` aborts or the peer ends the stream.
  * The first batch is empty, and marks the point after which no event is missed. This uses fetch, because EventSource
  * cannot send the token. Throws EventsBuffered if nothing arrives, since the peer always sends its position at once.
+ * The field of `data` that `sourceField` names is not parsed: it is JSON text.
  */
-export async function* events(path, signal) {
+export async function* events(path, signal, sourceField) {
   const dead = new AbortController();
   const ends = AbortSignal.any([signal, dead.signal]);
   let isBuffered = false;
@@ -83,7 +87,7 @@ export async function* events(path, signal) {
       timer = setTimeout(() => dead.abort(), STREAM_IDLE_TIMEOUT);
       const blocks = (rest + value).split("\n\n");
       rest = blocks.pop();
-      const found = blocks.map(readEvent).filter(event => event.data !== undefined);
+      const found = blocks.map(block => readEvent(block, sourceField)).filter(event => event.data !== undefined);
       if (found.length) yield found;
     }
   } catch (error) {
@@ -94,11 +98,11 @@ export async function* events(path, signal) {
   }
 }
 
-function readEvent(block) {
+function readEvent(block, sourceField) {
   const event = {};
   for (const line of block.split("\n")) {
     if (line.startsWith("id: ")) event.id = line.slice(4);
-    else if (line.startsWith("data: ")) event.data = JSON.parse(line.slice(6));
+    else if (line.startsWith("data: ")) event.data = parseExcept(line.slice(6), sourceField);
   }
   return event;
 }

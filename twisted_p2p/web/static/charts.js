@@ -1,23 +1,27 @@
 /** Four charts of the last hour. */
 
-import { make, formatApproximate, formatLatency, formatInteger } from "./words.js";
+import { make, formatApproximate, formatDuration, formatLatency, formatInteger } from "./words.js";
 
+/** For each chart: the series, the title, the format, and the lowest limit of the vertical axis. */
 const SERIES = [
-  ["messages", "messages per second", formatApproximate],
-  ["farthest", "broadcast latency", formatLatency],
-  ["peers", "peers", formatInteger],
-  ["behind", "bundles behind", formatInteger],
+  ["messages", "messages per second", formatApproximate, 1],
+  ["farthest", "broadcast latency", formatLatency, 0.001],
+  ["peers", "peers", formatInteger, 1],
+  ["behind", "bundles behind", formatInteger, 1],
 ];
 
 export class Charts {
   #figures = null;
 
   constructor(box) {
-    this.charts = SERIES.map(([name, title, format]) => {
+    this.charts = SERIES.map(([name, title, format, least]) => {
       const [value, canvas] = [make("b", "", "–"), make("canvas")];
+      const [top, start] = [make("span"), make("span")];
       canvas.setAttribute("aria-hidden", "true");
-      box.append(make("div", "", make("small", "", title), value, canvas));
-      return { name, format, value, canvas };
+      const yAxis = make("div", "y-axis", top, make("span", "", "0"));
+      const xAxis = make("div", "x-axis", start, make("span", "", "now"));
+      box.append(make("figure", "", make("figcaption", "", make("small", "", title), value), yAxis, canvas, xAxis));
+      return { name, format, least, value, canvas, top, start };
     });
     new ResizeObserver(() => this.#draw()).observe(box);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.#draw());
@@ -31,17 +35,26 @@ export class Charts {
 
   #draw() {
     if (!this.#figures) return;
-    for (const { name, format, value, canvas } of this.charts) {
+    for (const { name, format, least, value, canvas, top, start } of this.charts) {
       const values = this.#figures[name];
       const last = values.findLast(each => each !== null);
       value.textContent = last === undefined ? "–" : format(last);
-      drawCurve(canvas, values);
+      const limit = axisLimit(Math.max(...values.map(each => each ?? 0)), least);
+      top.textContent = format(limit);
+      start.textContent = `${formatDuration(Math.max(1, values.length - 1) * this.#figures.every)} ago`;
+      drawCurve(canvas, values, limit);
     }
   }
 }
 
-/** Draw an area chart, with gaps for missing values. */
-function drawCurve(canvas, values) {
+/** Return the lowest round number (1, 2 or 5 times a power of ten) that is at least `highest` and `least`. */
+function axisLimit(highest, least) {
+  const power = 10 ** Math.floor(Math.log10(Math.max(highest, least)));
+  return [1, 2, 5, 10].map(factor => factor * power).find(limit => limit >= highest);
+}
+
+/** Draw an area chart from 0 to `top`, with gaps for missing values. */
+function drawCurve(canvas, values, top) {
   const { width, height } = canvas.getBoundingClientRect();
   const scale = devicePixelRatio || 1;
   const ctx = canvas.getContext("2d");
@@ -49,9 +62,8 @@ function drawCurve(canvas, values) {
   canvas.height = height * scale;
   ctx.scale(scale, scale);
   const style = getComputedStyle(canvas);
-  const top = Math.max(...values.map(value => value ?? 0)) * 1.15 || 1;
-  const x = index => (index / Math.max(1, values.length - 1)) * (width - 4) + 1;
-  const y = value => height - 2 - (value / top) * (height - 6);
+  const x = index => (1 - (values.length - 1 - index) / Math.max(1, values.length - 1)) * (width - 3);
+  const y = value => height - 1 - (value / top) * (height - 4);
   ctx.strokeStyle = ctx.fillStyle = style.getPropertyValue("color");
   ctx.lineWidth = 1.4;
   ctx.lineJoin = "round";

@@ -1,7 +1,8 @@
 /** The Dictionaries tab: lists the shared dictionaries that the peer has open, and shows their keys live. */
 
 import { events, get } from "./api.js";
-import { line, make, plural, formatValue } from "./words.js";
+import { showValue } from "./values.js";
+import { line, make, plural } from "./words.js";
 
 const MAX_KEYS = 500; // per dictionary
 
@@ -40,11 +41,11 @@ export class DictionaryPanel {
   /** Show the keys and each change until the dictionary is collapsed. Reconnect if the peer is unavailable. */
   async follow(name, rows, signal) {
     while (!signal.aborted) {
-      const values = new Map();
+      const values = new Map(); // by key: {source, row}
       try {
-        for await (const batch of events(`dictionaries/${encodeURIComponent(name)}?watch=1`, signal)) {
+        for await (const batch of events(`dictionaries/${encodeURIComponent(name)}?watch=1`, signal, "value")) {
           for (const { data } of batch) {
-            if ("value" in data) values.set(data.key, data.value);
+            if ("value" in data) values.set(data.key, { source: data.value });
             else values.delete(data.key);
           }
           show(rows, values);
@@ -59,10 +60,18 @@ export class DictionaryPanel {
 
 function show(rows, values) {
   const keys = [...values.keys()].sort();
+  // An unchanged value keeps its row, and so stays expanded.
   const shown = keys.slice(0, MAX_KEYS).map(key => {
-    return make("tr", "", make("td", "", line(key)), make("td", "", line(formatValue(values.get(key)), 200)));
+    const value = values.get(key);
+    return (value.row ??= make("tr", "", make("td", "theirs", line(key)), make("td", "", showValue(value, key))));
   });
   const omitted = keys.length - MAX_KEYS;
   if (omitted > 0) shown.push(make("tr", "", make("td", "", `and ${plural(omitted, "more key")}`)));
-  rows.replaceChildren(...shown);
+  const wanted = new Set(shown);
+  for (const row of [...rows.children]) if (!wanted.has(row)) row.remove();
+  let next = rows.firstChild;
+  for (const row of shown) {
+    if (row === next) next = row.nextSibling;
+    else rows.insertBefore(row, next);
+  }
 }

@@ -79,7 +79,7 @@ export class NetworkGraph {
     this.centre = [width / 2 + view.x, height / 2 + view.y];
     this.rim = [
       Math.min(width / 2 - margin, height * 0.64) * view.zoom,
-      Math.min(height * 0.43, width * 0.5) * view.zoom,
+      Math.min(height * 0.43, width * 0.45) * view.zoom,
     ];
     const room = Math.min(1, Math.min(width, height) / 640);
     this.radius = Math.max(1.9, Math.min(5.5, 34 / Math.sqrt(count))) * Math.sqrt(view.zoom * room);

@@ -19,6 +19,12 @@ function labelBox(peer, textWidth, gap, width, isStrong) {
   return [x - 2, peer.y - 8, x + textWidth + 2, peer.y + 8];
 }
 
+/** Return the box of a label above or below its dot, for a name that does not fit beside it. */
+function stackedBox(peer, textWidth, offset, width) {
+  const x = Math.max(6, Math.min(width - textWidth - 6, peer.x - textWidth / 2));
+  return [x - 2, peer.y + offset - 8, x + textWidth + 2, peer.y + offset + 8];
+}
+
 /** Draw the names that fit, giving priority to peers with problems. */
 export function writeNames(ctx, { network, view, radius, width, height, colours }) {
   const { shown, me } = network;
@@ -30,10 +36,13 @@ export function writeNames(ctx, { network, view, radius, width, height, colours 
   ctx.font = NORMAL_FONT;
   for (const peer of new Set([...important, ...me.children, ...(isRoomy ? shown : [])])) {
     if (peer === me || isOutside(peer, width, height)) continue;
-    const box = labelBox(peer, ctx.measureText(peer.name).width, radius + 5, width, false);
-    if (taken.some(other => overlaps(box, other))) continue;
-    const isCovering = dots.some((dot, at) => shown[at] !== peer && overlaps(box, dot));
-    if (isCovering && !important.includes(peer)) continue;
+    const textWidth = ctx.measureText(peer.name).width;
+    const beside = labelBox(peer, textWidth, radius + 5, width, false);
+    const stacked = isRoomy ? [-1, 1].map(side => stackedBox(peer, textWidth, side * (radius + 10), width)) : [];
+    const free = [beside, ...stacked].filter(box => !taken.some(other => overlaps(box, other)));
+    const isClear = box => !dots.some((dot, at) => shown[at] !== peer && overlaps(box, dot));
+    const box = free.find(isClear) ?? (important.includes(peer) ? free[0] : null);
+    if (!box) continue;
     taken.push(box);
     write(ctx, peer.name, box, colours.bg, { look: colours.look, gone: colours.gone }[peer.state] ?? colours.soft);
   }

@@ -2,6 +2,8 @@
 
 import { events, get, EventsBuffered, now, ApiError, useToken } from "./api.js";
 import { Charts } from "./charts.js";
+import { Composer } from "./composer.js";
+import { MessageFilter } from "./filter.js";
 import { GraphInput } from "./input.js";
 import { Network } from "./network.js";
 import { PeerList } from "./peers.js";
@@ -11,7 +13,7 @@ import { DictionaryPanel } from "./dictionaries.js";
 import { MemberPanel } from "./members.js";
 import { MessagePanel } from "./messages.js";
 import { Waves } from "./waves.js";
-import { make, plural, formatLatency, formatInteger } from "./words.js";
+import { line, make, plural, formatLatency, formatInteger } from "./words.js";
 
 const find = id => document.getElementById(id);
 const sleep = seconds => new Promise(resolve => setTimeout(resolve, seconds * 1000));
@@ -19,7 +21,9 @@ const sleep = seconds => new Promise(resolve => setTimeout(resolve, seconds * 10
 const network = new Network();
 const graph = new NetworkGraph(find("picture"), network, new Waves(network));
 const peerList = new PeerList(find("people"), find("card"), network, select, setRecipient);
-const messagePanel = new MessagePanel(find("talk"), find("lines"), find("say"), network, graph);
+const filter = new MessageFilter(find("filter"), network);
+const composer = new Composer(find("say"), network);
+const messagePanel = new MessagePanel(find("talk"), network, graph, filter, composer);
 find("to").addEventListener("click", () => setRecipient(null));
 const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
 const memberPanel = new MemberPanel(find("members"), find("tab-members"));
@@ -42,7 +46,9 @@ function select(peer) {
 
 /** Address the following messages to `peer` only, or to all peers if it is null. */
 function setRecipient(peer) {
-  messagePanel.address(peer);
+  select(null);
+  open(find("tab-talk"));
+  composer.address(peer);
   render();
 }
 
@@ -54,7 +60,9 @@ function render() {
   const [stateClass, headline] = headlineFor(entries.length);
   document.body.className = stateClass;
   setText(find("headline"), headline);
-  setText(document.querySelector("title"), status ? `${headline} – ${network.me.name}` : headline);
+  const name = line(status?.network ?? "", Infinity);
+  setText(find("network"), name);
+  setText(document.querySelector("title"), status ? `${headline} – ${name} – ${network.me.name}` : headline);
   const items = entries.map(({ title, text, isBad }) =>
     make("li", isBad ? "bad" : "", make("b", "theirs", title), make("small", "", text)),
   );
@@ -63,14 +71,14 @@ function render() {
   setText(find("summary"), summary());
   const { here, me, rings } = network;
   setText(find("me"), status ? [me.nick, me.id.slice(0, 8), me.address].filter(Boolean).join(" · ") : "");
-  find("text").disabled = !status;
+  find("text").disabled = find("send").disabled = !status;
   find("text").placeholder = placeholderFor(here.length - 1);
   const overview = `${plural(here.length, "peer")} in ${plural(rings, "ring")} around this peer.`;
   find("picture").setAttribute("aria-label", `${overview} Use the arrow keys to move between peers, or the Peers tab.`);
 }
 
 function placeholderFor(others) {
-  if (messagePanel.to) return `Send a message to ${messagePanel.to.name}`;
+  if (composer.to) return `Send a message to ${composer.to.name}`;
   if (others < 1) return "There are no other peers yet";
   return others > 1 ? `Send a message to all ${formatInteger(others)} peers` : "Send a message to the other peer";
 }
@@ -184,10 +192,25 @@ async function refresh() {
   if (isStale) await pollPeers(controller.signal).catch(() => {});
 }
 
+let patternChange = new AbortController();
+
+filter.onChange = isNewPattern => {
+  if (isNewPattern) patternChange.abort();
+  messagePanel.refilter(isNewPattern);
+};
+
 async function follow(signal) {
+  patternChange = new AbortController();
+  const ends = AbortSignal.any([signal, patternChange.signal]);
   try {
-    await readEvents(signal);
+    await readEvents(ends);
   } catch (error) {
+    if (ends.aborted) return 0;
+    if (error instanceof ApiError && error.status === 400 && filter.pattern) {
+      filter.showError(error.message);
+      await new Promise(resolve => ends.addEventListener("abort", resolve));
+      return 0;
+    }
     if (!(error instanceof EventsBuffered)) throw error;
     isBuffered = true;
     render();
@@ -195,8 +218,10 @@ async function follow(signal) {
   return 1;
 }
 
+/** The peer applies the pattern, so it finds older matches in its log, and sends no unwanted values. */
 async function readEvents(signal) {
-  for await (const batch of events("events?own=1&last=100&most=500", signal)) {
+  for await (const batch of events(`events?own=1&last=100&most=500${filter.query}`, signal, "message")) {
+    signal.throwIfAborted(); // the batch may have been selected by an earlier pattern
     if (batch.length) isBuffered = false;
     else await pollPeers(signal);
     const payloads = batch.map(({ data }) => data);

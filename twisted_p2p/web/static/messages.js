@@ -1,173 +1,159 @@
-/** The Messages tab and the input field. */
+/** The list of the Messages tab. */
 
-import { events, now, post, ApiError } from "./api.js";
-import { clock, line, make, plain, formatValue, formatInteger } from "./words.js";
+import { History } from "./history.js";
+import { MAX_NAME_LENGTH } from "./network.js";
+import { previewValue, showValue } from "./values.js";
+import { button, clock, line, make, plain, shorten, formatInteger } from "./words.js";
 
-const MAX_LINES = 300;
-const MAX_SEEN = 1000; // message ids remembered to suppress duplicates
-const MAX_WATCHED = 2; // concurrent receipt streams; a browser opens only six connections
 const RENDER_INTERVAL = 250; // minimum ms between renders
+const REST_FACTOR = 4; // after a slow render, the next one waits this many times as long
 const MAX_ANIMATED_AGE = 10; // s; older messages are not animated
+const MIN_NAME_WIDTH = 8; // characters
+const MAX_PREVIEW = 22; // characters beside a sender in the graph
+const END_MARGIN = 40; // px from the end within which the list counts as scrolled to the end
 
-/** Return the items to discard. Direct messages have their own limit, so that broadcasts cannot displace them. */
-function excess(items, isDirect) {
-  const kinds = [items.filter(isDirect), items.filter(item => !isDirect(item))];
-  return new Set(kinds.flatMap(kind => kind.slice(0, -MAX_LINES)));
+/** Convert an event, whose `message` is source text, to an entry of the history. */
+function entryOf({ event, id, peer, nick = "", topic = "", time, at, replayed, message, binary }) {
+  const isLive = !replayed && at - time < MAX_ANIMATED_AGE;
+  return { kind: event, id, peer, nick, topic, time, isLive, source: message, isBinary: binary === true };
 }
 
 export class MessagePanel {
-  #receipts = new Map(); // by the id of each message sent from this page
-  #marks = new Map(); // the elements that show those receipts
-  #watches = [];
-  #sending = Promise.resolve();
-  #isAtEnd = true;
-  #seen = new Set();
-  #waiting = [];
-  #showing;
-  #shown = 0;
+  #history = new History();
+  #rows = new Map(); // the element of each displayed entry
+  #pausedBy = ""; // "scroll" ends at the end of the list; "click" ends only on request
+  #missed = 0; // messages since the pause began
+  #scrollTop = 0;
+  #timer;
+  #nextRenderAt = 0;
 
-  constructor(box, lines, form, network, graph) {
-    Object.assign(this, { box, lines, form, network, graph, input: form.querySelector("input") });
-    // Stay scrolled to the end when messages arrive or the box is resized.
-    box.addEventListener("scroll", () => {
-      this.#isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 40;
-    });
+  constructor(panel, network, graph, filter, composer) {
+    const [box, lines, empty, pause] = ["#scroller", "#lines", "#empty", "#pause"].map(id => panel.querySelector(id));
+    Object.assign(this, { box, lines, empty, pause, network, graph, filter, composer });
+    box.addEventListener("scroll", () => this.#onScroll());
     new ResizeObserver(() => this.#follow()).observe(box);
-    this.chip = form.querySelector("button");
-    form.addEventListener("submit", event => {
-      event.preventDefault();
-      this.#sending = this.#send(this.input.value);
+    pause.addEventListener("click", () => this.#setPause(this.#pausedBy ? "" : "click"));
+    // New messages would push an expanded value out of view.
+    lines.addEventListener("click", ({ target }) => {
+      if (target.closest("details:not([open])")) this.#setPause("click");
     });
+    composer.onResult = entry => this.#onSent(entry);
+    composer.onReceipt = id => {
+      for (const [entry, row] of this.#rows) if (entry.id === id) this.#showReceipt(entry, row);
+      graph.requestFrame();
+    };
   }
-
-  #follow() {
-    if (this.#isAtEnd) this.box.scrollTop = this.box.scrollHeight;
-  }
-
-  // --- incoming messages
 
   /** Add message events from the API. Bursts are rendered in batches. */
-  add(incoming) {
-    // After a reconnect, the peer sends the latest messages again.
-    const messages = incoming.filter(({ id }) => !this.#seen.has(id));
-    if (!messages.length) return;
-    const ids = messages.map(({ id }) => id).filter(Boolean); // direct messages have no id, and arrive once
-    this.#seen = new Set([...this.#seen, ...ids].slice(-MAX_SEEN));
-    const waiting = [...this.#waiting, ...messages];
-    const skipped = excess(waiting, ({ event }) => event === "direct");
-    this.#waiting = waiting.filter(message => !skipped.has(message));
-    const delay = performance.now() - this.#shown < RENDER_INTERVAL ? RENDER_INTERVAL : 0;
-    this.#showing ??= setTimeout(() => this.#show(), delay);
-    const fresh = messages.filter(({ id, replayed, at, time }) => id && !replayed && at - time < MAX_ANIMATED_AGE);
+  add(events) {
+    if (!events.length) return;
+    const fresh = this.#history.add(events.map(entryOf));
+    for (const { topic } of fresh) this.filter.suggest(topic);
+    if (this.#pausedBy) this.#missed += fresh.filter(entry => this.filter.accepts(entry)).length;
+    this.#timer ??= setTimeout(() => this.#render(), this.#nextRenderAt - performance.now());
     // Wait for any pending send, because its receipt is registered only once the peer responds.
-    this.#sending.then(() => fresh.forEach(message => this.#animate(message)));
+    this.composer.sending.then(() => fresh.forEach(entry => this.#animate(entry)));
   }
 
-  #show() {
-    const lines = this.#waiting.map(message => this.#line(message));
-    this.lines.append(...lines);
-    for (const row of excess([...this.lines.children], ({ dataset }) => dataset.event === "direct")) row.remove();
-    this.#follow();
-    [this.#waiting, this.#showing, this.#shown] = [[], undefined, performance.now()];
+  /** Apply a changed filter. After a new pattern, the peer sends the latest broadcasts that match it. */
+  refilter(isNewPattern) {
+    if (isNewPattern) this.#history.forgetBroadcasts();
+    this.#setPause("");
   }
 
-  #animate(message) {
-    const origin = this.network.peers.get(message.peer);
-    if (!origin?.isOnline) return;
-    const preview = () => line(formatValue(message.message), 34);
-    this.graph.waves.begin(origin, preview, this.#receipts.get(message.id)?.confirmed);
+  #onSent(entry) {
+    if (entry.kind !== "message") this.#history.add([entry]); // a broadcast arrives as an event
+    if (!this.filter.accepts(entry)) {
+      this.#history.add([{ kind: "note", time: entry.time, source: "Sent, but the filter hides the message." }]);
+    }
+    this.#setPause("");
+  }
+
+  #animate(entry) {
+    const origin = this.network.peers.get(entry.peer);
+    if (!(entry.id && entry.isLive && origin?.isOnline)) return;
+    const preview = () => line(entry.topic, MAX_PREVIEW) || previewValue(entry, MAX_PREVIEW);
+    this.graph.waves.begin(origin, preview, this.composer.receipts.get(entry.id)?.confirmed);
     this.graph.requestFrame();
   }
 
-  #line(message) {
-    const isOwn = message.peer === this.network.me.id;
-    const name = this.network.peers.get(message.peer)?.name ?? message.peer.slice(0, 8);
-    const row = make("p", "", make("time", "", clock(message.time)), make("b", "theirs", isOwn ? "you" : name), " ");
-    row.dataset.event = message.event;
-    if (message.event === "direct") row.append(make("span", "topic", "direct to you "));
-    if (message.topic) row.append(make("span", "topic theirs", `#${line(message.topic, 64)} `));
-    row.append(make("span", "said theirs", formatValue(message.message)));
-    if (isOwn) {
-      const mark = row.appendChild(make("small"));
-      this.#marks.set(message.id, mark);
-      if (this.#marks.size > MAX_LINES) this.#marks.delete(this.#marks.keys().next().value);
-      this.#mark(message.id);
+  // --- following and pausing
+
+  #follow() {
+    if (!this.#pausedBy) this.box.scrollTop = this.box.scrollHeight;
+    this.#scrollTop = this.box.scrollTop;
+  }
+
+  #onScroll() {
+    const { scrollHeight, scrollTop, clientHeight } = this.box;
+    if (!clientHeight) return; // another tab is open
+    const isAtEnd = scrollHeight - scrollTop - clientHeight < END_MARGIN;
+    if (!this.#pausedBy && !isAtEnd && scrollTop < this.#scrollTop) this.#setPause("scroll");
+    else if (this.#pausedBy === "scroll" && isAtEnd) this.#setPause("");
+  }
+
+  #setPause(cause) {
+    this.#pausedBy = cause;
+    if (!cause) this.#missed = 0;
+    this.#render();
+  }
+
+  // --- rendering
+
+  #render() {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    const start = performance.now();
+    const resume = this.#missed ? `${formatInteger(this.#missed)} new ↓` : "Resume";
+    this.pause.textContent = this.#pausedBy ? resume : "Pause";
+    this.pause.classList.toggle("paused", Boolean(this.#pausedBy));
+    if (!this.#pausedBy) this.#updateRows();
+    const end = performance.now();
+    this.#nextRenderAt = end + Math.max(RENDER_INTERVAL, REST_FACTOR * (end - start));
+  }
+
+  #updateRows() {
+    const shown = new Set(this.#history.entries.filter(entry => this.filter.accepts(entry)));
+    for (const [entry, row] of this.#rows) {
+      if (shown.has(entry)) continue;
+      row.remove();
+      this.#rows.delete(entry);
     }
+    // Rows that remain are not touched, so that they keep the focus and any selected text.
+    let next = this.lines.firstChild;
+    for (const entry of shown) {
+      if (this.#rows.has(entry)) next = this.#rows.get(entry).nextSibling;
+      else this.#rows.set(entry, this.lines.insertBefore(this.#row(entry), next));
+    }
+    const names = [...this.lines.querySelectorAll(".row > b")].map(({ textContent }) => textContent.length);
+    this.lines.style.setProperty("--longest-name", Math.max(MIN_NAME_WIDTH, ...names));
+    this.empty.hidden = shown.size > 0;
+    this.empty.textContent = this.filter.isActive ? "No matching messages." : "No messages yet.";
+    this.#follow();
+  }
+
+  #row(entry) {
+    if (entry.kind === "note") return make("div", "note", entry.source);
+    const peer = this.network.peers.get(entry.peer);
+    // A new peer's first message can arrive before the list of peers has its nickname.
+    const nick = line(entry.nick ?? "", Infinity);
+    const name = peer?.nick ? peer.name : shorten(nick, MAX_NAME_LENGTH) || entry.peer.slice(0, 8);
+    const sender = make("b", "theirs", peer === this.network.me ? "you" : name);
+    sender.title = `${nick} ${entry.peer.slice(0, 16)}`.trim();
+    const body = make("div", "body");
+    if (entry.kind !== "message") body.append(make("span", "direct theirs", `direct to ${entry.to?.name ?? "you"}`));
+    if (entry.topic) {
+      const topic = body.appendChild(button(plain(entry.topic), () => this.filter.select(entry.topic), "topic theirs"));
+      topic.title = "Show only this topic";
+    }
+    body.append(showValue(entry, entry.topic));
+    const row = make("div", "row", make("time", "", clock(entry.time)), sender, body, make("small", "receipt"));
+    this.#showReceipt(entry, row);
     return row;
   }
 
-  /** Append a locally generated line, such as an error or a sent direct message. */
-  #put(line) {
-    this.lines.append(line);
-    this.#isAtEnd = true;
-    this.#follow();
-    return line;
-  }
-
-  // --- outgoing messages
-
-  /** Address the following messages to `peer` only, or to all peers if it is null. */
-  address(peer) {
-    this.to = peer;
-    this.chip.hidden = !peer;
-    this.chip.textContent = peer ? `direct to ${peer.name} ×` : "";
-    this.input.focus();
-  }
-
-  async #send(text) {
-    if (!text.trim()) return;
-    this.input.value = "";
-    const { to } = this;
-    try {
-      if (to) return await this.#sendDirect(to, text);
-      const { id } = await post("messages", { value: text });
-      this.#receipts.set(id, { has: 0, of: 0, confirmed: new Set() });
-      if (this.#receipts.size > MAX_LINES) this.#receipts.delete(this.#receipts.keys().next().value);
-      this.#watch(id);
-    } catch (error) {
-      // If the recipient has changed meanwhile, the next Enter would send a private text to other peers.
-      const isSameRecipient = this.to?.id === to?.id;
-      if (isSameRecipient) this.input.value ||= text;
-      const why = error instanceof ApiError ? plain(error.message) : "the peer is not responding.";
-      this.#put(make("p", "soft", `Not sent: ${why}${isSameRecipient ? "" : ` The text was: ${text}`}`));
-    }
-  }
-
-  async #sendDirect(peer, text) {
-    await post("messages", { value: text, to: peer.id });
-    const time = make("time", "", clock(now()));
-    const to = make("span", "topic theirs", `direct to ${peer.name} `);
-    const what = make("span", "said", formatValue(text));
-    this.#put(make("p", "", time, make("b", "", "you"), " ", to, what, make("small", "", "delivered")));
-  }
-
-  /** Stream a message's receipts until every peer has it. */
-  async #watch(id) {
-    const watch = new AbortController();
-    this.#watches.push(watch);
-    if (this.#watches.length > MAX_WATCHED) this.#watches.shift().abort();
-    const receipt = this.#receipts.get(id);
-    try {
-      for await (const fresh of events(`receipts?id=${id}`, watch.signal)) {
-        for (const { data } of fresh) {
-          Object.assign(receipt, { has: data.has, of: data.of });
-          for (const peer of data.new) receipt.confirmed.add(peer);
-        }
-        this.#mark(id);
-        this.graph.requestFrame();
-      }
-    } catch {
-      // Keep the receipts so far; the next message gets its own stream.
-    }
-    this.#watches = this.#watches.filter(other => other !== watch);
-  }
-
-  #mark(id) {
-    const [receipt, mark] = [this.#receipts.get(id), this.#marks.get(id)];
-    if (!receipt || !mark) return;
-    const { has, of } = receipt;
-    if (!of) return;
-    const all = of === 1 ? "delivered to 1 peer" : `delivered to all ${formatInteger(of)} peers`;
-    mark.textContent = has < of ? `delivered to ${formatInteger(has)} of ${formatInteger(of)} peers` : all;
+  #showReceipt({ kind, id }, row) {
+    row.lastChild.textContent = kind === "sent" ? "delivered" : this.composer.describeReceipt(id);
+    if (row.isConnected) this.#follow();
   }
 }

@@ -1,13 +1,16 @@
 /** The network model: the peers, the broadcast tree from the local peer, and the radial layout. */
 
-import { line } from "./words.js";
+import { line, shorten } from "./words.js";
 
 const SLOW_AFTER = 30; // s; being behind for less time is normal after a new message
+export const MAX_NAME_LENGTH = 24;
 const IGNORED_CODES = new Set(["unreachable"]); // shown by its own symbol
 
 /** One peer. `targetAngle` and `targetRadius` are its layout position; `angle` and `far` animate towards it. */
 class Peer {
   nick = "";
+  fullNick = "";
+  about = {};
   address = "";
   state = "here"; // or "hidden" (behind NAT), "look" (has a warning), "gone" (failed), "left"
   gone = 0;
@@ -29,6 +32,11 @@ class Peer {
   get name() {
     if (!this.nick) return this.id.slice(0, 8);
     return this.hasDuplicateNick ? `${this.nick} ${this.id.slice(0, 4)}` : this.nick;
+  }
+
+  /** The name for places with enough room. */
+  get fullName() {
+    return this.fullNick === this.nick ? this.name : `${this.fullNick}${this.name.slice(this.nick.length)}`;
   }
 
   get isOnline() {
@@ -61,7 +69,9 @@ export class Network {
     this.peers = new Map();
     for (const entry of entries) {
       const peer = before.get(entry.peer) ?? new Peer(entry.peer);
-      peer.nick = line(entry.nick, 24);
+      peer.fullNick = line(entry.nick, Infinity);
+      peer.nick = shorten(peer.fullNick, MAX_NAME_LENGTH);
+      peer.about = entry.about;
       peer.address = entry.address;
       peer.isHidden = !entry.reachable;
       peer.isNeighbour = entry.neighbour;

@@ -2,28 +2,30 @@
 
 import { now } from "./api.js";
 import { explain, describeState } from "./reasons.js";
-import { make, formatLatency, formatInteger } from "./words.js";
+import { button, line, make, formatLatency, formatInteger } from "./words.js";
 
 const MAX_ROWS = 200;
 const STATE_ORDER = { gone: 0, look: 1, hidden: 2, here: 2, left: 3 };
 
-function button(text, press) {
-  const made = make("button", "", text);
-  made.type = "button";
-  made.addEventListener("click", press);
-  return made;
-}
+/** Return a peer's metadata as "key=value" texts, without the nickname. */
+const metadataOf = peer =>
+  Object.entries(peer.about)
+    .filter(([key]) => key !== "nick")
+    .map(([key, value]) => line(`${key}=${value}`, Infinity));
+
+const searchText = peer => [peer.fullNick, peer.id, peer.address, ...metadataOf(peer)].join("\n");
 
 export class PeerList {
   constructor(box, card, network, select, address) {
     Object.assign(this, { box, card, network, select, address });
     this.search = make("input");
     this.search.type = "search";
-    this.search.placeholder = "Search by name, id or address";
+    this.search.placeholder = "Search by name, id, address or metadata";
     this.search.setAttribute("aria-label", this.search.placeholder);
     this.search.addEventListener("input", () => this.show());
     this.body = make("tbody");
-    const head = make("tr", "", ...["name", "state", "round trip"].map(text => make("th", "", text)));
+    const columns = ["name", "address", "metadata", "state", "round trip"];
+    const head = make("tr", "", ...columns.map(text => make("th", "", text)));
     for (const cell of head.children) cell.scope = "col";
     box.append(this.search, make("table", "", make("thead", "", head), this.body));
   }
@@ -33,7 +35,7 @@ export class PeerList {
     if (this.box.hidden) return;
     const word = this.search.value.trim().normalize().toLowerCase();
     const found = [...this.network.peers.values()]
-      .filter(peer => `${peer.nick}\n${peer.id}\n${peer.address}`.normalize().toLowerCase().includes(word))
+      .filter(peer => searchText(peer).normalize().toLowerCase().includes(word))
       .sort((a, b) => STATE_ORDER[a.state] - STATE_ORDER[b.state] || a.hops - b.hops || a.name.localeCompare(b.name));
     const focused = document.activeElement?.dataset?.peer;
     const rows = found.slice(0, MAX_ROWS).map(peer => this.#row(peer));
@@ -45,12 +47,13 @@ export class PeerList {
   }
 
   #row(peer) {
-    const name = button(peer.name, () => this.select(peer));
-    name.className = "theirs";
+    const name = button(peer.fullName, () => this.select(peer), "theirs");
     name.dataset.peer = peer.id;
     const rtt =
       peer === this.network.me ? "this peer" : peer.trip == null || !peer.isOnline ? "" : formatLatency(peer.trip);
-    return make("tr", "", make("td", "", name), make("td", "", describeState(peer, now())), make("td", "", rtt));
+    const metadata = metadataOf(peer).map(text => make("span", "tag theirs", text));
+    const cells = [[name], [peer.address], metadata, [describeState(peer, now())], [rtt]];
+    return make("tr", "", ...cells.map(content => make("td", "", ...content)));
   }
 
   /** Show the details card for `peer`, or hide it if `peer` is null. */
@@ -67,11 +70,11 @@ export class PeerList {
       add("round trip", peer.trip == null ? hops : `${formatLatency(peer.trip)}, ${hops}`);
     }
     if (peer.links.length) add("neighbours", formatInteger(peer.links.length));
-    const close = button("×", () => this.select(null));
-    close.className = "close";
+    if (metadataOf(peer).length) add("metadata", metadataOf(peer).join(", "));
+    const close = button("×", () => this.select(null), "close");
     close.setAttribute("aria-label", "Close");
     const why = explain(peer);
-    const content = [make("h2", "theirs", peer.name), close, list, ...(why ? [make("p", "", why)] : [])];
+    const content = [make("h2", "theirs", peer.fullName), close, list, ...(why ? [make("p", "", why)] : [])];
     const isOther = peer !== this.network.me && peer.isOnline;
     if (isOther) content.push(button("Send a direct message", () => this.address(peer)));
     // Preserve the keyboard focus.

@@ -1,7 +1,5 @@
 /** Text utilities: sanitises text from other peers, and formats times, numbers and lists. */
 
-const MAX_MESSAGE_LENGTH = 4000;
-
 /** Remove control and bidirectional formatting characters, except newlines and tabs. */
 export function plain(text) {
   return String(text).replace(/[^\P{Cc}\n\t]|[\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu, "");
@@ -13,11 +11,12 @@ export function line(text, longest = 60) {
   return short.length > longest ? `${[...short].slice(0, longest - 1).join("")}…` : short;
 }
 
-/** Format a message value: a string unchanged, anything else as JSON. Long values are truncated. */
-export function formatValue(value) {
-  const text = plain(typeof value === "string" ? value : JSON.stringify(value));
-  if (text.length <= MAX_MESSAGE_LENGTH) return text;
-  return `${text.slice(0, MAX_MESSAGE_LENGTH)}… (${formatInteger(text.length - MAX_MESSAGE_LENGTH)} more characters)`;
+/** Shorten a name in the middle, because generated names often differ only at the end. */
+export function shorten(name, longest) {
+  const chars = [...name];
+  if (chars.length <= longest) return name;
+  const tail = Math.floor(longest / 2);
+  return `${chars.slice(0, longest - tail - 1).join("")}…${chars.slice(-tail).join("")}`;
 }
 
 /** Create an element. Strings in `content` become text nodes, never markup. */
@@ -28,6 +27,13 @@ export function make(tag, className, ...content) {
   return element;
 }
 
+export function button(text, press, className = "") {
+  const made = make("button", className, text);
+  made.type = "button";
+  made.addEventListener("click", press);
+  return made;
+}
+
 export const formatInteger = number => Math.round(number).toLocaleString("en");
 
 /** Format a chart value, with one decimal place if it is small. */
@@ -35,6 +41,12 @@ export const formatApproximate = number =>
   number >= 10 || Number.isInteger(number) ? formatInteger(number) : number.toFixed(1);
 
 export const plural = (count, one, many = `${one}s`) => `${formatInteger(count)} ${count === 1 ? one : many}`;
+
+/** Format a number of bytes: 12 bytes, 48.2 kB, 1.0 MB. */
+export function formatSize(bytes) {
+  if (bytes < 1000) return plural(bytes, "byte");
+  return bytes < 999_950 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`;
+}
 
 /** Format a latency given in seconds: under 1 ms, 84 ms, 1.2 s. */
 export function formatLatency(seconds) {

@@ -1,0 +1,255 @@
+"""How the web page shows, filters and sends messages, in a real Chromium, if one is installed."""
+
+from __future__ import annotations
+
+import json
+import queue
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from tests.live.browser import PROGRAM, Browser, Page
+from tests.live.processes import TIMEOUT, wait_until
+from twisted_p2p import Message, Network
+from twisted_p2p.nodes.topicfilters import TopicPatterns
+
+pytestmark = [pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed"), pytest.mark.xdist_group("page")]
+
+NICK = "checkout-worker-7d9f8b6c5d-x2k9p"
+BIG_ID = 1541815603606036481
+IS_NEWEST_VISIBLE = """(() => {
+  const row = document.getElementById("lines").lastChild, {x, y, height} = row.getBoundingClientRect();
+  return row.contains(document.elementFromPoint(x + 5, y + height / 2));
+})()"""
+
+
+class Scene(NamedTuple):
+    """A page, the peer that serves it, and another peer."""
+
+    page: Page
+    viewer: Network
+    sender: Network
+
+
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    with Browser(tmp_path_factory.mktemp("browser")) as running:
+        yield running
+
+
+@pytest.fixture
+def scene(browser: Browser) -> Iterator[Scene]:
+    about = {"nick": NICK, "role": "<u>worker</u>"}
+    with Network(network="<i>shop</i>") as viewer, Network(network="<i>shop</i>", about=about) as sender:
+        sender.join_network("127.0.0.1", viewer.port)
+        page = browser.open(viewer.open_page(), width=1366, height=800)
+        page.wait("document.getElementById('summary').textContent.startsWith('2 peers.')")
+        yield Scene(page, viewer, sender)
+        assert page.run("document.querySelectorAll('img, u, header i, #lines i').length") == 0
+        assert [error for error in page.logged_errors if "status of 400" not in error] == []
+        page.call("Page.navigate", url="about:blank")
+
+
+def texts(page: Page, selector: str) -> Any:
+    """Return the text of each element that matches a CSS selector."""
+    return page.run(f"[...document.querySelectorAll({selector!r})].map(each => each.textContent)")
+
+
+def wait_for_values(page: Page, *values: str) -> None:
+    """Wait until the list shows exactly these values."""
+    shown = "[...document.querySelectorAll('#lines .value')].map(each => each.textContent)"
+    page.wait(f"JSON.stringify({shown}) === JSON.stringify({json.dumps(values)})")
+
+
+def wait_for_newest(page: Page, text: str) -> None:
+    page.wait(f"document.getElementById('lines').lastChild?.textContent.includes({text!r})")
+
+
+def click(page: Page, selector: str) -> None:
+    page.run(f"document.querySelector({selector!r}).click()")
+
+
+def fill(page: Page, selector: str, text: str) -> None:
+    field = f"document.querySelector({selector!r})"
+    page.run(f"{field}.focus(); {field}.value = {text!r}; {field}.dispatchEvent(new Event('input', {{bubbles: true}}))")
+
+
+def size_of(page: Page, selector: str) -> Any:
+    return page.run(f"document.querySelector({selector!r}).getBoundingClientRect().toJSON()")
+
+
+def download(browser: Browser, page: Page, folder: Path, name: str) -> bytes:
+    """Press the page's only download button, and return the content of the file `name`."""
+    browser.call("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(folder))
+    click(page, "#lines .value button")
+    wait_until(lambda: (folder / name).exists() and (folder / name).stat().st_size, "the download")
+    return (folder / name).read_bytes()
+
+
+def test_values_are_shown_as_they_were_sent(scene: Scene) -> None:
+    page, viewer, sender = scene
+    values = [42, "42", 1.0, None, "", {"order": BIG_ID, "2": [], "1": {}}, {"message": ['\\",}', "\\"]}, "<u>é</u>"]
+    for value in values:
+        sender.broadcast(value, topic='"message":')
+    shown = [json.dumps(value, ensure_ascii=False) for value in values]
+    wait_for_values(page, *shown)
+    sender.send(viewer.peer, -BIG_ID)
+    wait_for_values(page, *shown, str(-BIG_ID))
+
+
+def test_long_value_takes_one_line_until_it_is_expanded(scene: Scene, browser: Browser, tmp_path: Path) -> None:
+    page, _, sender = scene
+    order = {"order": BIG_ID, "items": [{"sku": "<u>tea</u>", "tags": []}] * 9}
+    frame = {"jpeg": "QUJD" * 20_000}
+    for value in (frame, "line\n" * 200, order, "last"):
+        sender.broadcast(value, topic="../orders")
+    wait_for_newest(page, "last")
+    assert size_of(page, "#lines")["height"] < 200
+
+    click(page, ".row:nth-child(1) summary")
+    page.wait("document.getElementById('lines').textContent.includes('Only the first 20,000 characters')")
+    assert size_of(page, ".row")["height"] < 400
+    assert json.loads(download(browser, page, tmp_path, "orders.json")) == frame
+    click(page, ".row:nth-child(2) summary")
+    click(page, ".row:nth-child(3) summary")
+    page.wait("document.querySelectorAll('#lines pre').length === 3")
+    assert texts(page, "#lines pre")[1:] == ["line\n" * 200, json.dumps(order, indent=2)]
+
+    # The list stands still while the user reads.
+    sender.broadcast("later")
+    page.wait("document.getElementById('pause').textContent.startsWith('1 new')")
+    assert len(texts(page, ".row")) == 4
+    click(page, "#pause")
+    wait_for_newest(page, "later")
+
+
+def test_binary_value_shows_its_size_and_can_be_downloaded(scene: Scene, browser: Browser, tmp_path: Path) -> None:
+    page, viewer, sender = scene
+    content = b"<img src=x>" + bytes(range(256)) * 10
+    sender.broadcast(content, topic="cam.html")
+    sender.broadcast("QUJD")
+    shown = ["binary, 2.6 kB 3c 69 6d 67 20 73 … Download", '"QUJD"']
+    wait_for_values(page, *shown)
+    assert download(browser, page, tmp_path, "cam-html.bin") == content
+    sender.send(viewer.peer, b"")
+    sender.send(viewer.peer, b"\xff")
+    wait_for_values(page, *shown, "binary, 0 bytes  Download", "binary, 1 byte ff Download")
+
+
+def test_filter_selects_topics_and_search_selects_text(scene: Scene) -> None:
+    page, viewer, sender = scene
+    sender.broadcast(1, topic="cam.front")
+    wait_for_values(page, "1")
+    sender.send(viewer.peer, "Psst", topic="cam.ops")
+    sender.broadcast(2, topic="cam.front.raw")
+    sender.broadcast(3, topic="cam")
+    wait_for_values(page, "1", '"Psst"', "2", "3")
+    fill(page, "#pattern", "cam.*")
+    wait_for_values(page, "1", '"Psst"')
+    fill(page, "#pattern", "cam.>")
+    wait_for_values(page, "1", '"Psst"', "2")
+    assert texts(page, "#filter [role=alert]") == [""]
+    fill(page, "#search", "psst")
+    wait_for_values(page, '"Psst"')
+    fill(page, "#search", "(")
+    page.wait("document.body.innerText.includes('No matching messages.')")
+    fill(page, "#search", "")
+    wait_for_values(page, "1", '"Psst"', "2")
+    click(page, ".row:last-child .topic")
+    wait_for_values(page, "2")
+
+    # The page matches its retained direct messages itself, and must agree with the peer.
+    patterns = [">", "*", "a", "a.*", "a.>", "*.b", "*.*.>", "a+.(b", "é.*"]
+    topics = ["", "a", "a.", ".b", "a.b", "axb", "a.b.c", "a..c", "a+.(b", "e\u0301.b"]
+    table = f"{json.dumps(patterns)}.map(pattern => {json.dumps(topics)}.map(topic => matchesPattern(pattern, topic)))"
+    expected = [[topic in TopicPatterns([pattern]) for topic in topics] for pattern in patterns]
+    assert page.run(f"import('/static/filter.js').then(({{matchesPattern}}) => {table})") == expected
+
+
+def test_form_sends_text_or_exact_json_on_a_topic(scene: Scene) -> None:
+    page, _, other = scene
+    received = queue.Queue[Message]()
+    other.on_message(received.put, topic="orders")
+    page.wait("!document.getElementById('text').disabled")
+    fill(page, "#topic", "orders")
+    fill(page, "#text", "")
+    page.type("42")
+    assert received.get(timeout=TIMEOUT).value == "42"
+    wait_for_values(page, '"42"')
+    click(page, "#json")
+    page.type('1, "to": "nobody"')
+    page.wait("document.getElementById('lines').textContent.includes('Not sent: the text is not valid JSON')")
+    assert page.run("document.getElementById('text').value") == '1, "to": "nobody"'
+    fill(page, "#pattern", "alarms")
+    wait_for_values(page)
+    fill(page, "#text", "")
+    page.type(f'{{"order": {BIG_ID}}}')
+    assert received.get(timeout=TIMEOUT).value == {"order": BIG_ID}
+    wait_for_newest(page, "Sent, but the filter hides the message.")
+
+
+def test_busy_topics_are_bounded_and_do_not_displace_a_quiet_one(scene: Scene) -> None:
+    page, _, sender = scene
+    sender.broadcast("fire", topic="alarm")
+    sender.broadcast("oldest", topic="readings")
+    wait_for_newest(page, "oldest")
+    for number in range(320):
+        sender.broadcast(number, topic="readings")
+    wait_for_newest(page, "319")
+    assert len(texts(page, ".row")) == 300
+    for _ in range(40):
+        sender.broadcast("x" * 250_000, topic="frames")
+    sender.broadcast("last")
+    wait_for_newest(page, "last")
+    assert texts(page, ".topic").count("frames") == 31  # as many as fit into 8 million characters
+    values = texts(page, ".value")
+    assert (values[0], '"oldest"' in values) == ('"fire"', False)
+
+    # Many topics with one old message each must leave room for a conversation.
+    for number in range(300):
+        sender.broadcast(number, topic=f"job.{number}")
+    wait_for_newest(page, "job.299")
+    for number in range(10):
+        sender.broadcast(number, topic="chat")
+    wait_for_newest(page, "chat9")
+    assert texts(page, ".topic").count("chat") == 10
+
+
+def test_phone_follows_new_messages_unless_the_user_scrolls_back(scene: Scene) -> None:
+    page, _, sender = scene
+    page.call("Emulation.setDeviceMetricsOverride", width=390, height=844, deviceScaleFactor=1, mobile=True)
+    for number in range(40):
+        sender.broadcast(f"reading {number} " + "x" * 100, topic="sensors")
+    wait_for_newest(page, "reading 39")
+    page.wait(IS_NEWEST_VISIBLE)
+    assert page.run("document.documentElement.scrollWidth") == 390
+    assert size_of(page, "#say")["bottom"] <= 844
+
+    page.run("document.getElementById('scroller').scrollTop = 0")
+    page.wait("document.getElementById('pause').textContent === 'Resume'")
+    sender.broadcast("later")
+    page.wait("document.getElementById('pause').textContent.startsWith('1 new')")
+    assert page.run("document.getElementById('scroller').scrollTop") == 0
+    page.run("document.getElementById('scroller').scrollTop = 1e6")
+    wait_for_newest(page, "later")
+    page.wait(IS_NEWEST_VISIBLE)
+
+
+def test_page_names_the_network_describes_peers_and_labels_charts(scene: Scene) -> None:
+    page, _, sender = scene
+    page.wait("document.getElementById('network').textContent === '<i>shop</i>' && document.title.includes('shop')")
+    assert size_of(page, "#scroller")["width"] > size_of(page, "#net")["width"]
+    sender.broadcast("hello")
+    wait_for_newest(page, "hello")
+    assert texts(page, ".row > b") == ["checkout-wo…8b6c5d-x2k9p"]
+
+    click(page, "#tab-people")
+    fill(page, "#people input", "role=<u>")
+    page.wait("document.querySelectorAll('#people td').length === 5")
+    name, address, metadata, *_ = texts(page, "#people td")
+    assert (name, address, metadata) == (NICK, f"127.0.0.1:{sender.port}", "role=<u>worker</u>")
+
+    page.wait("[...document.querySelectorAll('.x-axis')].every(axis => /^\\d+ (s|min) agonow$/.test(axis.textContent))")
+    page.wait("document.querySelector('figure:nth-child(3) .y-axis').innerText === '2\\n0'")
