@@ -112,7 +112,14 @@ class NodeCallbacksTests(SynchronousTestCase):
             _callbacks = _files = _running = _stopping = _reactor = _date = None
 
         names = [name for name in (*vars(self.bob), *vars(Node)) if name.startswith("_") and not name.endswith("__")]
-        self.assertEqual([name for name in names if not name.startswith(("_Node__", "_EventSubscriptions__"))], [])
+        self.assertEqual(
+            [
+                name
+                for name in names
+                if not name.startswith(("_Node__", "_DirectHandlerMethods__", "_EventSubscriptions__"))
+            ],
+            [],
+        )
         game = Game(Clock())
         game.on_message(self.received.append)
         self.assertTrue(game.remove_callback(self.received.append))

@@ -61,7 +61,7 @@ NO_PUBLIC_CONSTRUCTOR = (
     "Subscription",
 )
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
-SHARED_BASES = ("NetworkBase", "EventSubscriptions", "_ThreadedDictionary")
+SHARED_BASES = ("NetworkBase", "DirectHandlerMethods", "EventSubscriptions", "_ThreadedDictionary")
 """Base classes without a section of their own. Their members are listed under each class that inherits them."""
 LOW_LEVEL = {
     "Node": (
@@ -77,6 +77,7 @@ LOW_LEVEL = {
         "offers",
         "use_validators",
         "attach_callbacks",
+        "call_service",
         "subscription_counts",
         "prepare",
         "broadcast_prepared",

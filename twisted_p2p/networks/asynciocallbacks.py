@@ -17,12 +17,12 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.errors import AskError
 from twisted_p2p.networks.confirmation import Confirmation
 from twisted_p2p.networks.streamedreplyrunners import produce_in_loop
 from twisted_p2p.nodes.callbackregistry import Callback
-from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
-from twisted_p2p.nodes.wireerrors import NO_HANDLER
+from twisted_p2p.nodes.concurrency_limits import HandlerCall
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.wireerrors import NO_HANDLER, RequestRefused
 
 AT_ONCE = 1_000
 """Maximum callbacks queued for the loop. Beyond that the peer's backlog fills, drops messages, and reports a gap."""
@@ -53,7 +53,7 @@ class _LoopRequest:
 
     callback: Callback
     direct: Direct
-    done: PendingDelivery
+    done: HandlerCall
     task: asyncio.Task[Any] | None = None
     is_wanted: bool = True
     confirmation: Confirmation | None = None
@@ -258,7 +258,7 @@ class LoopCaller:
         Raises:
             AskError: the event loop is closed.
         """
-        request = _LoopRequest(callback, direct, PendingDelivery(lambda _: self._withdraw(request)))
+        request = _LoopRequest(callback, direct, HandlerCall(lambda _: self._withdraw(request)))
         if not direct.is_question:
             request.confirmation = Confirmation(self._reactor, request.done)
         self._requests.append(request)
@@ -267,7 +267,7 @@ class LoopCaller:
                 self._requests.remove(request)
                 if request.confirmation is not None:
                     request.confirmation.cancel()
-                raise AskError("The peer's application has stopped: its event loop is closed.")
+                raise RequestRefused("The peer's application has stopped: its event loop is closed.")
         if not self._open:
             self._reactor.callLater(LOOP_CHECK_INTERVAL, self._fail_orphaned_requests)
         self._open.add(request)
@@ -295,7 +295,7 @@ class LoopCaller:
         if not request.is_wanted:
             return None
         if request.callback.is_removed and request.try_refuse():
-            raise AskError(NO_HANDLER)
+            raise RequestRefused(NO_HANDLER)
         confirmation, request.confirmation = request.confirmation, None
         if confirmation is not None:
             confirmation.on_started()
@@ -323,8 +323,7 @@ class LoopCaller:
 
     def _settle(self, request: _LoopRequest, result: Any) -> None:
         self._open.discard(request)
-        if not request.done.called:
-            request.done.callback(result)
+        request.done.finish(result)
 
     def _withdraw(self, request: _LoopRequest) -> None:
         """Cancel a request for which the sender is no longer waiting."""

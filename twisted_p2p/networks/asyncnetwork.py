@@ -21,7 +21,6 @@ from twisted_p2p.networks.replystreams import AsyncReplyStream
 from twisted_p2p.networks.subscription_loop import SubscriptionLoop
 from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.argumentchecks import (
-    check_callback,
     check_progress,
     read_cursor,
     read_seconds,
@@ -33,8 +32,7 @@ from twisted_p2p.nodes.membertypes import Expulsion, Member
 from twisted_p2p.nodes.outbox import read_values
 from twisted_p2p.nodes.seedcontacts import JoinAddresses
 from twisted_p2p.nodes.topicfilters import Topics
-from twisted_p2p.nodes.typed_handlers import with_type
-from twisted_p2p.nodes.values import T, TypeExpression
+from twisted_p2p.nodes.values import T
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
@@ -44,7 +42,6 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.dictionaryfrontends import AsyncDictionary
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
-    from twisted_p2p.nodes.directmessaging import Direct
     from twisted_p2p.nodes.files.resulttypes import FolderFetchArguments, Progress
     from twisted_p2p.store.pathvalidation import AnyPath
 
@@ -271,22 +268,23 @@ class AsyncNetwork(NetworkBase):
         )
 
     @overload
-    def on_direct(self, callback: Callable[[Direct[T]], Any], topic: Topics = None, *, type: type[T]) -> None: ...
+    async def ask_any(
+        self, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: type[T], retry: bool = False
+    ) -> T: ...
     @overload
-    def on_direct(
-        self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: TypeExpression = None
-    ) -> None: ...
-    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: Any = None) -> None:
-        """Register `callback` as the handler for direct messages and RPC requests.
+    async def ask_any(
+        self, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None, retry: bool = False
+    ) -> Any: ...
+    async def ask_any(
+        self, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None, retry: bool = False
+    ) -> Any:
+        """Send a request to one of the peers that handle its topic (a service call). See `Network.ask_any`.
 
-        The handler runs in the event loop, and may be a coroutine function. Requests are handled concurrently, whereas
-        direct messages from the same peer are handled in order. If the requesting peer cancels its request, the
-        coroutine is cancelled. The iterator of a streamed reply also runs in the event loop, and may be asynchronous.
-        See `Network.on_direct` for the rest.
+        Cancelling the call cancels the request.
         """
-        check_callback("on_direct", callback, may_wait=True)
-        self.__peer.callbacks.set_handler(with_type(callback, type), read_topic_filter(topic))
-        self.__adopt_current_loop()
+        return await outcome(
+            self.__node_thread().call_async(lambda node: node.ask_any(value, topic, timeout, type=type, retry=retry))
+        )
 
     async def who_has(
         self,

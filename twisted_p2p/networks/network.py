@@ -18,21 +18,18 @@ from twisted_p2p.networks.replystreams import BlockingReplyStream
 from twisted_p2p.networks.threadcallbacks import ThreadCaller
 from twisted_p2p.networks.webui import page_server
 from twisted_p2p.nodes.argumentchecks import (
-    check_callback,
     check_progress,
     read_cursor,
     read_seconds,
     read_topic,
     read_topic_filter,
 )
-from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.resulttypes import parse_receipt_id
 from twisted_p2p.nodes.membertypes import Expulsion, Member
 from twisted_p2p.nodes.outbox import read_values
 from twisted_p2p.nodes.seedcontacts import JoinAddresses
 from twisted_p2p.nodes.topicfilters import Topics
-from twisted_p2p.nodes.typed_handlers import with_type
-from twisted_p2p.nodes.values import T, TypeExpression
+from twisted_p2p.nodes.values import T
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
 if TYPE_CHECKING:
@@ -59,7 +56,7 @@ class Network(NetworkBase):
     - Revocable membership: `Network.members`, `Network.expel`
     - Pub/sub: `Network.broadcast`, `Network.on_message`, `Network.messages`, `Network.who_has`
     - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_stream`, `Network.ask_all`,
-      `Network.on_direct`
+      `Network.ask_any`, `Network.on_direct`
     - Replicated key-value store (CRDT): `Network.dictionary`
     - File sharing: `Network.share`, `Network.fetch`
 
@@ -514,33 +511,39 @@ class Network(NetworkBase):
         return outcome(self.__peer.current().call_async(lambda node: node.ask_all(value, topic, timeout, type=type)))
 
     @overload
-    def on_direct(self, callback: Callable[[Direct[T]], Any], topic: Topics = None, *, type: type[T]) -> None: ...
+    def ask_any(
+        self, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: type[T], retry: bool = False
+    ) -> T: ...
     @overload
-    def on_direct(
-        self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: TypeExpression = None
-    ) -> None: ...
-    def on_direct(self, callback: Callable[[Direct], Any], topic: Topics = None, *, type: Any = None) -> None:
-        """Register `callback` as the handler for direct messages (`send`) and RPC requests (`ask`, `ask_all`).
+    def ask_any(
+        self, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None, retry: bool = False
+    ) -> Any: ...
+    def ask_any(
+        self, value: Any, topic: str = "", timeout: float | None = 30.0, *, type: Any = None, retry: bool = False
+    ) -> Any:
+        """Send a request to one of the peers that handle its topic, and return the response (a service call).
 
-        The handler receives a `Direct`, and its return value is the response. To send an error response, raise
-        AskError with a message. To stream a reply of any length to `ask_stream`, return an iterator, such as a
-        generator. It runs in a thread of its own, and is closed when the stream ends.
+            result = peer.ask_any(Job(3), topic="jobs", type=Result)
 
-        Requests from one peer on one topic are handled in order, and all other requests concurrently. Up to 64 handlers
-        run at once, each in its own thread, and up to 8 of them for the same peer. A handler may therefore send
-        requests itself.
+        The request goes to the worker with the fewest outstanding requests from this peer, which may be this peer
+        itself. Catch-all handlers are used only if no peer handles the topic by name. If a worker fails, another one is
+        tried, provided that the request has not run. See [Services](../guides/services.md).
 
         Args:
-            topic: the topic or list of topics to handle; None means every topic that has no handler of its own. A new
-                handler for a topic replaces the previous one. Topics that begin with "p2p" are reserved.
-            type: the type to which each value is converted. If a value does not match, the handler is not called, and
-                the sender gets an AskError that names the field.
+            timeout: seconds for the whole call, including all attempts; None means no limit.
+            type: the type to which the response is converted.
+            retry: also try another worker if the request may have run, for example because its worker has died. The
+                handler must then be idempotent. An error that the handler raises is never retried.
 
         Raises:
-            TypeError, ValueError: `callback` is not a function, the topic is invalid, or `type` is not supported.
+            NoHandler: no live peer handles the topic, and the request has not run. This is also an AskError.
+            PeerAway: no worker is reachable, and the request has not run.
+            PeerLost: the link to the worker broke, and the request may have run.
+            AskError, NoAnswer, TypeMismatch, MessageTooBig, NotJSON, NotRunning, TypeError, ValueError: as for `ask`.
         """
-        check_callback("on_direct", callback)
-        self.__peer.callbacks.set_handler(with_type(callback, type), read_topic_filter(topic))
+        return outcome(
+            self.__peer.current().call_async(lambda node: node.ask_any(value, topic, timeout, type=type, retry=retry))
+        )
 
     # --- files
 

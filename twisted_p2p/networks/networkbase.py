@@ -11,6 +11,7 @@ from twisted_p2p.net.afterfork import check_for_fork
 from twisted_p2p.net.directory import NodeInfo
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer
 from twisted_p2p.nodes.added_members import ADDED_TO_NETWORKS, AssignableProperty, prefer_mixins
+from twisted_p2p.nodes.handler_methods import DirectHandlerMethods
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.peer_info import PeerInfo, describe_running
 from twisted_p2p.nodes.subscriptionmethods import EventSubscriptions
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.pubsub.consumer import Consumer, SubscriptionOptions
 
 
-class NetworkBase(EventSubscriptions):
+class NetworkBase(DirectHandlerMethods, EventSubscriptions):
     """Reads the state of a peer that runs in background threads, and registers its callbacks.
 
     Args:
@@ -53,6 +54,7 @@ class NetworkBase(EventSubscriptions):
             return peer.validators.remove(callback) | peer.callbacks.remove(callback)
 
         EventSubscriptions.__init__(self, add, remove, subscribe, may_wait)
+        DirectHandlerMethods.__init__(self, peer.callbacks, may_wait, on_added)
         self.__peer = peer
 
     def __init_subclass__(cls, **arguments: Any) -> None:

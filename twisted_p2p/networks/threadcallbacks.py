@@ -11,23 +11,24 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_p2p.errors import AskError, NotRunning
+from twisted_p2p.errors import NotRunning
 from twisted_p2p.networks.confirmation import Confirmation
 from twisted_p2p.networks.interruptiblewaits import interrupted_by
 from twisted_p2p.networks.streamedreplyrunners import produce_in_thread
 from twisted_p2p.nodes.callbackregistry import Callback
-from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
-from twisted_p2p.nodes.wireerrors import NO_HANDLER
+from twisted_p2p.nodes.concurrency_limits import HandlerCall
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.wireerrors import NO_HANDLER, RequestRefused
 
 MAX_HANDLER_THREADS = 64
-"""The maximum number of `on_direct` handlers that run concurrently."""
+"""The maximum number of `on_direct` handlers that run concurrently, apart from those with their own `concurrency`."""
 MAX_THREADS_PER_PEER = 8
 """The maximum number of concurrent handlers for one peer, so that no peer can occupy all threads."""
 THREAD_RETRY_DELAY = 0.5
 """Seconds before retrying after the system failed to start a thread."""
 
-Key = tuple[str, str]
-"""The id of the requesting peer, and the topic."""
+Key = tuple[str, str, int]
+"""The id of the requesting peer, the topic, and 0; or, for a handler with its own `concurrency`, a unique number."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -36,7 +37,7 @@ class _HandlerJob:
 
     callback: Callback
     direct: Direct
-    done: PendingDelivery
+    done: HandlerCall
     is_wanted: bool = True
     confirmation: Confirmation | None = None
     """None for a request."""
@@ -44,7 +45,7 @@ class _HandlerJob:
 
     @property
     def key(self) -> Key:
-        return self.direct.origin, self.direct.topic
+        return self.direct.origin, self.direct.topic, 0 if self.callback.concurrency is None else id(self)
 
     @property
     def is_owed(self) -> bool:
@@ -56,7 +57,8 @@ class ThreadCaller:
     """Runs handlers in a thread pool that grows on demand, and whose threads end when they are idle.
 
     Requests from one peer on one topic are handled in order, one at a time. All other requests are handled
-    concurrently.
+    concurrently. A handler with its own `concurrency` is exempt from the order and from the limits on threads, because
+    `ConcurrencyLimits` has admitted its requests already.
     """
 
     def __init__(self, reactor: Any, is_over: Callable[[], bool]) -> None:
@@ -72,10 +74,9 @@ class ThreadCaller:
         self._ready: deque[Key] = deque()
         """The keys that have jobs, none of which is running."""
         self._running: Counter[str] = Counter()
-        """The number of running jobs, by peer."""
+        """The number of running jobs that count towards the limits, by peer."""
         self._lock = threading.Condition()
         """Notified when a job has ended."""
-        self._threads = 0
         self._local = threading.local()
 
     # --- event callbacks
@@ -102,7 +103,7 @@ class ThreadCaller:
 
         If the Deferred is cancelled before the handler starts, the handler is not called.
         """
-        job = _HandlerJob(callback, direct, PendingDelivery(lambda _: self._drop(job)))
+        job = _HandlerJob(callback, direct, HandlerCall(lambda _: self._drop(job)))
         if not direct.is_question:
             job.confirmation = Confirmation(self._reactor, job.done)
         key = job.key
@@ -131,14 +132,11 @@ class ThreadCaller:
 
     def _add_thread(self) -> None:
         with self._lock:
-            if self._threads == MAX_HANDLER_THREADS or not self._ready:
+            if not any(map(self._may_run, self._ready)):
                 return
-            self._threads += 1
         try:
             threading.Thread(target=self._run, name="p2p answers", daemon=True).start()
         except RuntimeError:
-            with self._lock:
-                self._threads -= 1
             self._reactor.callLater(THREAD_RETRY_DELAY, self._add_thread)
 
     def _run(self) -> None:
@@ -147,10 +145,11 @@ class ThreadCaller:
             job = self._jobs[key][0]
             if job.is_wanted:
                 self._answer(job)
+            elif key[2]:
+                self._reactor.callFromThread(job.done.finish, None)
             with self._lock:
-                self._running[key[0]] -= 1
-                if not self._running[key[0]]:
-                    del self._running[key[0]]
+                if not key[2]:
+                    self._running -= Counter([key[0]])
                 self._jobs[key].popleft()
                 self._lock.notify_all()
                 if self._jobs[key]:
@@ -162,19 +161,25 @@ class ThreadCaller:
         """Return the key of the next job to run, or None if there is no runnable job and the thread must end."""
         with self._lock:
             for key in self._ready:
-                if self._running[key[0]] < MAX_THREADS_PER_PEER:
+                if self._may_run(key):
                     self._ready.remove(key)
-                    self._running[key[0]] += 1
+                    if not key[2]:
+                        self._running[key[0]] += 1
                     return key
-            self._threads -= 1
             return None
+
+    def _may_run(self, key: Key) -> bool:
+        peer, _, is_exempt = key
+        return bool(is_exempt) or (
+            self._running[peer] < MAX_THREADS_PER_PEER and self._running.total() < MAX_HANDLER_THREADS
+        )
 
     def _answer(self, job: _HandlerJob) -> None:
         result: Any
         confirmation, job.has_started = job.confirmation, True
         try:
             if job.callback.is_removed and (confirmation is None or confirmation.try_refuse()):
-                raise AskError(NO_HANDLER)
+                raise RequestRefused(NO_HANDLER)
             if confirmation is not None:
                 confirmation.on_started()
             # Only a streamed request has its signal already, and other requests need not pay for one.
@@ -182,9 +187,4 @@ class ThreadCaller:
                 result = produce_in_thread(job.callback.function(job.direct))
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
-        self._reactor.callFromThread(_settle, job.done, result)
-
-
-def _settle(done: Deferred[Any], result: Any) -> None:
-    if not done.called:
-        done.callback(result)
+        self._reactor.callFromThread(job.done.finish, result)

@@ -12,7 +12,15 @@ from typing import Any, Generic, TypeVar, overload
 T = TypeVar("T")
 
 _ADDED_TO_ALL = ("__repr__", "ask_any", "id", "peers", "subscribe")
-ADDED_TO_NODE = (*_ADDED_TO_ALL, "attach_callbacks", "subscription_counts", "is_stopped", "reply_streams", "settings")
+ADDED_TO_NODE = (
+    *_ADDED_TO_ALL,
+    "attach_callbacks",
+    "call_service",
+    "subscription_counts",
+    "is_stopped",
+    "reply_streams",
+    "settings",
+)
 ADDED_TO_NETWORKS = (*_ADDED_TO_ALL, "address", "broadcast_all", "data_dir", "knows_all", "network", "on_messages")
 
 

@@ -9,13 +9,12 @@ import attrs
 from twisted.logger import Logger
 
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
-from twisted_p2p.errors import AskError
 from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
 from twisted_p2p.nodes.topicfilters import TopicFilter, matches_topic
 from twisted_p2p.nodes.usertext import normalise_name
-from twisted_p2p.nodes.wireerrors import NO_HANDLER
+from twisted_p2p.nodes.wireerrors import NO_HANDLER, RequestRefused
 
 _log = Logger()
 
@@ -26,6 +25,22 @@ def call(function: Callable[[Any], object], argument: object, log: Logger | Rate
         function(argument)
     except BaseException:  # noqa: BLE001  # extensions, test libraries and gevent raise other BaseExceptions
         log.failure("An application callback failed")
+
+
+def check_handler_topic(topic: str) -> None:
+    """Raise ValueError if no application can handle requests on a topic."""
+    if topic.startswith(RESERVED_PREFIX):
+        raise ValueError(
+            f"The topic {topic!r} is reserved for the protocol. Choose a topic that does not begin with "
+            f"{RESERVED_PREFIX!r}."
+        )
+
+
+@attrs.frozen(eq=False)
+class Concurrency:
+    """How many calls of a handler may run at once. All topics of one registration share the same instance."""
+
+    size: int
 
 
 @attrs.define(eq=False, repr=False)
@@ -44,6 +59,7 @@ class Callback:
     own: bool = attrs.field(default=False, kw_only=True)
     is_removed: bool = False
     log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log))
+    concurrency: Concurrency | None = attrs.field(default=None, kw_only=True)
 
     def wants(self, item: object) -> bool:
         """Return whether the callback is still registered, and its topic filter matches `item`."""
@@ -74,7 +90,9 @@ class CallbackRegistry:
         self._by_kind.setdefault(kind, []).append(callback)
         return callback
 
-    def set_handler(self, function: Callable[[Any], Any], topic: TopicFilter) -> None:
+    def set_handler(
+        self, function: Callable[[Any], Any], topic: TopicFilter, concurrency: Concurrency | None = None
+    ) -> None:
         """Set the handler for direct messages and requests on some topics, replacing the previous handler.
 
         Args:
@@ -85,13 +103,17 @@ class CallbackRegistry:
         """
         topics = sorted(topic) if isinstance(topic, frozenset) else [topic]
         for each in topics:
-            if each is not None and each.startswith(RESERVED_PREFIX):
-                raise ValueError(
-                    f"The topic {each!r} is reserved for the protocol. Choose a topic that does not begin with "
-                    f"{RESERVED_PREFIX!r}."
-                )
+            check_handler_topic(each or "")
         for each in topics:
-            self._handlers[None if each is None else normalise_name(each)] = Callback(function, each)
+            self._handlers[None if each is None else normalise_name(each)] = Callback(
+                function, each, concurrency=concurrency
+            )
+
+    def list_handlers(self) -> dict[str | None, int]:
+        """Return the `concurrency` of each handler, or 0, by topic. None is the catch-all handler."""
+        return {
+            topic: each.concurrency.size if each.concurrency else 0 for topic, each in self._handlers.copy().items()
+        }
 
     def remove(self, function: Callable[[Any], Any]) -> bool:
         """Remove all registrations of a function, and return whether there were any."""
@@ -129,5 +151,5 @@ class CallbackRegistry:
         """Return the handler for a topic. Raises AskError if there is none."""
         callback = self._handlers.get(normalise_name(topic)) or self._handlers.get(None)
         if callback is None:
-            raise AskError(NO_HANDLER)
+            raise RequestRefused(NO_HANDLER)
         return callback

@@ -16,7 +16,8 @@ from twisted_p2p.net.directory import PeerDirectory
 from twisted_p2p.nodes.asynchandlers import AsyncHandlers
 from twisted_p2p.nodes.callbackregistry import CallbackRegistry, call
 from twisted_p2p.nodes.caughtupdetection import CatchingUp
-from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, DirectMessaging
+from twisted_p2p.nodes.concurrency_limits import ConcurrencyLimits
+from twisted_p2p.nodes.directmessaging import HANDLERS_TOPIC, Direct, DirectHandler, DirectMessaging, EncodedValue
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.filemanager import FileManager
 from twisted_p2p.nodes.files.serving import FILE, FileServer
@@ -43,6 +44,7 @@ from twisted_p2p.settings import Settings
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.registry import DictionaryRegistry
     from twisted_p2p.nodes.pubsub.consumer import Consumer, SubscriptionOptions
+    from twisted_p2p.nodes.services.client import ServiceClient
 
 
 class NodeComponents:
@@ -78,6 +80,10 @@ class NodeComponents:
         self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode_direct, self.date, own)
+        self.directs.list_handlers = self.callbacks.list_handlers
+        self.directs.set_internal_handler(HANDLERS_TOPIC, self._list_handlers)
+        self._limits = ConcurrencyLimits(shell.clock, lambda callback, direct: callback.function(direct))
+        self._services: ServiceClient | None = None
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
         self.inquiries = PendingQueries(shell, call)
@@ -118,6 +124,18 @@ class NodeComponents:
         """Whether the node is trying to join a network, and is not a member yet."""
         return self.shell.core.member_since is None and bool(self._genesis or self.contacts)
 
+    @property
+    def services(self) -> ServiceClient:
+        """The client for `ask_any`, which is created on first use."""
+        if self._services is None:
+            from twisted_p2p.nodes.services.balancer import ServiceBalancer
+            from twisted_p2p.nodes.services.client import ServiceClient
+
+            balancer = ServiceBalancer(self.shell, self.directs, self.inquiries)
+            self.directory.subscribe(balancer.on_change)
+            self._services = ServiceClient(self.shell.clock, self.directs, self.encoder.encode_direct, balancer)
+        return self._services
+
     # --- start and stop
 
     def listen(self) -> None:
@@ -147,6 +165,9 @@ class NodeComponents:
         self.outbox.close()
         self.async_handlers.end()
         self.stream_server.end()
+        if self._services is not None:
+            self._services.end()
+        self._limits.end()
         self.contacts.end()
         self.folders.end()
         self.files.end()
@@ -259,4 +280,9 @@ class NodeComponents:
 
     def _answer(self, direct: Direct) -> Any:
         """Call the application's handler for the topic of a direct message or request."""
-        return self.callbacks.handler_for(direct.topic).function(direct)
+        return self._limits.call(self.callbacks.handler_for(direct.topic), direct)
+
+    def _list_handlers(self, direct: Direct) -> EncodedValue:
+        from twisted_p2p.nodes.services.lookup import list_handlers  # imported lazily: many networks have no services
+
+        return list_handlers(direct.value, self.directs.list_handlers())

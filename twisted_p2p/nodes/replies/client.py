@@ -12,12 +12,19 @@ from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p import lazy_attrs as attrs
-from twisted_p2p.errors import AskError, NoAnswer, NotRunning, P2PError
+from twisted_p2p.errors import AskError, NoAnswer, NoHandler, NotRunning, P2PError
 from twisted_p2p.nodes.binary_values import MARK_PREFIX, UNREADABLE, decode_value
-from twisted_p2p.nodes.directmessaging import DirectMessaging, EncodedValue
+from twisted_p2p.nodes.directmessaging import DirectMessaging, EncodedValue, describe_request
 from twisted_p2p.nodes.expulsionguard import ExpulsionGuard
 from twisted_p2p.nodes.messagecodec import MessageEncoder, ValueT
-from twisted_p2p.nodes.replies.wire import STREAM_TOPIC, CloseStream, OpenStream, PullStream, ReplyPage
+from twisted_p2p.nodes.replies.wire import (
+    NO_TOPIC_HANDLER,
+    STREAM_TOPIC,
+    CloseStream,
+    OpenStream,
+    PullStream,
+    ReplyPage,
+)
 from twisted_p2p.nodes.values import BINARY_TYPES, check_type, restore
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
@@ -71,7 +78,7 @@ class StreamClient:
             else msgspec.Raw(self.encoder.encode_direct(value, about))
         )
         request = OpenStream(secrets.token_hex(8), topic, sent, is_binary)
-        return ReplyStream(self, peer, request.id, self.request(peer, request), timeout, type)
+        return ReplyStream(self, peer, request.id, self.request(peer, request), timeout, type, topic)
 
     def request(
         self, peer: str, request: OpenStream | PullStream | CloseStream, timeout: float | None = None
@@ -98,10 +105,11 @@ class ReplyStream(Generic[ValueT]):
         first: defer.Deferred[bytes],
         timeout: float | None,
         type: Any = None,
+        topic: str = "",
     ) -> None:
         """Create the iterator. Applications call `Node.ask_stream` instead."""
         self._client, self._peer, self._id, self._timeout = client, peer, stream_id, timeout
-        self._type = type
+        self._type, self._topic = type, topic
         self._pending: defer.Deferred[bytes] | None = first
         """The request for the next page, or None if the stream has ended. It has no reference to this object."""
         self._items: deque[ValueT] = deque()
@@ -137,11 +145,16 @@ class ReplyStream(Generic[ValueT]):
                     self._fail(AskError(WAIT_CANCELLED))
                     raise
             except P2PError as error:
-                self._fail(AskError(_TOO_OLD) if str(error) == NO_HANDLER else error)
+                self._fail(self._explain(error))
             finally:
                 self._is_waiting = False
         if not self._items and self._error is not None:
             raise self._error
+
+    def _explain(self, error: P2PError) -> P2PError:
+        if str(error) == NO_TOPIC_HANDLER:
+            return NoHandler(f"{error} {describe_request(self._peer, self._topic)}")
+        return AskError(_TOO_OLD) if str(error) == NO_HANDLER else error
 
     async def _receive(self, pending: defer.Deferred[bytes]) -> None:
         # The timeout starts now, because the time that the consumer has spent on the previous page does not count.

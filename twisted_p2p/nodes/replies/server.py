@@ -18,7 +18,7 @@ from twisted_p2p.nodes.directmessaging import Direct, DirectHandler, EncodedValu
 from twisted_p2p.nodes.replies.buffer import MAX_PAGE_ITEMS, ReplyBuffer
 from twisted_p2p.nodes.replies.cancellation import set_signal
 from twisted_p2p.nodes.replies.producers import ItemProducer, ReactorProducer
-from twisted_p2p.nodes.replies.wire import CloseStream, OpenStream, PullStream, ReplyPage
+from twisted_p2p.nodes.replies.wire import NO_TOPIC_HANDLER, CloseStream, OpenStream, PullStream, ReplyPage
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, STOPPING
 
 MAX_STREAMS_PER_PEER, MAX_STREAMS = 16, 128
@@ -33,8 +33,6 @@ IDLE_TIMEOUT = 300.0
 PAGE_SECONDS = 2.0
 """Pages adapt to what the caller consumes in this time, so that a slow caller does not appear to be idle."""
 
-_NO_TOPIC_HANDLER = "The peer has no handler for this topic."
-"""Replaces NO_HANDLER, by which a caller recognises a peer that does not support streamed replies."""
 _TOO_MANY = (
     f"The peer has too many open streams: the limits are {MAX_STREAMS_PER_PEER} per caller and {MAX_STREAMS} in "
     "total. Close a stream, or try again later."
@@ -108,7 +106,7 @@ class _ServedStream:
         if isinstance(page, ReplyPage):
             response.callback(EncodedValue(compact(msgspec.json.encode(page))))
         elif page.check(AskError) and str(page.value) == NO_HANDLER:
-            response.errback(AskError(_NO_TOPIC_HANDLER))
+            response.errback(AskError(NO_TOPIC_HANDLER))
         else:
             response.errback(page)
 
@@ -189,7 +187,7 @@ class StreamServer:
         if key in self._streams:
             raise AskError(_INVALID)
         if request.topic.startswith(RESERVED_PREFIX):
-            raise AskError(_NO_TOPIC_HANDLER)
+            raise AskError(NO_TOPIC_HANDLER)
         if not self._has_room_for(direct.origin):
             raise AskError(_TOO_MANY)
         try:

@@ -9,6 +9,8 @@ import msgspec
 from twisted_p2p.core.wire import TOPIC_MAX
 
 STREAM_TOPIC = "p2p.stream"
+NO_TOPIC_HANDLER = "The peer has no handler for this topic."
+"""Replaces NO_HANDLER, by which a caller recognises a peer that does not support streamed replies."""
 
 StreamId = Annotated[str, msgspec.Meta(max_length=32)]
 """Identifies one of a caller's streams. The caller chooses it, so that it can close a stream before any response."""

@@ -1,0 +1,63 @@
+"""The handler lookup's wire format, and its responder. See docs/internals/protocol/services.md."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated
+
+import msgspec
+
+from twisted_p2p.core.direct.requestserver import MAX_OPEN_REQUESTS
+from twisted_p2p.core.wire import REPLY_MAX, TOPIC_MAX
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.directmessaging import EncodedValue
+from twisted_p2p.nodes.wireerrors import NO_HANDLER
+
+SERVICE_LEVEL = 6
+"""The protocol level from which a peer lists its handlers."""
+MAX_LOOKUP_TOPICS = 12
+"""The topics of one lookup. Even at four bytes per character, the reply has room for all of them."""
+
+Topic = Annotated[str, msgspec.Meta(max_length=TOPIC_MAX)]
+Slots = Annotated[int, msgspec.Meta(ge=0, le=MAX_OPEN_REQUESTS)]
+"""A handler's `concurrency`, or 0 if it has none."""
+
+
+class HandlerLookup(msgspec.Struct, frozen=True):
+    """Asks a peer for its handlers. The reply must cover `topics`."""
+
+    topics: Annotated[list[Topic], msgspec.Meta(max_length=MAX_LOOKUP_TOPICS)]
+
+
+class HandlerList(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A peer's handlers for named topics, and its catch-all handler if it has one."""
+
+    topics: dict[Topic, Slots]
+    default: Slots | None = None
+
+
+def list_handlers(request: object, handlers: Mapping[str | None, int]) -> EncodedValue:
+    """Return the reply to a lookup: the requested topics that have a handler, and as many others as fit.
+
+    Args:
+        handlers: the slots by topic. The key None is the catch-all handler.
+
+    Raises:
+        AskError: the request is invalid, or there is no handler. The poll then carries no reply from this peer.
+    """
+    try:
+        wanted = msgspec.convert(request, HandlerLookup).topics
+    except msgspec.ValidationError as error:
+        raise AskError(f"Invalid handler lookup: {error}") from None
+    if not handlers:
+        raise AskError(NO_HANDLER)
+    reply = HandlerList({}, handlers.get(None))
+    room = REPLY_MAX - len(msgspec.json.encode(reply))
+    for topic in dict.fromkeys([*wanted, *handlers]):
+        # Normalising a topic can make it longer than any topic that a request can carry.
+        if topic is not None and topic in handlers and len(topic) <= TOPIC_MAX:
+            room -= len(msgspec.json.encode({topic: handlers[topic]}))
+            if room < 0:
+                break
+            reply.topics[topic] = handlers[topic]
+    return EncodedValue(msgspec.json.encode(reply))
