@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -11,14 +12,13 @@ from twisted_p2p.core.queries import is_catching_up, is_stream_blocked, position
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.statussnapshot import is_synchronised
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.nodes.directmessaging import Direct, DirectMessaging
+from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.neighboursyncwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.allmemberspull import Round
 from twisted_p2p.nodes.pull.jobtypes import PullJob
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.sourceclient import Source
 from twisted_p2p.nodes.pull.sourcefailures import BadReply
-from twisted_p2p.nodes.reader import LogWaiters
 from twisted_p2p.nodes.streampositionsrequest import (
     PAGE_BYTES,
     TOPIC,
@@ -44,23 +44,17 @@ class CatchingUp:
 
     Messages that are broadcast after a member has replied do not count: a busy network always has new ones.
 
-    Attributes:
-        neighbours: the first step of every wait, which dictionaries also use.
+    Args:
+        neighbours: the first step of every wait.
+        restarted_at: returns when the peer resumed an earlier membership, or minus infinity.
     """
 
     def __init__(
-        self,
-        shell: IPeerShell,
-        directs: DirectMessaging,
-        puller: Puller,
-        readers: LogWaiters,
-        neighbours: NeighbourWait,
+        self, shell: IPeerShell, puller: Puller, neighbours: NeighbourWait, restarted_at: Callable[[], float]
     ) -> None:
-        self._shell, self._puller, self.neighbours = shell, puller, neighbours
+        self._shell, self._puller, self._restarted_at = shell, puller, restarted_at
         self._completion = Completion(shell, puller, neighbours, self._start_round)
-        self._settled_at = 0.0
-        directs.set_internal_handler(TOPIC, self._answer)
-        readers.wait().addCallback(self._on_started)  # the readers are first woken when the log is opened
+        self._has_caught_up = False
 
     @property
     def skipped(self) -> dict[str, str]:
@@ -77,21 +71,16 @@ class CatchingUp:
     def end(self) -> None:
         """Fail all pending waits, because the peer has stopped."""
         self._completion.end(NotRunning())
-        self.neighbours.end()
-
-    def _on_started(self, _: None) -> None:
-        # Restarted peers may find each other first, and agree although all of them have missed messages.
-        is_restarted = self._shell.core.member_since is not None
-        self._settled_at = self._shell.clock.seconds() + SETTLED_AFTER * is_restarted
 
     def _on_done(self, _: None) -> None:
-        self._settled_at = 0.0
+        self._has_caught_up = True
 
-    def _answer(self, direct: Direct) -> Any:
+    def answer(self, direct: Direct) -> Any:
+        """Handle another peer's request for the stream positions."""
         core = self._shell.core
-        is_complete = (
-            self._shell.clock.seconds() >= self._settled_at and is_synchronised(core) and not is_catching_up(core)
-        )
+        # Restarted peers may find each other first, and agree although all of them have missed messages.
+        is_settled = self._has_caught_up or self._shell.clock.seconds() >= self._restarted_at() + SETTLED_AFTER
+        is_complete = is_settled and is_synchronised(core) and not is_catching_up(core)
         return answer_positions(core, direct.message, is_complete)
 
     def _start_round(self) -> Round:

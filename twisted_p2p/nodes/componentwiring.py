@@ -15,21 +15,16 @@ from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
 from twisted_p2p.nodes.asynchandlers import AsyncHandlers
 from twisted_p2p.nodes.callbackregistry import CallbackRegistry, call
-from twisted_p2p.nodes.caughtupdetection import CatchingUp
 from twisted_p2p.nodes.concurrency_limits import ConcurrencyLimits
 from twisted_p2p.nodes.directmessaging import HANDLERS_TOPIC, Direct, DirectHandler, DirectMessaging, EncodedValue
-from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
-from twisted_p2p.nodes.files.filemanager import FileManager
-from twisted_p2p.nodes.files.serving import FILE, FileServer
-from twisted_p2p.nodes.folders.manager import FolderManager
-from twisted_p2p.nodes.folders.versionlookup import FOLDER_TOPIC
+from twisted_p2p.nodes.expulsionguard import ExpulsionGuard
+from twisted_p2p.nodes.lazy_components import LazyComponents
 from twisted_p2p.nodes.messagecodec import MessageEncoder
 from twisted_p2p.nodes.messagedelivery import MessageDelivery
 from twisted_p2p.nodes.neighboursyncwait import NeighbourWait
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pendingqueries import PendingQueries
 from twisted_p2p.nodes.pubsub.hub import calling_consumer, when_drained, when_processed
-from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.nodes.replies.client import StreamClient
 from twisted_p2p.nodes.replies.server import StreamServer
@@ -47,15 +42,15 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.services.client import ServiceClient
 
 
-class NodeComponents:
+class NodeComponents(LazyComponents):
     """The components behind the methods of one `Node`.
 
     Attributes:
         date: returns the Unix time.
         readers: wakes the readers of the log.
         inquiries: the pending `who_has` and `ask_all` calls.
-        puller: requests data from other peers, for archives, dictionaries and files.
         expulsion: fails the calls that need other peers, if this peer is expelled.
+        neighbours: the first step of `when_caught_up` and of a dictionary's `when_complete`.
         dictionaries: None until the first dictionary is opened.
         listening, ready: the calls that wait until the node is listening, or has joined a network.
     """
@@ -77,8 +72,7 @@ class NodeComponents:
             shell, self.encoder, self._wake_readers, lambda groups: self.delivery.publish(shell, groups)
         )
         self.topology = TopologyReporter(shell)
-        self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
-        own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
+        own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer}
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode_direct, self.date, own)
         self.directs.list_handlers = self.callbacks.list_handlers
         self.directs.set_internal_handler(HANDLERS_TOPIC, self._list_handlers)
@@ -87,8 +81,7 @@ class NodeComponents:
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
         self.inquiries = PendingQueries(shell, call)
-        self.puller = Puller(shell, self.directs, self.inquiries)
-        self.expulsion = self.puller.expulsion
+        self.expulsion = ExpulsionGuard(shell)
         self.stream_client = StreamClient(
             self.directs, self.encoder, shell.clock, self.check_running, call_soon, self.expulsion
         )
@@ -102,14 +95,11 @@ class NodeComponents:
         )
         self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
         self.async_handlers = AsyncHandlers(self.callbacks.call)
-        self.files = FileManager(shell, self.puller, call, self.serving)
-        self.folders = FolderManager(self.files, self.date, settings.data_dir)
-        self.directs.set_internal_handler(FOLDER_TOPIC, self.folders.answer)
         self.dictionaries: DictionaryRegistry | None = None
-        neighbours = NeighbourWait(
+        self.neighbours = NeighbourWait(
             shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
         )
-        self.catching_up = CatchingUp(shell, self.directs, self.puller, self.readers, neighbours)
+        super().__init__(reactor, settings.data_dir)
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self.is_stopping = False
@@ -145,8 +135,7 @@ class NodeComponents:
             self.is_listening = True
             self.directory.set_own(self.shell.peer, self.shell.address)
             self.readers.open()
-            self.files.restore()
-            self.folders.restore()
+            self._start_lazy()
             self.listening.wake()
 
     def begin(self) -> None:
@@ -169,9 +158,7 @@ class NodeComponents:
             self._services.end()
         self._limits.end()
         self.contacts.end()
-        self.folders.end()
-        self.files.end()
-        self.puller.stop()
+        self._end_jobs()
         self.inquiries.stop()
         if self.dictionaries is not None:
             self.dictionaries.end()
@@ -182,7 +169,7 @@ class NodeComponents:
     def _on_left(self, result: None, stopper: Consumer | None) -> None:
         self.subscriptions.cancel(spared=stopper)
         self.readers.end()
-        self.catching_up.end()
+        self._end_waits()
         self.directs.end()
         self.listening.close()
         self.ready.close()

@@ -81,9 +81,14 @@ class SharedFilesDatabase:
     def _make_database(self) -> SideDatabase:
         return SideDatabase(self.path, _TABLE, _VERSION, synchronous=self.synchronous, salvage=_salvage)
 
+    @property
+    def exists(self) -> bool:
+        """Whether the peer has ever shared a file."""
+        return self._database.exists
+
     def read(self) -> list[FileOnDisk]:
         """Read all files that were offered when the peer last ran, the oldest offer first. Raises DataDirError."""
-        if not self._database.exists:
+        if not self.exists:
             return []
         found = self._database.run(
             lambda database: [

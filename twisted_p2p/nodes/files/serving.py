@@ -21,12 +21,11 @@ from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.files.diskthreads import DiskThreadPool
 from twisted_p2p.nodes.files.holderhints import encode_index
+from twisted_p2p.nodes.internal_topics import FILE as FILE
 from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
 from twisted_p2p.store.sharedfiles import BytesInMemory, FileOnDisk, FileStat, Offer
 from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
-FILE = "p2p-file"
-"""The topic of file requests."""
 BLOCK_SIZE = 192_000
 """The maximum bytes of file data per response. After Base64 encoding they fit in a direct or a relayed message."""
 LIST, HELD = "list", "held"

@@ -56,13 +56,15 @@ class Puller:
         expulsion: wraps the calls on which the application waits. Background jobs outlast an expulsion.
     """
 
-    def __init__(self, shell: IPeerShell, directs: DirectMessaging, inquiries: PendingQueries) -> None:
+    def __init__(
+        self, shell: IPeerShell, directs: DirectMessaging, inquiries: PendingQueries, expulsion: ExpulsionGuard
+    ) -> None:
         self._shell, self._inquiries = shell, inquiries
         rng = random.Random(f"{shell.peer} pull")  # noqa: S311  # only for jitter
         self.sources, self.health = SourceTable(shell.clock, rng), JobHealth(shell.clock)
         redial = partial(redial_soon, shell)
         self._context = PullContext(shell.clock, rng, directs, RequestBudget(), self.sources, self.health, redial)
-        self.expulsion = ExpulsionGuard(shell)
+        self.expulsion = expulsion
         self.is_stopped = False
         """Whether the node has been stopped."""
 
