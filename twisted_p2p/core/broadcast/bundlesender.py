@@ -14,8 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Mapping
 from itertools import takewhile
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import SizeProblem
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.events import BundleEvents

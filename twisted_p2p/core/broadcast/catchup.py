@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.events import BundleEvents

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Mapping, Sequence
 from typing import Protocol
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.interfaces import Stream

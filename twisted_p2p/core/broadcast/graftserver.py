@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow

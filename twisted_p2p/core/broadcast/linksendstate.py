@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.linkstate import Link
 from twisted_p2p.core.wire import Fanout, TreeLinks

@@ -10,8 +10,7 @@ at a time count: the *marker*. The links on which the marker arrived first form 
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.bundleforwarding import EagerPush
 from twisted_p2p.core.broadcast.catchup import CatchUp

@@ -10,8 +10,7 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.ipaddressranges import is_public
 
 PROTOCOL_FIELDS_LENGTH = 128

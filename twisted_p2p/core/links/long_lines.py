@@ -6,8 +6,7 @@ A peer of `LONG_LINE_LEVEL` accepts every message that any `message_max` allows.
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.actions import SizeMismatch, SizeProblem
 from twisted_p2p.core.boundeddict import put_bounded
 from twisted_p2p.core.directory.reachabilityformat import LONG_LINE_LEVEL, level_of
