@@ -236,6 +236,20 @@ class InspectionCommandTests(CommandCase):
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after=0", "--topic=tx", "--topic=block")
         self.assertEqual([line.split(" ", 1)[1] for line in self.printed().splitlines()], ["bob #tx 1", "bob #block 1"])
 
+    def test_follow_with_pattern_prints_matching_messages_and_those_of_literal_topics(self) -> None:
+        for topic in ("cam.front", "cam", "cam.front.hd", "mic.a", "mic.*", "door.a.b"):
+            self.network.result(self.bob.broadcast(1, topic))
+        options = "--pattern=cam.*", "--pattern=door.>", "--topic=mic.*"
+        self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after=0", *options)
+        self.assertEqual(
+            [line.split()[2] for line in self.printed().splitlines()], ["#cam.front", "#mic.*", "#door.a.b"]
+        )
+
+    def test_follow_with_invalid_pattern_fails(self) -> None:
+        self.assertIn(
+            "wildcard inside a token", str(self.assertRaises(RequestRejected, self.run_p2p, "follow", "--pattern=cam*"))
+        )
+
     def test_follow_warns_and_repeats_nothing_if_peer_restarts_without_its_log(self) -> None:
         self.network.result(self.bob.broadcast("before"))
         peer = MemoryControlClient(self.network, self.overview)

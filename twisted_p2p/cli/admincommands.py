@@ -101,7 +101,7 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
     while True:
         # Archived messages have no cursor, so the replay starts over if the peer restarts before it finishes.
         where = {"history": "all"} if options.history and not after else {"after": after}
-        parameters = {**where, "topic": options.topic, "own": 1 if options.own else None}
+        parameters = {**where, "topic": options.topic, "pattern": options.pattern, "own": 1 if options.own else None}
         parameters["progress"] = 1 if "history" in where and screen.bar.is_shown else None
         query = {name: value for name, value in parameters.items() if value is not None}
         try:
@@ -109,7 +109,7 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
                 is_disconnected = False
                 event = json.loads(line)
                 after = peer.last_event_id or after
-                if len({*(options.topic or ())}) == 1 and not options.json:
+                if len({*(options.topic or ())}) == 1 and not (options.pattern or options.json):
                     # All messages have this topic, so it is not shown.
                     event.pop("topic", None)
                 if event["event"] == "cursor":

@@ -47,7 +47,16 @@ from twisted_p2p.system import machine
 
 _COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir", "--config")
 """The options that take a value and are common to all subcommands."""
-_NEWER_OPTIONS = ("--config", "--dry-run", "--exclude-from", "--no-exclude", "--no-gitignore", "--no-watch", "--only")
+_NEWER_OPTIONS = (
+    "--config",
+    "--dry-run",
+    "--exclude-from",
+    "--no-exclude",
+    "--no-gitignore",
+    "--no-watch",
+    "--only",
+    "--pattern",
+)
 """Options that share a prefix with an older option of a subcommand. The prefix keeps meaning the older option."""
 SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 
@@ -270,6 +279,12 @@ def make_parser(with_run: bool = False) -> _CommandParser:
     follow = add("follow", admincommands.follow, "print messages and membership changes as they arrive")
     follow.add_argument(
         "--topic", action="append", type=parse_text, help="print only messages on this topic; may be repeated"
+    )
+    follow.add_argument(
+        "--pattern",
+        action="append",
+        type=parse_text,
+        help="print only messages whose topic matches, such as 'cam.*' (one token) or 'cam.>' (more); may be repeated",
     )
     follow.add_argument(
         "--after", type=parse_cursor, metavar="CURSOR", help="start after this cursor; 0 replays all retained messages"

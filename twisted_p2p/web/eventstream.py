@@ -13,7 +13,7 @@ from twisted_p2p.core.actions import CURSOR_BITS, Changed, Fork, Gap
 from twisted_p2p.core.queries import log_created_at
 from twisted_p2p.errors import LogDamaged, P2PError
 from twisted_p2p.nodes.archive.historyreader import HistoryProgress, HistoryReader
-from twisted_p2p.nodes.argumentchecks import read_topic_filter
+from twisted_p2p.nodes.argumentchecks import read_patterns, read_topic_filter
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.eventjson import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, events_of
 from twisted_p2p.nodes.listenerqueue import CursorCheckpoint
@@ -29,6 +29,8 @@ from twisted_p2p.web.recentmessages import find_newest
 
 MAX_QUEUED_CHANGES = 1_000
 """The maximum number of changes, such as `joined`, queued for a slow client. Further changes are only counted."""
+MAX_PATTERNS = 100
+"""The maximum number of patterns of one client. Each message is matched against all of them."""
 
 DISMISSED = "This client stopped reading for too long, so later direct messages went only to other readers. Reconnect."
 _UNKNOWN_LOG_MESSAGE = (
@@ -62,7 +64,11 @@ def serve_events(overview: NodeOverview, request: Request) -> Any:
         raise BadRequest(
             "The query parameter after must be the id or cursor of the last processed event (digits only)."
         )
-    topic, own = read_topic_filter(query_values(request, "topic") or None), query_flag(request, "own")
+    topics, patterns = query_values(request, "topic"), query_values(request, "pattern")
+    if len(patterns) > MAX_PATTERNS:
+        raise BadRequest(f"The query parameter pattern may be given at most {MAX_PATTERNS} times.")
+    topic = read_patterns(patterns, topics) if patterns else read_topic_filter(topics or None)
+    own = query_flag(request, "own")
     events = EventStream(overview, request, position, topic, own, most)
     if position is None and last is not None:
         events.begin_at_newest(last)

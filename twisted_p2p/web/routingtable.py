@@ -11,12 +11,13 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request
 
 from twisted_p2p import lazy_attrs as attrs
+from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.web import fileroutes, folderroutes, memberroutes, metrics, responses
 from twisted_p2p.web.admin import AdminHandlers, InvitationRequestBody
 from twisted_p2p.web.apibase import ApiEndpoint, ApiParentResource, TopicField, path_remainder
 from twisted_p2p.web.dictionaryroutes import DictionaryHandlers
-from twisted_p2p.web.eventstream import serve_events
+from twisted_p2p.web.eventstream import MAX_PATTERNS, serve_events
 from twisted_p2p.web.messageroutes import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
 from twisted_p2p.web.monitor.doctor import run_checks
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -72,6 +73,7 @@ def _describe(call: ApiCall) -> dict[str, Any]:
 
 
 _Count = Annotated[int, Meta(ge=0, le=999_999_999)]
+_Pattern = Annotated[str, Meta(pattern=r"^(((\*|[^.*>]+)\.)*(\*|>|[^.*>]+))?$", max_length=TOPIC_MAX)]
 _PARTIAL = Parameter("partial", bool, "Read the local copy immediately, although it may lack keys.")
 _INCOMPLETE = "The dictionary is not complete yet, or the peer is overloaded or shutting down."
 _NO_KEY = {404: "The key does not exist.", 503: _INCOMPLETE}
@@ -124,6 +126,12 @@ ROUTES: tuple[ApiRoute[ApiCall], ...] = (
             Parameter("history", Literal["all"], "Start with the network's first message, read from an archive."),
             Parameter("progress", bool, "With `history`: send `progress` events."),
             Parameter("topic", list[TopicField], "Send only messages with these topics."),
+            Parameter(
+                "pattern",
+                Annotated[list[_Pattern], Meta(max_length=MAX_PATTERNS)],
+                "Send only messages whose topics match these patterns, or are given as `topic`. `*` matches one token "
+                "between dots, and a final `>` one or more.",
+            ),
             Parameter("own", bool, "Include this peer's own messages."),
             Parameter("most", _Count, "If more than this many messages are waiting, skip the older half."),
         ),
