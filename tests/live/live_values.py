@@ -34,7 +34,7 @@ def test_blocking_and_asyncio_peers_exchange_bytes_and_typed_values() -> None:
         assert [*peer.ask_stream(other, Order(1, "tea"), "count", TIMEOUT, type=Order)] == [Order(2, "tea")]
         with pytest.raises(TypeMismatch, match="got `object`"):
             next(peer.ask_stream(other, Order(1, "tea"), "count", TIMEOUT, type=bytes))
-        for call in (peer.ask,):
+        for call in (peer.ask, peer.send):
             with pytest.raises(AskError, match=r"\$\.number"):
                 call(other, WRONG, "count")
 
@@ -47,7 +47,7 @@ def test_blocking_and_asyncio_peers_exchange_bytes_and_typed_values() -> None:
             assert await peer.ask_all(RAW, "echo", TIMEOUT, type=bytes) == {blocking.peer: RAW}
             stream = peer.ask_stream(blocking.peer, RAW, "echo", TIMEOUT, type=bytes)
             assert [item async for item in stream] == [RAW]
-            for call in (peer.ask,):
+            for call in (peer.ask, peer.send):
                 with pytest.raises(AskError, match="got `str`"):
                     await call(blocking.peer, TEXT, "echo")
             await peer.broadcast_all([RAW, TEXT, Order(7, "tea")])

@@ -264,6 +264,8 @@ class Config:
     message_max: int = 262_144
     """The maximum size of a message as JSON, including 120 bytes for its envelope. It can be raised to 8 MiB.
 
+    A bytes value may have this length, as long as its base64 text fits in 8 MiB.
+
     It limits what this peer sends. A peer that receives a much larger message accepts it, and logs a warning. Peers of
     1.2.0 and earlier report a gap instead of a broadcast that exceeds `line_max`, and requests of that size fail.
     """

@@ -52,6 +52,7 @@ class Callback:
         own: whether it also gets this peer's own messages.
         is_removed: whether the application has unregistered the function, which must then not be called.
         log: a rate-limited log for its exceptions, which other peers can trigger with every message.
+        type: the type to which the values for a handler are converted, or None.
     """
 
     function: Callable[[Any], Any]
@@ -60,6 +61,7 @@ class Callback:
     is_removed: bool = False
     log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log))
     concurrency: Concurrency | None = attrs.field(default=None, kw_only=True)
+    type: Any = attrs.field(default=None, kw_only=True)
 
     def wants(self, item: object) -> bool:
         """Return whether the callback is still registered, and its topic filter matches `item`."""
@@ -91,7 +93,11 @@ class CallbackRegistry:
         return callback
 
     def set_handler(
-        self, function: Callable[[Any], Any], topic: TopicFilter, concurrency: Concurrency | None = None
+        self,
+        function: Callable[[Any], Any],
+        topic: TopicFilter,
+        concurrency: Concurrency | None = None,
+        type: Any = None,
     ) -> None:
         """Set the handler for direct messages and requests on some topics, replacing the previous handler.
 
@@ -106,7 +112,7 @@ class CallbackRegistry:
             check_handler_topic(each or "")
         for each in topics:
             self._handlers[None if each is None else normalise_name(each)] = Callback(
-                function, each, concurrency=concurrency
+                function, each, concurrency=concurrency, type=type
             )
 
     def list_handlers(self) -> dict[str | None, int]:

@@ -1,4 +1,4 @@
-"""Enforces `on_direct(concurrency=N)` in the reactor thread, wherever the handlers themselves run."""
+"""Enforces the `type` and `concurrency` of `on_direct` in the reactor thread, wherever the handlers themselves run."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 from twisted.internet.defer import Deferred, maybeDeferred
 
 from twisted_p2p import lazy_attrs as attrs
+from twisted_p2p.errors import AskError, TypeMismatch
 from twisted_p2p.nodes.callbackregistry import Callback, Concurrency
 from twisted_p2p.nodes.directmessaging import Direct, PendingDelivery
 from twisted_p2p.nodes.replies.producers import is_streamed
+from twisted_p2p.nodes.values import restore
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, STOPPING, RequestRefused
 
 HandlerRunner = Callable[[Callback, Direct], Any]
@@ -55,6 +58,16 @@ class _HandlerSlots:
     waiting: OrderedDict[_LimitedCall, None] = attrs.field(factory=OrderedDict)
 
 
+def _convert(direct: Direct, kind: Any) -> Direct:
+    """Return a direct message or request with its value as a handler's type. Raises AskError."""
+    try:
+        typed = msgspec.structs.replace(direct, message=restore(direct.message, kind))
+    except TypeMismatch as error:
+        raise AskError(str(error)) from None
+    vars(typed).update(vars(direct))  # a streamed reply's `closed`
+    return typed
+
+
 @attrs.define(eq=False, repr=False)
 class ConcurrencyLimits:
     """Starts handlers in the order in which their requests arrived, each within its own limit."""
@@ -67,6 +80,9 @@ class ConcurrencyLimits:
 
     def call(self, callback: Callback, direct: Direct) -> Any:
         """Run a handler as soon as its limit allows, and return its result or a Deferred of it."""
+        # A value is converted before it is queued, because a queued direct message may be confirmed to its sender.
+        if callback.type is not None:
+            direct = _convert(direct, callback.type)
         limit = callback.concurrency
         if limit is None:
             return self._run(callback, direct)

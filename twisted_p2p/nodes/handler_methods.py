@@ -12,7 +12,6 @@ from twisted_p2p.nodes.argumentchecks import check_callback, read_topic_filter
 from twisted_p2p.nodes.callbackregistry import CallbackRegistry, Concurrency
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.topicfilters import Topics
-from twisted_p2p.nodes.typed_handlers import with_type
 from twisted_p2p.nodes.values import T, TypeExpression, check_type
 
 R = TypeVar("R")
@@ -103,7 +102,7 @@ class DirectHandlerMethods:
 
         def register(handler: HandlerT) -> HandlerT:
             check_callback("on_direct", handler, self.__may_wait)
-            self.__registry.set_handler(with_type(handler, type), topics, limit)
+            self.__registry.set_handler(handler, topics, limit, type)
             self.__on_added()
             return handler
 
