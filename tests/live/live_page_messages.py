@@ -148,6 +148,8 @@ def test_filter_selects_topics_and_search_selects_text(scene: Scene) -> None:
     wait_for_values(page, "1", '"Psst"', "2", "3")
     fill(page, "#pattern", "cam.*")
     wait_for_values(page, "1", '"Psst"')
+    fill(page, "#pattern", "cam.>.raw")
+    page.wait("document.querySelector('#filter [role=alert]').textContent.includes('cam.>.raw')")
     fill(page, "#pattern", "cam.>")
     wait_for_values(page, "1", '"Psst"', "2")
     assert texts(page, "#filter [role=alert]") == [""]
@@ -192,7 +194,7 @@ def test_form_sends_text_or_exact_json_on_a_topic(scene: Scene) -> None:
 
 def test_busy_topics_are_bounded_and_do_not_displace_a_quiet_one(scene: Scene) -> None:
     page, _, sender = scene
-    sender.broadcast("fire", topic="alarm")
+    sender.broadcast("fire", topic="alarm.hall")
     sender.broadcast("oldest", topic="readings")
     wait_for_newest(page, "oldest")
     for number in range(320):
@@ -215,6 +217,11 @@ def test_busy_topics_are_bounded_and_do_not_displace_a_quiet_one(scene: Scene) -
         sender.broadcast(number, topic="chat")
     wait_for_newest(page, "chat9")
     assert texts(page, ".topic").count("chat") == 10
+
+    # A filter finds discarded messages in the peer's log.
+    assert '"fire"' not in texts(page, ".value")
+    fill(page, "#pattern", "alarm.*")
+    wait_for_values(page, '"fire"')
 
 
 def test_phone_follows_new_messages_unless_the_user_scrolls_back(scene: Scene) -> None:
