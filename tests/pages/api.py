@@ -75,6 +75,8 @@ LOW_LEVEL = {
         "reopen_dictionaries",
         "dictionaries",
         "offers",
+        "serving",
+        "puller",
         "use_validators",
         "attach_callbacks",
         "call_service",

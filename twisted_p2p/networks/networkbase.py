@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.net.afterfork import check_for_fork
 from twisted_p2p.net.directory import NodeInfo
+from twisted_p2p.networks.message_batches import BatchCallback
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer
 from twisted_p2p.nodes.added_members import ADDED_TO_NETWORKS, AssignableProperty, prefer_mixins
+from twisted_p2p.nodes.argumentchecks import check_callback
 from twisted_p2p.nodes.handler_methods import DirectHandlerMethods
 from twisted_p2p.nodes.messagecodec import Message
 from twisted_p2p.nodes.peer_info import PeerInfo, describe_running
@@ -56,6 +58,7 @@ class NetworkBase(DirectHandlerMethods, EventSubscriptions):
         EventSubscriptions.__init__(self, add, remove, subscribe, may_wait)
         DirectHandlerMethods.__init__(self, peer.callbacks, may_wait, on_added)
         self.__peer = peer
+        self.__add, self.__may_wait = add, may_wait
 
     def __init_subclass__(cls, **arguments: Any) -> None:
         super().__init_subclass__(**arguments)
@@ -132,6 +135,14 @@ class NetworkBase(DirectHandlerMethods, EventSubscriptions):
     def bans(self) -> list[Banned]:
         """The peers and IP addresses that are temporarily banned."""
         return self.__peer.current().node.bans
+
+    def on_messages(self, callback: Callable[[list[Message]], object]) -> None:
+        """Call `callback` with each batch of messages that arrived together, for example to store them in one commit.
+
+        It receives all topics, and runs in the same queue as the callbacks of `Network.on_message`.
+        """
+        check_callback("on_messages", callback, self.__may_wait)
+        self.__add(Message, BatchCallback(callback), None, False)
 
     def validate(self, check: Callable[[Message], object], topic: Topics = None) -> None:
         """Check each broadcast before it is delivered, stored or forwarded, and ban the sender of an invalid one.
