@@ -1,0 +1,34 @@
+"""A camera feed with a slow viewer. Start `python camera.py send`, and `python camera.py watch`.
+
+The peers find each other on this machine; add --lan for several machines, and optionally the HOST:PORT of a peer.
+"""
+
+import itertools
+import os
+import sys
+import time
+
+from twisted_p2p import Network
+
+
+def send(peer: Network) -> None:
+    for number in itertools.count(1):
+        jpeg = os.urandom(20_000)  # replace this with your camera's frame
+        peer.broadcast(number.to_bytes(4, "big") + jpeg, topic="cam.front")
+        time.sleep(1 / 25)
+
+
+def watch(peer: Network) -> None:
+    # While the loop is busy, each new frame replaces the waiting frame of its camera.
+    with peer.subscribe("cam.*", type=bytes, latest=True) as frames:
+        print(f"Watching on port {peer.port}", flush=True)
+        for frame in frames:
+            number, jpeg = int.from_bytes(frame.value[:4], "big"), frame.value[4:]
+            print(f"{frame.topic}: frame {number}, {len(jpeg)} bytes", flush=True)
+            time.sleep(0.3)  # a slow display
+
+
+role, *address = (each for each in sys.argv[1:] if each != "--lan")
+with Network(network="camera", lan="--lan" in sys.argv) as peer:
+    peer.join_network(*address)
+    {"send": send, "watch": watch}[role](peer)
