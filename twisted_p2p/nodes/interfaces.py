@@ -30,7 +30,10 @@ class LocalNode(Protocol):
 
     peer: str
     shell: IPeerShell
-    puller: Puller
+
+    @property
+    def puller(self) -> Puller:
+        """Requests data from other peers."""
 
     @property
     def is_joining(self) -> bool:

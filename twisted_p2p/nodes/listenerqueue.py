@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -42,7 +42,7 @@ class QueueBarrier:
 
 
 if TYPE_CHECKING:
-    Item = list[Message] | Direct | Gap | Fork | Changed | CursorCheckpoint | QueueBarrier | str
+    Item: TypeAlias = list[Message] | Direct | Gap | Fork | Changed | CursorCheckpoint | QueueBarrier | str
     TimedItem = tuple[float, Item]
 
 
