@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import attrs
 from twisted.logger import Logger
 
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
 from twisted_p2p.net.logratelimit import RateLimitedLog
 from twisted_p2p.nodes.messagecodec import Message
