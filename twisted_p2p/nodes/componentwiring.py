@@ -74,7 +74,7 @@ class NodeComponents(LazyComponents):
         self.topology = TopologyReporter(shell)
         own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer}
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode_direct, self.date, own)
-        self.directs.list_handlers = self.callbacks.list_handlers
+        self.directs.list_application_handlers = self.callbacks.list_handlers
         self.directs.set_internal_handler(HANDLERS_TOPIC, self._list_handlers)
         self._limits = ConcurrencyLimits(shell.clock, lambda callback, direct: callback.function(direct))
         self._services: ServiceClient | None = None

@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from itertools import count
-from typing import Any, Generic
+from typing import Any, Generic, Protocol
 
 import msgspec
 from twisted.internet.defer import Deferred, fail, maybeDeferred
@@ -121,6 +121,19 @@ DirectHandler = Callable[[Direct], Any]
 """A handler, which returns the response or a Deferred of the response."""
 
 
+class ExternalHandlers(Protocol):
+    """Handlers outside the application, such as HTTP clients. They get the requests for which it has no handler."""
+
+    def list_handlers(self) -> Mapping[str, int]:
+        """Return the number of requests that can run at once, by normalised topic."""
+
+    def answer(self, direct: Direct) -> Deferred[Any]:
+        """Handle a request. Raises RequestRefused."""
+
+    def end(self) -> None:
+        """Disconnect the handlers, because the node has stopped."""
+
+
 def check_peer(peer: object) -> str:
     """Validate and return a peer id. Raises TypeError, ValueError."""
     if not isinstance(peer, str):
@@ -197,8 +210,9 @@ class DirectMessaging:
         self._fallback: DirectHandler | None = None
         self._own_prefixes: dict[str, DirectHandler] = {}
         self._shell, self._clock, self._encode_value, self._date = shell, shell.clock, encode, date
-        self.list_handlers: Callable[[], Mapping[str | None, int]] = dict
+        self.list_application_handlers: Callable[[], Mapping[str | None, int]] = dict
         """Returns the `concurrency` of the application's handlers, or 0, by topic. None is the catch-all handler."""
+        self.external: ExternalHandlers | None = None
         self._keys = count(1)
         self._internal_encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
         self._outgoing: dict[int, Deferred[RequestOutcome]] = {}
@@ -287,6 +301,8 @@ class DirectMessaging:
                 asked.errback(NotRunning())
         for running in answering.values():
             running.cancel()
+        if self.external is not None:
+            self.external.end()
 
     # --- incoming
 
@@ -299,8 +315,20 @@ class DirectMessaging:
         self._fallback = receive
 
     def call_handler(self, direct: Direct) -> Any:
-        """Call the application's current handler, and return its result."""
-        return self._answer(direct)
+        """Call the handler of a request, and return its result."""
+        try:
+            return self._answer(direct)
+        except RequestRefused as error:
+            if self.external is None or str(error) != NO_HANDLER:
+                raise
+        return self.external.answer(direct)
+
+    def list_handlers(self) -> Mapping[str | None, int]:
+        """Like `list_application_handlers`, but include the external handlers that requests can reach."""
+        own = self.list_application_handlers()
+        if self.external is None or None in own:
+            return own
+        return dict([*self.external.list_handlers().items(), *own.items()])
 
     def set_internal_handler(self, topic: str, respond: DirectHandler) -> None:
         """Set the handler of an internal topic, whose name begins with "p2p"."""
@@ -326,7 +354,7 @@ class DirectMessaging:
             self._handle_internal(asked, direct)
             return
         if asked.answer:
-            self._respond(asked.number, direct, self._answer)
+            self._respond(asked.number, direct, self.call_handler)
         else:
             queue = self._queues.setdefault(asked.peer, _SenderQueue())
             queue.waiting.append((asked.number, direct))

@@ -22,6 +22,9 @@ DICTIONARY_BUSY = "The dictionary is busy. Try again in a moment."
 DICTIONARY_FULL = "The dictionary is full."
 FILE_SERVER_BUSY = "The peer has reached its limit of concurrent file transfers."
 FILE_NOT_HELD = "The peer does not have this part of the file."
+WORKER_LOST = "The peer's HTTP worker disconnected before it responded. The request may have run."
+WORKER_LATE = "The peer's HTTP worker did not respond within its own timeout. The request may have run."
+"""These two are sent as they are, and `ask_any` compares them, so they must never be reworded."""
 
 _TO_WIRE = {
     NO_HANDLER: "Nobody there answers this.",
@@ -43,6 +46,11 @@ _FROM_WIRE = {wire: text for text, wire in _TO_WIRE.items()}
 
 class RequestRefused(AskError):
     """Raised at the recipient instead of calling a handler. The caller learns that the request is safe to resend."""
+
+
+def is_protocol_error(text: str) -> bool:
+    """Return whether a caller would take this text for one of the conditions above."""
+    return text in _TO_WIRE or text in _FROM_WIRE or text in (WORKER_LOST, WORKER_LATE)
 
 
 def to_wire(text: str) -> str:

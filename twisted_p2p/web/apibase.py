@@ -50,11 +50,16 @@ class Overloaded(P2PError):
     __doc__ = "The peer has too much work queued."
 
 
+class TopicTaken(P2PError):
+    __doc__ = "The peer's program handles the topic itself."
+
+
 _STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
     (PeerLookupError, 404),
     (UnknownMember, 404),
     (MembershipError, 409),
     (NotAMember, 409),
+    (TopicTaken, 409),
     (MessageTooBig, 413),
     (RequestLimitExceeded, 413),
     (Overloaded, 503),

@@ -210,6 +210,44 @@ class PeerAnswer(ResponseBody):
     binary: bool = False
 
 
+class WorkerEvent(ResponseBody):
+    """An event for a client that answers requests.
+
+    Attributes:
+        topics: For "ready", the topics that the client answers.
+        id: For "request" and "cancelled", the id of the request.
+        peer: The caller's id.
+        message: The value of the request.
+        binary: Whether `message` is bytes, in base64.
+        at: The Unix time at which the peer sent the event.
+        time: The Unix time at which the request arrived.
+        ended: With "error": the peer has stopped.
+    """
+
+    event: Literal["ready", "request", "cancelled", "error"]
+    topics: list[str] = []
+    id: str = ""
+    peer: str = ""
+    nick: str = ""
+    topic: str = ""
+    message: Any = None
+    binary: bool = False
+    at: float = 0.0
+    time: float = 0.0
+    error: str = ""
+    ended: bool = False
+
+
+class AnswerResponse(ResponseBody):
+    """The result of answering a request.
+
+    Attributes:
+        sent: False if the caller had cancelled the request.
+    """
+
+    sent: bool
+
+
 class ListedDictionary(ResponseBody):
     """A dictionary of this peer.
 

@@ -33,6 +33,8 @@ _RETRIED_ERRORS = frozenset(
         wireerrors.NOT_ADMITTED,
         wireerrors.RESTARTED,
         wireerrors.STOPPING,
+        wireerrors.WORKER_LOST,
+        wireerrors.WORKER_LATE,
     }
 )
 """The error responses that `retry=True` covers. Any other is the handler's own verdict on the request."""

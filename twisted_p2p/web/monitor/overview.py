@@ -22,6 +22,7 @@ from twisted_p2p.web.monitor.topologymap import TopologyMap
 from twisted_p2p.web.monitor.vitals import PeerVitals
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 from twisted_p2p.web.runningpeers import BODY_FACTOR, BODY_MAX
+from twisted_p2p.web.workers import HttpWorkerPool
 
 DEPARTED_RETENTION = 3_600.0
 """Seconds for which a peer that has left or failed is still listed."""
@@ -39,6 +40,7 @@ class NodeOverview:
         page: Returns the URL of the peer's web page, or "" if it has none.
         data_dir: None if the peer has no data directory.
         inbox: Receives the direct messages for which the application has no handler.
+        workers: The HTTP clients that answer requests for which it has none.
         map: The network's topology.
         figures: The time series of the last hour.
         findings: The current warnings.
@@ -49,6 +51,7 @@ class NodeOverview:
     data_dir: Path | None = None
     page: Callable[[], str] = str
     inbox: DirectInbox = attrs.field(init=False)
+    workers: HttpWorkerPool = attrs.field(init=False)
     map: TopologyMap = attrs.field(init=False)
     figures: ChartSeries = attrs.field(init=False)
     findings: HealthMonitor = attrs.field(init=False)
@@ -60,6 +63,7 @@ class NodeOverview:
         self._since = self.date()
         self.inbox = DirectInbox(self.node.shell.clock)
         self.node.directs.set_fallback(self.inbox)
+        self.workers = self.node.directs.external = HttpWorkerPool(self.node.shell.clock)
         self.map = TopologyMap(self.node, self.date)
         self.figures = ChartSeries(self.node, self.map)
         self.findings = HealthMonitor(PeerVitals(self.node, self.figures, self.date, self.data_dir))

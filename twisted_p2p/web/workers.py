@@ -1,0 +1,184 @@
+"""Distributes RPC requests to workers: HTTP clients that have registered to answer some topics."""
+
+from __future__ import annotations
+
+import secrets
+from collections import Counter
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from twisted_p2p.core.direct.requestserver import MAX_OPEN_REQUESTS
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.usertext import normalise_name
+from twisted_p2p.nodes.wireerrors import NO_HANDLER, TOO_MANY_REQUESTS, WORKER_LATE, WORKER_LOST, RequestRefused
+from twisted_p2p.web.eventwriter import EventWriter
+
+
+@attrs.define(eq=False, repr=False)
+class HttpWorker:
+    """One client's registration.
+
+    Attributes:
+        topics: The normalised topics that it answers.
+        timeout: The seconds within which it must answer a request.
+        describe: Converts a request to its event.
+        abort: Closes its connection without flushing it.
+        load: The number of requests that it has received, and that are neither answered nor timed out.
+    """
+
+    topics: frozenset[str]
+    concurrency: int
+    timeout: float
+    writer: EventWriter
+    describe: Callable[[Direct], dict[str, Any]]
+    abort: Callable[[], object]
+    load: int = 0
+
+    @property
+    def is_free(self) -> bool:
+        """Whether it can take another request."""
+        return self.load < self.concurrency and not self.writer.is_paused
+
+
+@attrs.define(eq=False, repr=False)
+class _Assignment:
+    """A request that was written to a worker. `response` has already fired if the caller has cancelled it."""
+
+    worker: HttpWorker
+    response: Deferred[Any]
+    timer: IDelayedCall
+
+
+class HttpWorkerPool:
+    """The workers of one node, and their requests.
+
+    A request waits until a worker for its topic is free, and is then written to exactly one worker. Only a request
+    that was never written fails with RequestRefused, which tells the caller that it did not run.
+    """
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._workers: list[HttpWorker] = []
+        """Ordered by the time of their last request, so that equally loaded workers take turns."""
+        self._waiting: dict[str, tuple[str, Direct, Deferred[Any]]] = {}
+        """The normalised topic, the request and its response, by request id, in order of arrival."""
+        self._assigned: dict[str, _Assignment] = {}
+
+    # --- the node's side
+
+    def list_handlers(self) -> dict[str, int]:
+        """Return the total concurrency of the workers, by topic."""
+        slots = Counter[str]()
+        for worker in self._workers:
+            slots.update(dict.fromkeys(sorted(worker.topics), worker.concurrency))
+        return {topic: min(count, MAX_OPEN_REQUESTS) for topic, count in slots.items()}
+
+    def end(self) -> None:
+        """End all streams, because the node has stopped."""
+        for worker in [*self._workers]:
+            self.remove(worker)
+            worker.writer.send({"event": "error", "error": "The peer has stopped.", "ended": True})
+            worker.writer.finish()
+
+    def _is_served(self, topic: str) -> bool:
+        return any(topic in worker.topics for worker in self._workers)
+
+    def answer(self, direct: Direct) -> Deferred[Any]:
+        """Pass a request to a worker, or queue it until one is free. Raises RequestRefused."""
+        topic = normalise_name(direct.topic)
+        if not self._is_served(topic):
+            raise RequestRefused(NO_HANDLER)
+        worker = self._choose(topic)
+        if worker is None and len(self._waiting) >= MAX_OPEN_REQUESTS:
+            raise RequestRefused(TOO_MANY_REQUESTS)
+        # The id is random, so that neither another client nor a late answer from before a restart can match it.
+        request_id = secrets.token_hex(16)
+        response: Deferred[Any] = Deferred(lambda _: self._on_cancelled(request_id))
+        if worker is None:
+            self._waiting[request_id] = topic, direct, response
+        else:
+            self._assign(worker, request_id, direct, response)
+        return response
+
+    def _choose(self, topic: str) -> HttpWorker | None:
+        free = [worker for worker in self._workers if topic in worker.topics and worker.is_free]
+        return min(free, key=lambda worker: worker.load, default=None)
+
+    def _assign(self, worker: HttpWorker, request_id: str, direct: Direct, response: Deferred[Any]) -> None:
+        worker.load += 1
+        self._workers.remove(worker)
+        self._workers.append(worker)
+        timer = self._clock.callLater(worker.timeout, self._on_timeout, request_id)
+        self._assigned[request_id] = _Assignment(worker, response, timer)
+        worker.writer.send(worker.describe(direct) | {"event": "request", "id": request_id})
+
+    def _on_cancelled(self, request_id: str) -> None:
+        """Drop a waiting request. An assigned one still counts as load, because its worker may be running it."""
+        self._waiting.pop(request_id, None)
+        if request_id in self._assigned:
+            self._assigned[request_id].worker.writer.send({"event": "cancelled", "id": request_id})
+
+    def _on_timeout(self, request_id: str) -> None:
+        assignment = self._assigned[request_id]
+        worker = assignment.worker
+        if worker.writer.is_paused:
+            # It does not read either, so waiting requests would never reach it.
+            self.remove(worker)
+            worker.abort()
+            return
+        if not assignment.response.called:
+            worker.writer.send({"event": "cancelled", "id": request_id})
+        self.settle(request_id, AskError(WORKER_LATE))
+
+    # --- the workers' side
+
+    def add(self, worker: HttpWorker) -> None:
+        """Start sending requests to a worker."""
+        self._workers.insert(0, worker)
+        worker.writer.on_resumed = lambda: self._feed(worker)
+        self._feed(worker)
+
+    def remove(self, worker: HttpWorker) -> None:
+        """Fail a worker's requests, and the waiting requests that no other worker answers."""
+        if worker not in self._workers:
+            return
+        self._workers.remove(worker)
+        for request_id in [key for key, each in self._assigned.items() if each.worker is worker]:
+            self.settle(request_id, AskError(WORKER_LOST))
+        orphaned = {topic for topic in worker.topics if not self._is_served(topic)}
+        for request_id in [key for key, (topic, _, _) in self._waiting.items() if topic in orphaned]:
+            if request_id in self._waiting:  # sending an earlier error may have cancelled it
+                self._waiting.pop(request_id)[2].errback(RequestRefused(NO_HANDLER))
+
+    def is_assigned(self, request_id: str) -> bool:
+        """Return whether a worker still has to answer this request."""
+        return request_id in self._assigned
+
+    def settle(self, request_id: str, result: Any) -> bool:
+        """Complete a request with a value or an AskError, and return whether its caller was still waiting."""
+        assignment = self._assigned.pop(request_id, None)
+        if assignment is None:
+            return False
+        if assignment.timer.active():
+            assignment.timer.cancel()
+        assignment.worker.load -= 1
+        self._feed(assignment.worker)
+        response = assignment.response
+        if response.called:
+            return False
+        (response.errback if isinstance(result, AskError) else response.callback)(result)
+        return True
+
+    def _feed(self, worker: HttpWorker) -> None:
+        """Give the oldest waiting requests to a worker that has become free."""
+        while worker.is_free and worker in self._workers:
+            request_id = next((key for key, (topic, _, _) in self._waiting.items() if topic in worker.topics), None)
+            if request_id is None:
+                return
+            _, direct, response = self._waiting.pop(request_id)
+            self._assign(worker, request_id, direct, response)
