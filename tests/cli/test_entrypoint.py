@@ -543,6 +543,17 @@ class SendAndAskTests(CommandCase):
         self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "bob  now: 4711\n")
 
+    def test_ask_any_prints_the_worker_and_fails_without_one(self) -> None:
+        error = self.assertRaises(RequestRejected, self.run_p2p, "ask", "--any", "--topic", "jobs", "x")
+        self.assertEqual(str(error), "No peer has a handler for the topic 'jobs'.")
+        self.bob.on_direct(lambda request: request.value * 2, topic="jobs")
+        self.assertEqual(self.run_p2p("ask", "--any", "--retry", "--topic", "jobs", "x"), EXIT_SUCCESS)
+        self.assertEqual(self.printed(), "bob  xx\n")
+
+    def test_ask_rejects_retry_without_any_and_any_with_a_recipient(self) -> None:
+        for flags, advice in ((["--retry"], "requires --any"), (["--any", "--to", "bob"], "--any or --to")):
+            self.assertIn(advice, str(self.assertRaises(CommandLineError, self.run_p2p, "ask", *flags)))
+
 
 class CompletionTests(SynchronousTestCase):
     """Tests for tab completion."""

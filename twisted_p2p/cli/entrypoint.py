@@ -247,7 +247,7 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         "--lines", action="store_true", help="send each line of standard input as a message, as it arrives"
     )
     send.add_argument("--wait-all", action="store_true", help="exit 0 only after every peer has received the message")
-    ask = add("ask", sendcommands.ask, "send a request to all peers or one peer; exit 0 if any responds")
+    ask = add("ask", sendcommands.ask, "send a request to all peers, one peer or any worker; exit 0 if any responds")
     ask.add_argument("text", nargs="?", type=parse_text, metavar="VALUE", help="the request, as text [default: null]")
     for command, seconds in ((send, 10.0), (ask, 5.0)):
         command.add_argument(
@@ -276,6 +276,10 @@ def make_parser(with_run: bool = False) -> _CommandParser:
             metavar="S",
             help="seconds to wait for other peers [default: %(default)g]",
         )
+    ask.add_argument("--any", action="store_true", help="ask just one of the peers that handle the topic")
+    ask.add_argument(
+        "--retry", action="store_true", help="with --any, try another peer even if the request may have run"
+    )
     follow = add("follow", admincommands.follow, "print messages and membership changes as they arrive")
     follow.add_argument(
         "--topic", action="append", type=parse_text, help="print only messages on this topic; may be repeated"

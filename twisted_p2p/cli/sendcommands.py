@@ -269,13 +269,21 @@ def _batch(lines: Iterable[InputLine], is_json: bool) -> Batch:
 
 def ask(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p ask`. Return 0 if any peer responded."""
-    request = {"value": _argument_value(options, screen), **_request_fields(options)}
+    if options.any and options.to is not None:
+        raise CommandLineError("Give either --any or --to, not both.")
+    if options.retry and not options.any:
+        raise CommandLineError("--retry requires --any, because it sends the request to another peer.")
+    # Peers of earlier releases reject these fields, even if they are false.
+    service = {"any": True, "retry": options.retry} if options.any else {}
+    request = {"value": _argument_value(options, screen), **_request_fields(options), **service}
     with _stating_binary_size(request["value"], options):
         answers = peer.request("POST", "/api/questions", request, options.timeout)
     if options.json:
         screen.print_json(answers)
     else:
         screen.print(formatting.answer_lines(answers, screen.paint))
+    if options.any:
+        return EXIT_SUCCESS
     status = peer.request("GET", "/api/status")
     others = 1 if options.to else status["peers"] - 1
     if not status["ready"]:

@@ -121,7 +121,7 @@ class NodeComponents(LazyComponents):
             from twisted_p2p.nodes.services.balancer import ServiceBalancer
             from twisted_p2p.nodes.services.client import ServiceClient
 
-            balancer = ServiceBalancer(self.shell, self.directs, self.inquiries)
+            balancer = ServiceBalancer(self.shell, self.directs, self.inquiries, lambda: self.is_joining)
             self.directory.subscribe(balancer.on_change)
             self._services = ServiceClient(self.shell.clock, self.directs, self.encoder.encode_direct, balancer)
         return self._services

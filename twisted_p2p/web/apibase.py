@@ -19,6 +19,7 @@ from twisted_p2p.errors import (
     MembershipError,
     MessageTooBig,
     NoAnswer,
+    NoHandler,
     NotAMember,
     NotRunning,
     P2PError,
@@ -66,6 +67,7 @@ _STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
     (NoAnswer, 504),
     (PeerAway, 503),
     (PeerLost, 502),
+    (NoHandler, 502),
     (AskError, 502),
     (NotRunning, 503),
     (LogError, 503),
@@ -73,10 +75,11 @@ _STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
     (ValueError, 400),
     (TypeError, 400),
 )
-_TRANSIENT_ERROR_FIELDS: dict[type[Exception], dict[str, bool]] = {
+_ERROR_FIELDS: dict[type[Exception], dict[str, bool]] = {
     NotRunning: {"ended": True},
     LogError: {"later": True},
     Overloaded: {"later": True},
+    NoHandler: {"no_handler": True},
 }
 """Extra response fields for transient errors (restart, overload, full disk), after which the client may retry."""
 _BOOLEANS = ConfigParser.BOOLEAN_STATES
@@ -215,7 +218,7 @@ def _render_failure(request: Request, failure: Failure) -> bytes | None:
         return None
     for kind, status in _STATUS_BY_ERROR:
         if failure.check(kind):
-            return _render_error(request, status, str(failure.value), **_TRANSIENT_ERROR_FIELDS.get(kind, {}))
+            return _render_error(request, status, str(failure.value), **_ERROR_FIELDS.get(kind, {}))
     log_of(request).failure("Unhandled error in an HTTP request", failure)
     return _render_error(request, 500, "Internal error. See the peer's log for details.")
 

@@ -60,11 +60,19 @@ class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class QuestionRequestBody(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of `POST /api/questions`. `to` selects one peer; if it is absent, the request goes to all peers."""
+    """The body of `POST /api/questions`. Without `to` or `any`, the request goes to all peers.
+
+    Attributes:
+        to: The nickname, id or address of a single recipient.
+        any: Send the request to one of the peers that handle `topic`, with load balancing.
+        retry: With `any`, try another peer even if the request may have run.
+    """
 
     value: Any = None
     topic: TopicField = ""
     to: _Recipient | UnsetType = UNSET
+    any: bool = False
+    retry: bool = False
     timeout: float = 5.0
     binary: bool = False
 
@@ -191,9 +199,15 @@ async def _wait_for_receipt(node: Node, message: str, body: MessagesRequestBody)
 
 
 async def ask(overview: NodeOverview, asked: QuestionRequestBody) -> list[JsonObject]:
-    """Send a request to one peer or to all peers, and return the responses. Raises P2PError, ValueError."""
+    """Send a request to one peer, any worker or all peers, and return the responses. Raises P2PError, ValueError."""
     node, value = overview.node, read_binary(asked.value) if asked.binary else asked.value
-    if not isinstance(asked.to, UnsetType):
+    if asked.any and not isinstance(asked.to, UnsetType):
+        raise BadRequest('Give either "to" (one named peer) or "any" (any peer that handles the topic), not both.')
+    if asked.retry and not asked.any:
+        raise BadRequest('"retry" requires "any": true, because it sends the request to another peer.')
+    if asked.any:
+        answers = dict([await Node.call_service(node, value, asked.topic, asked.timeout, asked.retry)])
+    elif not isinstance(asked.to, UnsetType):
         peer = _find_recipient(overview, asked.to)
         answers = {peer: await node.ask(peer, value, asked.topic, asked.timeout)}
     else:

@@ -22,12 +22,14 @@ class ErrorResponse(ResponseBody):
         error: A human-readable message.
         ended: The peer is shutting down.
         later: The peer is overloaded or its disk is full, and the same request may succeed later.
+        no_handler: The recipient has no handler for the topic or, with `any`, no peer has one.
         unknown: For an incomplete dictionary, the reason for each member whose state is unknown.
     """
 
     error: str
     ended: bool = False
     later: bool = False
+    no_handler: bool = False
     unknown: dict[str, str] = {}
 
 

@@ -152,7 +152,7 @@ ROUTES: tuple[ApiRoute[ApiCall], ...] = (
         "ask",
         "POST",
         "/api/questions",
-        "Send a request (RPC), and wait for the responses.",
+        "Send a request (RPC) to one peer, any peer that handles the topic, or all peers, and wait for the responses.",
         lambda call: ask(call.overview, call.body),
         body=QuestionRequestBody,
         takes_bytes=True,

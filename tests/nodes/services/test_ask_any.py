@@ -106,6 +106,10 @@ class DiscoveryTests(ServiceCase):
         self.assertEqual([self.ask(topic=f"api.{number}") for number in range(30)], [*map(str, range(30))])
         self.assertEqual(len(lookups), 1)
 
+    def test_call_waits_until_the_caller_has_joined(self) -> None:
+        self.work(self.ann, "ann")
+        self.assertEqual(self.network.result(self.network.node().ask_any(None, "jobs")), "ann")
+
     def test_topics_are_compared_in_normal_form(self) -> None:
         self.work(self.ann, "ann", topic="caf\u00e9")
         self.assertEqual(self.ask(topic="cafe\u0301"), "ann")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import OrderedDict
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from itertools import count
 from math import inf
 from typing import Any
@@ -91,7 +91,10 @@ class Service:
 class ServiceBalancer:
     """The services that one node calls."""
 
-    def __init__(self, shell: IPeerShell, directs: DirectMessaging, polls: PendingQueries) -> None:
+    def __init__(
+        self, shell: IPeerShell, directs: DirectMessaging, polls: PendingQueries, is_joining: Callable[[], bool]
+    ) -> None:
+        self.is_joining = is_joining
         self._shell, self._clock, self._directs, self._polls = shell, shell.clock, directs, polls
         self._services: OrderedDict[str, Service] = OrderedDict()
         """By topic, least recently used first."""
@@ -187,7 +190,7 @@ class ServiceBalancer:
 
     def _dispatch(self, service: Service) -> None:
         """Assign workers to the waiting calls, in order, and request a lookup if that may help."""
-        if not service.waiting:
+        if not service.waiting or self.is_joining():  # a lookup would find nothing yet; READY wakes the service
             return
         self._add_own_handler(service)
         age, peers = self._clock.seconds() - service.begun_at, self._network_size()

@@ -89,7 +89,8 @@ class ServiceClient:
                 return result
             if call.peer:
                 self.balancer.drop(call.service, call.peer)
-            cause = f"peer {call.peer[:8]} did not respond" if call.peer else "no worker was available"
+            waited = "this peer has not joined its network" if self.balancer.is_joining() else "no worker was available"
+            cause = f"peer {call.peer[:8]} did not respond" if call.peer else waited
             raise NoAnswer(f"The request timed out after {timeout:g} s on the topic {topic!r}: {cause}.")
 
         def on_end(result: Any) -> Any:
