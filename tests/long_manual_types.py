@@ -47,7 +47,28 @@ assert_type(peer.ask_all(1, type=int), dict[str, int])
 assert_type(next(peer.ask_stream("id", 1, type=int)), int)
 
 
+@peer.on_message
+def show(message: Message[int]) -> str:
+    return ""
+
+
+@peer.on_message(topic="a", own=True)
+def count(message: Message) -> int:
+    return 1
+
+
+assert_type((show(make_message(1)), count(make_message(1))), tuple[str, int])
+assert_type(next(peer.subscribe("a", type=list[int])).value, list[int])
+assert_type(next(peer.subscribe("a", type=int | None)).value, Any)
+assert_type(next(peer.subscribe("a")).value, Any)
+peer.subscribe("a", lambda message: message.value.hex(), type=bytes)
+peer.subscribe("a", lambda message: message.value.item, type=bytes)  # type: ignore[attr-defined]
+peer.subscribe("a", show, type=int)
+peer.subscribe("a", show, type=str)  # type: ignore[arg-type]
+
+
 async def main(other: AsyncNetwork) -> None:
+    assert_type((await anext(other.subscribe("a", type=int))).value, int)
     assert_type(await other.fetch("id"), bytes)
     assert_type(await other.ask("id", 1, type=int), int)
     assert_type(await other.ask_all(1, type=int), dict[str, int])

@@ -18,6 +18,7 @@ from twisted_p2p.settings import read_flag
 if TYPE_CHECKING:
     from twisted_p2p.nodes.pubsub.consumer import Consumer, SubscriptionOptions
     from twisted_p2p.nodes.pubsub.handle import Subscription
+    from twisted_p2p.nodes.values import TypeExpression
 
 T = TypeVar("T")
 MessageCallback = TypeVar("MessageCallback", bound=Callable[[Message], object])
@@ -66,14 +67,14 @@ class EventSubscriptions:
         max_bytes: int = ...,
     ) -> Subscription[T]: ...
 
-    # The second form covers unions and other type expressions, which are not classes.
+    # The second form covers unions, which are not classes.
     @overload
     def subscribe(
         self,
         pattern: str | Collection[str],
         callback: Callable[[Message[Any]], object] | None = ...,
         *,
-        type: object = ...,
+        type: TypeExpression = ...,
         latest: bool = ...,
         own: bool = ...,
         on_gap: Callable[[Gap], object] | None = ...,
