@@ -13,7 +13,7 @@ from twisted.web.server import Request
 from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web import fileroutes, folderroutes, memberroutes, metrics, responses
+from twisted_p2p.web import fileroutes, folderroutes, memberroutes, metrics, responses, workerroutes
 from twisted_p2p.web.admin import AdminHandlers, InvitationRequestBody
 from twisted_p2p.web.apibase import ApiEndpoint, ApiParentResource, TopicField, path_remainder
 from twisted_p2p.web.dictionaryroutes import DictionaryHandlers
@@ -158,6 +158,27 @@ ROUTES: tuple[ApiRoute[ApiCall], ...] = (
         takes_bytes=True,
         response=list[responses.PeerAnswer],
         errors=_DELIVERY_ERRORS,
+    ),
+    ApiRoute(
+        "serveRequests",
+        "POST",
+        "/api/workers",
+        "Register as a worker, and stream the requests on some topics. Close the connection to unregister.",
+        lambda call: workerroutes.serve_requests(call.overview, call.body, call.request),
+        body=workerroutes.WorkerRequestBody,
+        events=responses.WorkerEvent,
+        errors={409: "The peer's program handles one of the topics, or the peer has been expelled."},
+    ),
+    ApiRoute(
+        "answerRequest",
+        "POST",
+        "/api/answers",
+        "Send a worker's response or error to the caller.",
+        lambda call: workerroutes.answer_request(call.overview, call.body),
+        body=workerroutes.AnswerRequestBody,
+        takes_bytes=True,
+        response=responses.AnswerResponse,
+        errors={404: "The request was already answered, has timed out, or belonged to a stream that has closed."},
     ),
     ApiRoute(
         "followReceipts",
