@@ -416,7 +416,8 @@ class Network(NetworkBase):
         Raises:
             PeerAway: the peer is unreachable, and nothing was sent.
             PeerLost: the link broke. The message may or may not have arrived, and is not resent.
-            AskError: the peer has no handler for this topic, or is busy.
+            NoHandler: the peer has no handler for this topic. This is also an AskError.
+            AskError: the peer is busy, or rejects the message.
             LogError: this peer cannot write its own log, and is suspended until it can.
             MessageTooBig, NotJSON, NotRunning
             TypeError, ValueError: `peer` is not the id of another peer, or the topic is invalid.
@@ -442,10 +443,11 @@ class Network(NetworkBase):
             NoAnswer: the request timed out. This is also a TimeoutError.
             TypeMismatch: the response does not match `type`. The message names the field.
             AskError: the handler failed, and the remote peer's log has the cause; or the handler raised an AskError,
-                whose message is passed on; or the peer has no handler for this topic, has just restarted, or is busy. A
+                whose message is passed on; or the peer has just restarted, or is busy. A
                 peer accepts 64 outstanding requests per sender, and 1,000 in total. It is also busy if those requests
                 and their responses exceed 64 MiB; the handler may then have run.
-            PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
+            NoHandler, PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for
+                `send`.
         """
         return outcome(self.__peer.current().call_async(lambda node: node.ask(peer, value, topic, timeout, type=type)))
 

@@ -9,6 +9,7 @@ from tests.core.puppet import Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Reason, RequestFault, RequestOutcome
 from twisted_p2p.core.direct.requestclient import MAX_IN_FLIGHT, OutgoingRequest
+from twisted_p2p.core.direct.requestserver import BUSY, refusal
 from twisted_p2p.core.direct.sendqueues import LINK_LINGER
 from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.core.wire import Answer, Ask, Cancel
@@ -259,6 +260,20 @@ class RetryTests(RequestClientCase):
         self.assertEqual([(ask.n, ask.again) for ask in self.asks(second)], [(first.n, True)])
         second.send(Answer(first.n))
         self.assertEqual(self.faults(), [None])
+
+    def test_only_a_marked_refusal_of_the_only_copy_proves_that_no_handler_ran(self) -> None:
+        line = self.stage.befriend(self.bob)
+        for _ in range(3):
+            self.ask()
+        marked, unmarked, resent = self.asks(line)
+        self.stage.take_dials()
+        line.send(refusal(marked.n, BUSY), Answer(unmarked.n, error=BUSY), wire.Bye("displaced"))
+        self.stage.pass_time(0.01)
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
+        second = self.stage.connect(self.bob, dial)
+        second.shake_hands()
+        second.send(refusal(resent.n, BUSY))
+        self.assertEqual([outcome.is_unhandled for outcome in self.stage.direct_events], [True, False, False])
 
     def test_request_is_lost_if_the_next_link_has_a_newer_incarnation(self) -> None:
         """The peer may have restarted between the two links, and would handle the request twice."""
