@@ -195,7 +195,7 @@ class WarningTests(FindingsCase):
         self.assertTrue(check["text"].startswith(f"{self.bob.peer[:8]} and cccccccc cannot connect to "), check)
 
     def test_peer_with_lan_but_no_ipv4_address_is_not_advised_to_use_lan(self) -> None:
-        self.ann.settings = Settings(lan=True)
+        self.patch(self.ann, "_Node__settings", Settings(lan=True))
         self.patch(type(self.ann), "address", ("127.0.0.1", 5050))
         for reachability, field in ((REACHABLE, "text"), (behind_nat(), "do")):
             self.ann.shell.core.membership.reachability = reachability
