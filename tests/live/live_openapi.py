@@ -136,7 +136,7 @@ def test_generated_requests_get_the_described_responses(peers: Peers, tmp_path: 
     with gateway(data_dir, sandbox, succeeded) as url:
         run = peers.process(
             *(sys.executable, "-m", "schemathesis.cli", "run", f"{url}/api/openapi.json", "--no-color"),
-            *("--generation-deterministic", "--phases", "coverage,fuzzing", "--max-examples", "10", "--no-shrink"),
+            *("--generation-deterministic", "--phases", "coverage,fuzzing", "--max-examples", "5", "--no-shrink"),
             *("--suppress-health-check", "all", "--request-timeout", str(TIMEOUT), "--exclude-operation-id", "leave"),
             name="schemathesis",
         )

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, Literal, TypeVar
 
-import attrs
+from twisted_p2p import lazy_attrs as attrs
 
 CallT = TypeVar("CallT")
 
