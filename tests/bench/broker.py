@@ -1,4 +1,4 @@
-"""Runs a private NATS server on loopback, for the comparisons with NATS."""
+"""Runs a private NATS server, for the comparisons with NATS."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import tempfile
 import time
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -48,20 +49,28 @@ class Broker:
         tls: Whether clients must use TLS. They verify the server against the file `certificate`.
         jetstream: Whether to enable JetStream, which stores messages on disk.
         folder: The parent directory of the server's files.
+        address, prefix: The address to listen on, and the command that runs the server on the host with that address.
 
     Raises:
         RuntimeError: NATS is not installed, or the server did not start.
     """
 
-    def __init__(self, tls: bool = False, jetstream: bool = False, folder: str | None = None) -> None:
+    def __init__(
+        self,
+        tls: bool = False,
+        jetstream: bool = False,
+        folder: str | None = None,
+        address: str = HOST,
+        prefix: Sequence[str] = (),
+    ) -> None:
         if not is_nats_installed():
             raise RuntimeError(NOT_INSTALLED)
         self._folder = tempfile.TemporaryDirectory(dir=folder)
         root = Path(self._folder.name)
         self.certificate, key, log = root / "certificate.pem", root / "key.pem", root / "server.log"
-        command = [str(find_server()), "--addr", HOST, "--port", "-1"]  # -1 selects a free port
+        command = [*prefix, str(find_server()), "--addr", address, "--port", "-1"]  # -1 selects a free port
         if tls:
-            _write_certificate(self.certificate, key)
+            write_certificate(self.certificate, key, address)
             command += ["--tls", "--tlscert", str(self.certificate), "--tlskey", str(key)]
         if jetstream:
             command += ["--jetstream", "--store_dir", str(root)]
@@ -72,7 +81,7 @@ class Broker:
         except BaseException:
             self.stop()
             raise
-        self.url = f"nats://{HOST}:{self.port}"
+        self.url = f"nats://{address}:{self.port}"
 
     def _wait_for_port(self, log: Path) -> int:
         deadline = time.monotonic() + START_TIMEOUT
@@ -95,13 +104,13 @@ class Broker:
         self._folder.cleanup()
 
 
-def _write_certificate(certificate: Path, key_file: Path) -> None:
-    """Write a self-signed certificate for `HOST`, and its key."""
+def write_certificate(certificate: Path, key_file: Path, address: str = HOST) -> None:
+    """Write a self-signed certificate for `address`, and its key."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, HOST)])
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, address)])
     now, day = datetime.datetime.now(datetime.timezone.utc), datetime.timedelta(days=1)
     builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), now - day, now + day)
-    names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(HOST))])
+    names = x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address(address))])
     signed = builder.add_extension(names, critical=False).sign(key, hashes.SHA256())
     pem = serialization.Encoding.PEM
     certificate.write_bytes(signed.public_bytes(pem))

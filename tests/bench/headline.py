@@ -1,12 +1,14 @@
-"""Measure throughput, latency and large messages for twisted_p2p, the bare relay and NATS, in one run.
+"""Measure throughput, latency and large messages for twisted_p2p, the bare relay, NATS and Zenoh, in one run.
 
-    python -m tests.bench.headline [--rounds 5] [--peers 8] [--write docs/reference/performance.md]
+    python -m tests.bench.headline [--rounds 5] [--peers 8] [--tables nats delay]
+                                   [--write docs/reference/performance.md]
 
 In each round, every system starts one network and runs the scenarios of `python -m tests.bench` on it. A round takes
-about a minute on two cores. `--write` updates the tables after each round, so an interrupted run leaves the results of
-its complete rounds. Exits with 1 if a message was lost or out of order.
+about 100 s on two cores. `--write` updates the tables after each round, so an interrupted run leaves the results of its
+complete rounds. Exits with 1 if a message was lost or out of order.
 
-Requires `nats-server` (Debian) and `nats-py` (in the dev extra). Linux only.
+Requires `nats-server` (Debian) and `nats-py` (in the dev extra). The table `delay` puts each peer on an emulated host,
+and is skipped without root. Zenoh gets a column if `eclipse-zenoh` (PyPI) is installed. Linux only.
 """
 
 from __future__ import annotations
@@ -14,7 +16,11 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack
+from importlib.metadata import version
+from importlib.util import find_spec
+from itertools import product
 from pathlib import Path
 
 import attrs
@@ -25,10 +31,19 @@ from tests.bench.network import Network
 from tests.bench.report import Row, figure, medians_of, spread, write
 from tests.bench.scenarios import SCENARIOS, Load
 from tests.bench.systems import System
+from tests.live import netlab
 
 ROOT = Path(__file__).resolve().parents[2]
-OURS, BARE, CORE_NATS, JETSTREAM = "ours", "bare", "nats:plaintext,memory", "nats"
-LABELS = {OURS: "twisted_p2p", BARE: "bare relay", CORE_NATS: "core NATS", JETSTREAM: "NATS with TLS and JetStream"}
+OURS, BARE, CORE_NATS, JETSTREAM, ZENOH = "ours", "bare", "nats:plaintext,memory", "nats", "zenoh"
+LABELS = {
+    OURS: "twisted_p2p",
+    BARE: "bare relay",
+    CORE_NATS: "core NATS",
+    JETSTREAM: "NATS with TLS and JetStream",
+    ZENOH: "Zenoh with TLS",
+}
+DELAY = 0.01
+"""The one-way delay between any two emulated hosts, in seconds."""
 
 
 @attrs.frozen
@@ -38,10 +53,12 @@ class Table:
     Attributes:
         others: The other systems, each of which gets a column of figures and a column of ratios.
         lines: The scenario and the measurement for each line's title.
+        has_delay: Whether the peers run on emulated hosts, `DELAY` apart.
     """
 
     others: tuple[str, ...]
     lines: dict[str, tuple[str, str]]
+    has_delay: bool = False
 
     def format(self, rows: Sequence[Row]) -> str:
         """Return the table in Markdown. A figure is the median, plus or minus half the range of the rounds."""
@@ -80,7 +97,7 @@ TABLES = {
     ),
     "large": Table((BARE,), {"deliveries per second": ("big", "a_second"), "CPU per delivery, µs": ("big", "cpu_us")}),
     "nats": Table(
-        (CORE_NATS, JETSTREAM),
+        (CORE_NATS, JETSTREAM, ZENOH),
         {
             "bulk: deliveries per second": ("one", "a_second"),
             "bulk: CPU per delivery, µs": ("one", "cpu_us"),
@@ -89,23 +106,48 @@ TABLES = {
             "64 KiB: deliveries per second": ("big", "a_second"),
         },
     ),
+    "delay": Table(
+        (JETSTREAM,),
+        {"median latency, ms": ("turns", "p50_ms"), "99th percentile, ms": ("turns", "p99_ms")},
+        has_delay=True,
+    ),
 }
 """The tables, by the name of their markers in the document."""
 
 
-def scenarios_of(system: str) -> list[str]:
+def scenarios_of(system: str, tables: Iterable[Table]) -> list[str]:
     """Return the scenarios that the tables need from a system, in the order in which they run."""
-    tables = [table for table in TABLES.values() if system in (OURS, *table.others)]
+    tables = [table for table in tables if system in (OURS, *table.others)]
     needed = {scenario for table in tables for scenario, _ in table.lines.values()}
     return [scenario for scenario in SCENARIOS if scenario in needed]
 
 
-def measure_round(number: int, peers: int, load: Load, folder: str | None) -> Iterator[Row]:
-    """Run each system once, and yield the measurements of each scenario."""
-    for system in LABELS:
-        with Network(System(system), peers, folder) as network:
+def available_tables(names: Iterable[str]) -> dict[str, Table]:
+    """Return the named tables without what this machine cannot measure, and report what is left out."""
+    tables = {}
+    for name in names:
+        table = TABLES[name]
+        if table.has_delay and (obstacle := netlab.available()):
+            print(f"Skipping the table {name}: {obstacle}.", file=sys.stderr)
+            continue
+        if ZENOH in table.others and find_spec("zenoh") is None:
+            print("Skipping Zenoh. Run `pip install eclipse-zenoh` to include it.", file=sys.stderr)
+            table = attrs.evolve(table, others=tuple(other for other in table.others if other != ZENOH))
+        tables[name] = table
+    return tables
+
+
+def measure_round(number: int, tables: Collection[Table], peers: int, load: Load, folder: str | None) -> Iterator[Row]:
+    """Run each system once on loopback and once with delay, as needed, and yield the measurements of each scenario."""
+    for has_delay, system in product((False, True), LABELS):
+        scenarios = scenarios_of(system, [table for table in tables if table.has_delay == has_delay])
+        if not scenarios:
+            continue
+        with ExitStack() as stack:
+            hosts = stack.enter_context(netlab.Lab(peers + 1, DELAY)).hosts if has_delay else []
+            network = stack.enter_context(Network(System(system), peers, folder, hosts))
             network.join()
-            for scenario in scenarios_of(system):
+            for scenario in scenarios:
                 yield {"round": number, "scenario": scenario, "system": system, **SCENARIOS[scenario](network, load)}
 
 
@@ -117,6 +159,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     defaults = Load()
     parser.add_argument("--peers", type=int, default=8)
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--tables", nargs="+", choices=TABLES, default=[*TABLES], help="the tables to measure")
     parser.add_argument("--messages", type=int, default=defaults.messages, help="messages in a throughput run")
     parser.add_argument("--steady", type=float, default=defaults.steady, help="seconds of the latency measurement")
     parser.add_argument("--folder", help="directory for the logs, on the disk to be measured")
@@ -135,18 +178,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if not enter_network_namespace():
         print("Cannot create a network namespace; wire bytes include all loopback traffic.", file=sys.stderr)
     load, revision = Load(messages=options.messages, steady=options.steady), commit(ROOT)
+    tables = available_tables(options.tables)
     rows: list[Row] = []
     texts: dict[str, str] = {}
     for number in range(options.rounds):
-        for row in measure_round(number, options.peers, load, options.folder):
+        for row in measure_round(number, tables.values(), options.peers, load, options.folder):
             print(json.dumps(row), file=sys.stderr, flush=True)
             rows.append(row)
         if any(row["lost"] or row["wrong"] for row in rows):
             print(f"Round {number} lost or reordered messages, so its figures are invalid.", file=sys.stderr)
             return 1
         rounds = f"{number + 1} rounds" if number else "1 round"
-        for name, table in TABLES.items():
-            versions = f" {nats_versions()}." if CORE_NATS in table.others else ""
+        for name, table in tables.items():
+            versions = f" {nats_versions()}." if JETSTREAM in table.others else ""
+            versions += f" eclipse-zenoh {version('eclipse-zenoh')}." if ZENOH in table.others else ""
             texts[name] = f"{table.format(rows)}\n\n{options.peers} peers, {rounds}, commit {revision}, {machine()}."
             texts[name] += versions
             if options.write:

@@ -32,8 +32,8 @@ class Ledger:
         """The number of payloads received, and of batches that were out of sequence."""
         self.last = 0.0
         """The time of the last delivery, on the system-wide monotonic clock."""
-        self.delays: dict[int, float] = {}
-        """The latency in seconds by message number, if `timed` is set."""
+        self.delays: dict[str, float] = {}
+        """The latency in seconds by publisher and message number, if `timed` is set."""
         self._timed = timed
 
     def take(self, publisher: str, texts: Sequence[str]) -> None:
@@ -49,4 +49,4 @@ class Ledger:
         self.last = time.monotonic()
         if self._timed:
             for number, each in zip(numbers, texts, strict=True):
-                self.delays[number] = self.last - sent_at(each)
+                self.delays[f"{publisher} {number}"] = self.last - sent_at(each)

@@ -58,10 +58,13 @@ def enter_network_namespace() -> bool:
     """Re-execute this program in a private network namespace if possible. Return whether it runs in one."""
     if _INSIDE in os.environ:
         return True
-    command = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
-    try:
-        subprocess.run([*command, "true"], check=True, capture_output=True)
-    except (OSError, subprocess.CalledProcessError):
-        return False
-    os.environ[_INSIDE] = "1"
-    os.execvp(command[0], [*command, *sys.orig_argv])
+    # Root stays out of a user namespace, in which it could not create emulated hosts.
+    for user in ([], ["--map-root-user"]):
+        command = ["unshare", *user, "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+        try:
+            subprocess.run([*command, "true"], check=True, capture_output=True)
+        except (OSError, subprocess.CalledProcessError):
+            continue
+        os.environ[_INSIDE] = "1"
+        os.execvp(command[0], [*command, *sys.orig_argv])
+    return False

@@ -5,14 +5,16 @@ from __future__ import annotations
 import tempfile
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import attrs
 
-from tests.bench.broker import Broker
+from tests.bench.broker import Broker, write_certificate
 from tests.bench.meters import loopback_bytes, memory, thread_seconds
 from tests.bench.systems import FIRST_LATE_PEER, System
-from tests.bench.workers import Worker
+from tests.bench.workers import ADDRESS_VARIABLE, Worker
+from tests.live.processes import Host, free_port
 
 STALL_TIMEOUT = 30.0
 """Seconds without a delivery after which a peer's missing messages count as lost."""
@@ -39,10 +41,12 @@ class Network:
 
     Args:
         folder: The directory for their logs, on the disk to be measured.
+        hosts: An emulated host for each peer, and a last one for the NATS server. By default, all use loopback. The
+            bare relay and Zenoh run only there.
     """
 
-    def __init__(self, system: System, peers: int, folder: str | None = None) -> None:
-        self.system = system
+    def __init__(self, system: System, peers: int, folder: str | None = None, hosts: Sequence[Host] = ()) -> None:
+        self.system, self._hosts = system, hosts
         self._folder = tempfile.TemporaryDirectory(dir=folder)
         self.workers: list[Worker] = []
         self.ports: list[int] = []
@@ -51,20 +55,33 @@ class Network:
         self._broker: Broker | None = None
         try:
             if system.kind == "nats":
-                self._broker = Broker(tls=system.tls, jetstream=system.synchronous is not None, folder=folder)
+                host = self._host(peers)
+                self._broker = Broker(system.tls, system.synchronous is not None, folder, host.address, host.command)
+            elif system.kind == "zenoh":
+                write_certificate(*self._tls_files)
             self.workers = [self._start(number) for number in range(peers)]
             self.ports = [worker.receive("port")["port"] for worker in self.workers]
         except BaseException:
             self.end()
             raise
 
+    def _host(self, number: int) -> Host:
+        return self._hosts[number] if self._hosts else Host()
+
+    @property
+    def _tls_files(self) -> tuple[Path, Path]:
+        return Path(self._folder.name, "certificate.pem"), Path(self._folder.name, "key.pem")
+
     def _start(self, number: int) -> Worker:
-        if self._broker is not None:
-            return Worker(
-                "tests/bench/natsclient.py", self.system.name, number, self._broker.url, self._broker.certificate
-            )
+        host, broker = self._host(number), self._broker
+        prefix = (*host.command, "env", f"{ADDRESS_VARIABLE}={host.address}") if self._hosts else ()
+        if broker is not None:
+            words = self.system.name, number, broker.url, broker.certificate
+            return Worker("tests/bench/natsclient.py", *words, prefix=prefix)
+        if self.system.kind == "zenoh":
+            return Worker("tests/bench/zenoh_peer.py", number, free_port(), *self._tls_files)
         tree = [self.system.tree] if self.system.tree else []
-        return Worker("tests/bench/peer.py", self.system.name, number, self._folder.name, *tree)
+        return Worker("tests/bench/peer.py", self.system.name, number, self._folder.name, *tree, prefix=prefix)
 
     def __enter__(self) -> Network:
         return self
@@ -84,7 +101,7 @@ class Network:
         """Join all peers, and return the seconds until each knows all others."""
         begin = time.monotonic()
         for worker in self.workers:
-            worker.send(do="join", ports=self.ports)
+            worker.send(do="join", ports=self.ports, genesis=self._host(0).address)
         return max(worker.receive("join")["join"] for worker in self.workers) - begin
 
     def join_late(self) -> Worker:
@@ -113,19 +130,21 @@ class Network:
         """Make each peer in `plan` publish its number of messages, and wait until all are delivered.
 
         Args:
-            rate: Messages per second for each publisher, or 0 for as fast as backpressure allows.
+            rate: Messages per second for each publisher, or 0 for as fast as backpressure allows. With a rate, the
+                publishers take turns.
 
         Returns:
-            The measurements. `p50_ms` and `p99_ms`, to the last peer, are present only for one publisher at a fixed
-            rate.
+            The measurements. `p50_ms` and `p99_ms`, to the last peer, are present only with a rate.
         """
         total = sum(plan.values())
-        timed = bool(rate) and len(plan) == 1
+        timed = bool(rate)
         for worker in self.workers:
             worker.ask(do="reset", timed=timed)
         before, begin = self.usage(), time.monotonic()
         for number, count in plan.items():
             self.workers[number].send(do="publish", count=count, size=size, burst=burst, rate=rate)
+            if rate and len(plan) > 1:
+                time.sleep(burst / rate / len(plan))
         due = [total - plan.get(number, 0) for number in range(len(self.workers))]
         reports = wait(self.workers, due)
         after = self.usage()

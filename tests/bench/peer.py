@@ -8,6 +8,7 @@ TREE is the checkout from which to import `twisted_p2p`, if it is not this one.
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -26,7 +27,7 @@ from twisted.internet.defer import Deferred
 
 from tests.bench.ledger import Ledger, text
 from tests.bench.systems import FIRST_LATE_PEER, System
-from tests.bench.workers import bursts, respond, serve_commands
+from tests.bench.workers import ADDRESS_VARIABLE, bursts, respond, serve_commands
 
 if TYPE_CHECKING:
     from tests.bench.relay import BareRelay
@@ -48,7 +49,7 @@ class NodeAdapter:
         node.on_messages(self._messages)
         node.on_change(self._changed)
         node.startService()
-        self.port = node.port
+        self.port, self._is_genesis = node.port, number == 0
 
     def _count(self, node: Any) -> None:
         """Count the frames and bundles that the shell handles."""
@@ -84,11 +85,11 @@ class NodeAdapter:
         if self._known == self._wanted and not self._complete.called:
             self._complete.callback(None)
 
-    def join(self, ports: Sequence[int]) -> Deferred[None]:
-        """Join through the genesis peer. The Deferred fires when all peers are known."""
+    def join(self, ports: Sequence[int], genesis: str) -> Deferred[None]:
+        """Join through the genesis peer's address. The Deferred fires when all peers are known."""
         self._wanted = len(ports)
-        if self.port != ports[0]:
-            self.node.join_network("127.0.0.1", ports[0])
+        if not self._is_genesis:
+            self.node.join_network(genesis, ports[0])
         self._check_known()
         return self._complete
 
@@ -109,6 +110,8 @@ def make(
         path = folder / f"{number}.sqlite"
         return BareRelay(reactor, number, on_texts, tls=system.tls, signed=system.signed, synchronous=sync, path=path)
     options: dict[str, Any] = {"plaintext": not system.tls}
+    if ADDRESS_VARIABLE in os.environ:
+        options["interface"] = os.environ[ADDRESS_VARIABLE]
     if sync is not None:
         options.update(data_dir=folder / f"{number}", synchronous=sync)
     if number >= FIRST_LATE_PEER:
@@ -147,12 +150,19 @@ def work(system: System, number: int, folder: Path) -> None:
             last=ledger.last,
         )
 
+    def join(command: dict[str, Any]) -> None:
+        ports = command["ports"]
+        joined = (
+            peer.join(ports, command.get("genesis", "127.0.0.1")) if isinstance(peer, NodeAdapter) else peer.join(ports)
+        )
+        joined.addCallback(lambda _: respond(join=time.monotonic()))
+
     def reset(command: dict[str, Any]) -> None:
         ledger.reset(command["timed"])
         respond(reset=True)
 
     handlers: dict[str, Callable[[dict[str, Any]], object]] = {
-        "join": lambda command: peer.join(command["ports"]).addCallback(lambda _: respond(join=time.monotonic())),
+        "join": join,
         "reset": reset,
         "publish": lambda command: Deferred.fromCoroutine(publish(command)),
         "usage": report_usage,

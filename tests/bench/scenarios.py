@@ -17,6 +17,8 @@ WARM_UP_MESSAGES = 50
 """The number of warm-up messages, during which the broadcast tree forms."""
 LOW_DELIVERY_RATE = 320.0
 """A rate in deliveries per second that leaves the machine mostly idle."""
+TURN_RATE = 20.0
+"""The messages per second of all peers that take turns. Each message arrives before the next is sent."""
 
 
 @attrs.frozen
@@ -67,6 +69,14 @@ def latency(network: Network, load: Load) -> dict[str, Any]:
     return network.publish({PUBLISHER: max(50, int(load.steady * rate))}, load.size, 1, rate)
 
 
+def turns(network: Network, load: Load) -> dict[str, Any]:
+    """Measure the latency to the last peer, for single messages from all peers in turn."""
+    peers = [*range(len(network.workers))]
+    warm(network, load, peers)
+    rate = TURN_RATE / len(peers)
+    return network.publish(dict.fromkeys(peers, max(2, round(load.steady * rate))), load.size, 1, rate)
+
+
 def big(network: Network, load: Load) -> dict[str, Any]:
     """Measure 64 KiB messages at full speed."""
     warm(network, load, [PUBLISHER])
@@ -111,6 +121,7 @@ def late(network: Network, load: Load) -> dict[str, Any]:
 SCENARIOS: dict[str, Callable[[Network, Load], dict[str, Any]]] = {
     "idle": idle,
     "latency": latency,
+    "turns": turns,
     "one": one,
     "all": everyone,
     "big": big,

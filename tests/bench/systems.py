@@ -1,4 +1,4 @@
-"""The systems under test: twisted_p2p, the bare relay and NATS, with optional features disabled."""
+"""The systems under test: twisted_p2p, the bare relay, NATS and Zenoh, with optional features disabled."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class System:
     """A system under test.
 
     Attributes:
-        name: "ours", "bare" or "nats", optionally followed by a colon and comma-separated options: `plaintext`;
+        name: "zenoh"; or "ours", "bare" or "nats", optionally with a colon and comma-separated options: `plaintext`;
             `memory`, or SQLite's synchronous setting (`off`, `normal`, `full`); and `unsigned` for the bare relay.
             `memory` means no log for the bare relay, and no JetStream for NATS.
         tree: The checkout from which to import `twisted_p2p`, or "" for this one.
@@ -25,12 +25,12 @@ class System:
     tree: str = ""
 
     def __attrs_post_init__(self) -> None:
-        if self.kind not in ("ours", "bare", "nats") or not self.words.issubset(_WORDS):
+        if self.name != "zenoh" and (self.kind not in ("ours", "bare", "nats") or not self.words.issubset(_WORDS)):
             raise ValueError(f"Unknown system {self.name}. {System.__doc__}")
 
     @property
     def kind(self) -> str:
-        """One of "ours", "bare" and "nats"."""
+        """One of "ours", "bare", "nats" and "zenoh"."""
         return self.name.partition(":")[0].partition("@")[0]
 
     @property

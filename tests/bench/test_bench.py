@@ -38,7 +38,7 @@ class LedgerTests(SynchronousTestCase):
         made = text(0, 100)
         self.assertEqual(len(made), 100)
         ledger.take("a", [made])
-        self.assertTrue(0 <= ledger.delays[0] < 60)
+        self.assertTrue(0 <= ledger.delays["a 0"] < 60)
 
 
 class SystemTests(SynchronousTestCase):
@@ -95,8 +95,9 @@ class HeadlineTests(SynchronousTestCase):
         self.assertEqual(table.format(ROWS).splitlines()[-1], "| CPU | 4 ±25 % | 2 ±25 % | 2.00 |")
 
     def test_latency_is_measured_before_any_bulk_load(self) -> None:
-        self.assertEqual(headline.scenarios_of(headline.OURS), ["latency", "one", "all", "big"])
-        self.assertEqual(headline.scenarios_of(headline.JETSTREAM), ["latency", "one", "big"])
+        tables = [table for table in headline.TABLES.values() if not table.has_delay]
+        self.assertEqual(headline.scenarios_of(headline.OURS, tables), ["latency", "one", "all", "big"])
+        self.assertEqual(headline.scenarios_of(headline.JETSTREAM, tables), ["latency", "one", "big"])
 
 
 class FootprintTests(SynchronousTestCase):

@@ -6,9 +6,12 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 from typing import Any
+
+ADDRESS_VARIABLE = "BENCH_ADDRESS"
+"""The environment variable with the address of a worker's emulated host. Without it, the worker uses loopback."""
 
 
 class Worker:
@@ -17,10 +20,11 @@ class Worker:
     Args:
         script: The worker's program, which calls `serve_commands`.
         words: The program's arguments.
+        prefix: The command that runs the program, for example in a network namespace.
     """
 
-    def __init__(self, script: str, *words: object) -> None:
-        argv = [sys.executable, script, *map(str, words)]
+    def __init__(self, script: str, *words: object, prefix: Sequence[str] = ()) -> None:
+        argv = [*prefix, sys.executable, script, *map(str, words)]
         self.began = time.monotonic()
         self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 from tests.bench.broker import NOT_INSTALLED, is_nats_installed
+from tests.live import netlab
 
 ROOT = Path(__file__).resolve().parents[2]
 SMALL = ["--peers", "3", "--rounds", "1", "--messages", "600", "--steady", "1"]
@@ -39,10 +41,15 @@ def test_headline_benchmark_rewrites_its_tables_in_the_performance_page(tmp_path
     command = [sys.executable, "-m", "tests.bench.headline", *SMALL, "--folder", str(tmp_path), "--write", str(page)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    assert page.read_text().count("3 peers, 1 round,") == 4
+    has_delay = not netlab.available()
+    assert page.read_text().count("3 peers, 1 round,") == 4 + has_delay
     rows = [json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")]
-    assert {row["system"] for row in rows} == {"ours", "bare", "nats", "nats:plaintext,memory"}
-    assert all(row["cpu_us"] > 0 and row["wire"] > 100 for row in rows)
+    optional = ["zenoh"] if find_spec("zenoh") else []
+    assert {row["system"] for row in rows} == {"ours", "bare", "nats", "nats:plaintext,memory", *optional}
+    assert all(row["cpu_us"] > 0 and row["wire"] > 100 for row in rows if row["scenario"] != "turns")
+    # The emulated delay is a lower bound: 10 ms for one hop, and 20 ms through a broker.
+    delayed = {row["system"]: row["p50_ms"] for row in rows if row["scenario"] == "turns"}
+    assert (delayed["ours"] >= 10 and delayed["nats"] >= 20) if has_delay else not delayed
 
 
 def test_compare_reports_ratio_between_two_result_files(tmp_path: Path) -> None:
