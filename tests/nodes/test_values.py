@@ -10,7 +10,7 @@ import math
 import uuid
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, TypeVar
+from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
 from unittest import skipUnless
 
 import attrs
@@ -26,6 +26,11 @@ RAW = b"\xff\xfe\x00\xfb"
 WHEN = datetime.datetime(2026, 1, 2, 3, 4, 5, 6, datetime.timezone.utc)
 KEY = uuid.UUID(int=7)
 T = TypeVar("T")
+
+
+class Attachment(TypedDict, total=False):
+    raw: bytes
+    extra: Any
 
 
 class Size(enum.Enum):
@@ -103,6 +108,21 @@ class RecordTests(ValueTestCase):
         self.assertEqual(sent(Order(7, "tea")), {"number": 7, "item": "tea"})
         self.assertEqual(sent(Reading(RAW, 1)), {"raw": "//4A+w==", "level": 1})
         self.assertEqual(sent(Start(WHEN)), {"type": "Start", "startedAt": "2026-01-02T03:04:05.000006Z"})
+
+    def test_text_declared_as_bytes_or_the_reverse_is_refused_instead_of_altered(self) -> None:
+        for hint, value in (
+            (bytes, "abcd"),
+            (bytes | None, "abcd"),
+            (list[bytes], ["abcd"]),
+            (str, RAW),
+            (str | bytes, RAW),
+            (dict[str, str], {"a": RAW}),
+            (Attachment, {"raw": "abcd"}),
+            (Attachment, {"extra": RAW}),
+        ):
+            record = dataclasses.make_dataclass("Record", [("data", hint)])(value)
+            self.assertRaisesRegex(NotJSON, r"Record\.data", sent, record)
+        self.assert_round_trip(dataclasses.make_dataclass("Record", [("data", Attachment)])({"raw": RAW, "extra": "a"}))
 
     def test_declared_fields_are_restored(self) -> None:
         self.assert_round_trip(Parcel(RAW, WHEN, KEY, {3: [Order(7, "tea")]}, Size.LARGE))

@@ -80,7 +80,9 @@ def _convert_field(value: Any) -> Any:
 @functools.lru_cache(MAX_CACHED_TYPES)
 def _annotations_of(kind: Any) -> dict[str, Any]:
     """Return the annotation of each field that is sent. Raises NotJSON."""
-    if issubclass(kind, msgspec.Struct):
+    if typing.is_typeddict(kind):
+        names = [*kind.__annotations__]
+    elif issubclass(kind, msgspec.Struct):
         names = [*kind.__struct_fields__]
     elif attrs.has(kind):
         for field in attrs.fields(kind):
@@ -107,6 +109,9 @@ def _check_fields(record: Any) -> None:
 
 def _check_restorable(value: Any, hint: Any) -> None:
     """Raise NotJSON if a part of `value` needs an annotation to be restored, and `hint` has none for it."""
+    if isinstance(value, (str, *BINARY_TYPES)) and hint is not type(value):
+        _check_text_or_bytes(value, hint)
+        return
     if type(value) in _SCALARS or value is msgspec.UNSET or is_pydantic(type(value)):
         return
     origin, arguments = typing.get_origin(hint) or hint, typing.get_args(hint)
@@ -117,13 +122,30 @@ def _check_restorable(value: Any, hint: Any) -> None:
     elif origin is typing.Union or origin is types.UnionType:
         for choice in arguments:
             _check_restorable(value, choice)
-    elif isinstance(origin, type) and not typing.is_typeddict(origin) and not isinstance(value, (str, *BINARY_TYPES)):
+    elif typing.is_typeddict(origin):
+        if isinstance(value, Mapping):
+            for name, item_hint in _annotations_of(origin).items():
+                _check_restorable(value.get(name), item_hint)
+    elif isinstance(origin, type) and not isinstance(value, (str, *BINARY_TYPES)):
         if isinstance(value, Mapping) and issubclass(origin, Mapping):
             _check_mapping(value, *arguments[:2])
         elif isinstance(value, Collection) and issubclass(origin, Collection) and not hasattr(origin, "_fields"):
             is_fixed = origin is tuple and len(arguments) == len(value) and ... not in arguments
             for index, item in enumerate(value):
                 _check_restorable(item, arguments[index if is_fixed else 0] if arguments else Any)
+
+
+def _check_text_or_bytes(value: Any, hint: Any) -> None:
+    """Raise NotJSON if text is declared as bytes, or the reverse. The receiver would silently get another value."""
+    choices = typing.get_args(hint) if typing.get_origin(hint) in (typing.Union, types.UnionType) else (hint,)
+    takes_bytes = any(each in BINARY_TYPES for each in choices)
+    if Any in choices or object in choices:
+        to_json_value(value)
+    elif isinstance(value, str):
+        if takes_bytes and str not in choices:
+            raise NotJSON("A string is declared as bytes. Encode it, or declare it as str.")
+    elif str in choices:
+        raise NotJSON("Bytes are declared as str, so they would arrive as base64. Decode them, or declare only bytes.")
 
 
 def _check_mapping(value: Mapping[Any, Any], key_hint: Any = Any, item_hint: Any = Any) -> None:
