@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -25,6 +26,7 @@ from twisted_p2p.cli.controlsocketclient import (
     PeerStopped,
     RequestRejected,
     RequestTooLarge,
+    _decode_response,
 )
 from twisted_p2p.cli.entrypoint import COMMANDS, main, make_parser
 from twisted_p2p.cli.formatting import TerminalColours
@@ -244,6 +246,18 @@ class InspectionCommandTests(CommandCase):
         self.assertEqual(
             [line.split()[2] for line in self.printed().splitlines()], ["#cam.front", "#mic.*", "#door.a.b"]
         )
+
+    def test_follow_with_pattern_fails_if_the_peer_would_ignore_it(self) -> None:
+        def request_to_old_peer(*_: object) -> None:
+            raise RequestRejected("There is no such route.")
+
+        self.patch(MemoryControlClient, "request", request_to_old_peer)
+        self.assertRaisesRegex(RequestRejected, "not support --pattern", self.run_p2p, "follow", "--pattern=cam.*")
+
+    def test_field_that_the_peer_does_not_know_is_blamed_on_its_release(self) -> None:
+        body = b'{"error": "Invalid request body: Object contains unknown field `binary`."}'
+        response: Any = SimpleNamespace(status=400, reason="Bad Request", read=lambda: body)
+        self.assertRaisesRegex(RequestRejected, 'earlier release.*"binary"', _decode_response, response)
 
     def test_follow_with_invalid_pattern_fails(self) -> None:
         self.assertIn(

@@ -105,6 +105,8 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
         parameters["progress"] = 1 if "history" in where and screen.bar.is_shown else None
         query = {name: value for name, value in parameters.items() if value is not None}
         try:
+            if options.pattern:
+                _check_pattern_support(peer)
             for line in peer.events(f"/api/events?{urlencode(query, doseq=True)}"):
                 is_disconnected = False
                 event = json.loads(line)
@@ -130,6 +132,17 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
             screen.print_error("The peer has stopped. Waiting for it to restart.")
             is_disconnected = True
         outputerrors.wait(RECONNECT_DELAY, screen.out)
+
+
+def _check_pattern_support(peer: ControlClient) -> None:
+    """Raise RequestRejected for a peer that would ignore the patterns. Such a peer has no API description either."""
+    try:
+        peer.request("GET", "/api/openapi.json")
+    except RequestRejected:
+        raise RequestRejected(
+            "The running peer is from release 1.2.0 or earlier, which does not support --pattern. Use --topic, or "
+            "restart the peer with this release."
+        ) from None
 
 
 def _show_progress(screen: Screen, event: Mapping[str, Any]) -> None:

@@ -192,7 +192,13 @@ def _decode_response(response: http.client.HTTPResponse) -> Any:
     if details.get("ended"):
         raise PeerStopped(_PEER_STOPPED_MESSAGE)
     kind = RequestTooLarge if response.status == 413 else PeerStalled if details.get("later") else RequestRejected
-    raise kind(details.get("error", response.reason))
+    reason = details.get("error", response.reason)
+    if unknown := re.match(r"Invalid request body: Object contains unknown field `(\w+)`", str(reason)):
+        reason = (
+            f'The running peer is from an earlier release, which does not support "{unknown[1]}". Restart it with this '
+            "release."
+        )
+    raise kind(reason)
 
 
 def _describe_process(sock: socket.socket | None) -> str:
