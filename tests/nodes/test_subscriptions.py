@@ -11,8 +11,11 @@ from tests.fakenode import message
 from tests.logs import logged, texts
 from twisted_p2p import Gap, History, Message, NotCaughtUp, NotRunning, Subscription
 from twisted_p2p.net.logratelimit import MAX_LINES
+from twisted_p2p.networks.subscription_threads import ThreadConsumer
 from twisted_p2p.nodes.listenerqueue import QueueBarrier
-from twisted_p2p.nodes.pubsub.queue import MAX_GAPS, SubscriptionQueue
+from twisted_p2p.nodes.pubsub.consumer import SubscriptionOptions
+from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
+from twisted_p2p.nodes.pubsub.queue import MAX_FALLBACK_BYTES, MAX_FALLBACKS, MAX_GAPS, SubscriptionQueue
 from twisted_p2p.nodes.value_copies import copy_message, pack
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.metrics import render_metrics
@@ -133,6 +136,47 @@ class TypeTests(SubscriptionCase):
         orders = self.bob.subscribe("orders", type=Order, latest=True, timeout=0)
         self.publish((Order(7, "tea"), "orders"), ("junk", "orders"))
         self.assertEqual((self.read(orders), orders.mismatched), ([Order(7, "tea")], 1))
+
+    def test_latest_validates_only_the_message_that_is_read_and_not_on_arrival(self) -> None:
+        validated = []
+
+        @dataclass
+        class Frame:
+            number: int
+
+            def __post_init__(self) -> None:
+                validated.append(self.number)
+
+        frames = self.bob.subscribe("cam", type=Frame, latest=True, timeout=0)
+        self.publish(*(({"number": number}, "cam") for number in range(5)))
+        self.assertEqual(validated, [])
+        self.assertEqual(([each.number for each in self.read(frames)], validated), ([4], [4]))
+
+    def test_fallbacks_are_bounded_and_cause_no_overflow(self) -> None:
+        size, topics = 100_000, 20
+        queue = SubscriptionQueue(True, 100, size * topics, keeps_fallbacks=True)
+        value = bytes(size)
+        for _ in range(2 * MAX_FALLBACKS):
+            queue.put(pack(Message(value, 0, "a", 0, 0, "", topic=str(topic))) for topic in range(topics))
+        items: list[Any] = [*iter(queue.take, None)]
+        self.assertEqual((len(items), queue.dropped), (topics, 0))
+        kept = sum(len(item.fallbacks) for item in items) * size
+        self.assertTrue(MAX_FALLBACK_BYTES / 2 < kept <= MAX_FALLBACK_BYTES, kept)
+
+    def test_validator_that_exits_does_not_end_the_thread_of_a_callback(self) -> None:
+        @dataclass
+        class Checked:
+            number: int
+
+            def __post_init__(self) -> None:
+                if not self.number:
+                    sys.exit(1)
+
+        options = SubscriptionOptions(">", self.record, Checked, False, False, None, None, 10, 1_000)
+        consumer = ThreadConsumer(SubscriptionHub(), options)
+        consumer.put([pack(Message({"number": number}, 0, "a", 0, 0, "")) for number in (0, 1)])
+        received: Any = consumer.poll()
+        self.assertEqual((received.value, consumer.mismatched), (Checked(1), 1))
 
 
 class OverflowTests(SubscriptionCase):

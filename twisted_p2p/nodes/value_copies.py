@@ -19,11 +19,13 @@ class PackedMessage(NamedTuple):
     Attributes:
         message: its value is JSON text if `is_encoded`.
         size: the size of the value, in bytes.
+        fallbacks: the messages that this one has replaced in a queue, the newest first.
     """
 
     message: Message
     size: int
     is_encoded: bool
+    fallbacks: tuple[PackedMessage, ...] = ()
 
     def unpack(self) -> Any:
         """Return a new copy of the value. Raises RecursionError if it is nested too deeply."""

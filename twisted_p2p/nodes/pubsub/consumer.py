@@ -99,12 +99,13 @@ class Consumer:
     def __init__(self, hub: ConsumerOwner, options: SubscriptionOptions) -> None:
         self.hub, self.options, self.callback = hub, options, options.callback
         self.name = ", ".join(map(repr, sorted(options.patterns)))
-        self.queue = SubscriptionQueue(options.latest, options.max_messages, options.max_bytes)
+        # Values are converted when they are read, because the type's validators must not delay the network's thread.
+        # With `latest`, an invalid message may thus replace a valid one, which is then needed as a fallback.
+        is_typed = options.type is not None
+        self.queue = SubscriptionQueue(options.latest, options.max_messages, options.max_bytes, is_typed)
         self.is_closed = False
         self.mismatched = 0
         self._counting = threading.RLock()
-        # Otherwise an invalid message would replace a valid one, and the subscriber would get neither.
-        self._converts_on_arrival = options.latest and options.type is not None
         self._log = RateLimitedLog(_log)
         self._logged_drops = 0
 
@@ -135,8 +136,6 @@ class Consumer:
 
     def put(self, items: Sequence[PackedMessage | Gap]) -> None:
         """Queue messages and gaps. This never waits for the subscriber."""
-        if self._converts_on_arrival:
-            items = [each for each in map(self._convert_packed, items) if each is not None]
         if self.is_closed or not items:
             return
         self.queue.put(items)
@@ -155,12 +154,6 @@ class Consumer:
         if self.is_closed:
             self.queue.clear()
 
-    def _convert_packed(self, item: PackedMessage | Gap) -> PackedMessage | Gap | None:
-        if isinstance(item, Gap):
-            return item
-        message = self._convert(item)
-        return None if message is None else PackedMessage(message, item.size, False)
-
     # --- consuming
 
     @property
@@ -178,9 +171,9 @@ class Consumer:
             raise NotRunning(FORKED_CHILD_ERROR)
         while not self.is_closed and (item := self.queue.take()) is not None:
             if isinstance(item, PackedMessage):
-                message = item.message if self._converts_on_arrival else self._convert(item)
-                if message is not None:
-                    return message
+                for candidate in (item, *item.fallbacks):
+                    if (message := self._convert(candidate)) is not None:
+                        return message
             elif isinstance(item, QueueBarrier):
                 item.reached()
             else:
@@ -203,6 +196,11 @@ class Consumer:
                 value = restore(value, self.options.type)
         except (TypeMismatch, RecursionError) as error:
             self.skip(item.message, error)
+            return None
+        except BaseException as error:
+            if self.callback is None or not self.is_blocking:
+                raise  # in the application's own thread, this may be Ctrl-C
+            self.skip(item.message, TypeMismatch(f"Its validation raised {type(error).__name__}."))
             return None
         return item.message if value is item.message.message else replace(item.message, message=value)
 

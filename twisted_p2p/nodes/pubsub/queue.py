@@ -14,8 +14,17 @@ from twisted_p2p.nodes.value_copies import PackedMessage
 
 MAX_GAPS = 1_000
 """The number of streams whose losses are reported separately. One gap without a stream covers all further losses."""
+MAX_FALLBACKS = 16
+"""The number of replaced messages that are kept for each topic, in case the newer ones have the wrong type."""
+MAX_FALLBACK_BYTES = 16 * 1024 * 1024
+"""The memory for the replaced messages of one queue. It is separate, so that they never cause an overflow."""
+_MESSAGE_OVERHEAD = 512
 
 QueueItem = PackedMessage | Gap | QueueBarrier
+
+
+def _memory_of(messages: tuple[PackedMessage, ...]) -> int:
+    return sum(each.size + _MESSAGE_OVERHEAD for each in messages)
 
 
 class SubscriptionQueue:
@@ -27,12 +36,14 @@ class SubscriptionQueue:
     Args:
         latest: a message replaces the queued message of its topic, and inherits its position, so that no topic starves.
         max_bytes: the limit for all values together. A single larger message is still queued.
+        keeps_fallbacks: a message carries the last few messages that it has replaced, as its `fallbacks`.
 
     Attributes:
         dropped: the number of messages that did not fit. Replaced messages do not count.
     """
 
-    def __init__(self, latest: bool, max_messages: int, max_bytes: int) -> None:
+    def __init__(self, latest: bool, max_messages: int, max_bytes: int, keeps_fallbacks: bool = False) -> None:
+        self._keeps_fallbacks = keeps_fallbacks
         self._latest, self._max_messages, self._max_bytes = latest, max_messages, max_bytes
         self._keys = itertools.count()
         self.dropped = 0
@@ -44,7 +55,7 @@ class SubscriptionQueue:
         self._arrived: deque[QueueItem | None] = deque()
         """The items that are not in `_items` yet. None stands for a call of `clear`."""
         self._items: OrderedDict[int | str, QueueItem] = OrderedDict()
-        self._count = self._bytes = 0
+        self._count = self._bytes = self._fallback_bytes = 0
         self._lost: dict[tuple[str, int], Gap] = {}
         """The dropped ranges, by stream. They precede all queued items."""
         self._due: deque[QueueBarrier] = deque()
@@ -132,8 +143,16 @@ class SubscriptionQueue:
                 if item.message.late:
                     return
                 self._account(previous, -1)
+                if self._keeps_fallbacks and isinstance(previous, PackedMessage):
+                    item = item._replace(fallbacks=self._fallbacks_from(previous))
         self._items[key] = item
         self._account(item, 1)
+
+    def _fallbacks_from(self, replaced: PackedMessage) -> tuple[PackedMessage, ...]:
+        kept = (replaced._replace(fallbacks=()), *replaced.fallbacks)[:MAX_FALLBACKS]
+        while kept and self._fallback_bytes + _memory_of(kept) > MAX_FALLBACK_BYTES:
+            kept = kept[:-1]
+        return kept
 
     def _pop(self) -> QueueItem:
         _, item = self._items.popitem(last=False)
@@ -145,6 +164,8 @@ class SubscriptionQueue:
             self._count += sign
         if isinstance(item, PackedMessage):
             self._bytes += sign * item.size
+            if item.fallbacks:
+                self._fallback_bytes += sign * _memory_of(item.fallbacks)
 
     def _drop(self, item: QueueItem) -> None:
         if isinstance(item, QueueBarrier):
@@ -169,4 +190,4 @@ class SubscriptionQueue:
         self._items.clear()
         self._lost.clear()
         self._due.clear()
-        self._count = self._bytes = 0
+        self._count = self._bytes = self._fallback_bytes = 0
