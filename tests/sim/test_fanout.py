@@ -10,6 +10,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import HERE
 from tests.released.peers import add_released
 from tests.sim.hops import HOP, count_hops, form_tree, hops_to_last
+from twisted_p2p.core import wire
+from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.sim.corechecks import eager_neighbours, tree_connected
 from twisted_p2p.sim.invariants import settles
@@ -210,3 +212,53 @@ class MeshTests(FanoutCase):
         self.world.run(10)
         self.talk()
         self.assertEqual(set(self.talk(1)), {1})
+
+
+class FalseReportTests(FanoutCase):
+    """A neighbour sends fan-out frames that are not true."""
+
+    def send(self, source: SimPeer, target: SimPeer, frame: wire.Frame) -> None:
+        """Write a frame on the neighbour link between two peers."""
+        self.world.write(source, WriteLines(source.core.overlay.active[target.peer].id, [wire.encode(frame)]))
+
+    def test_repeated_missed_does_not_make_the_origin_flood_a_third_peer(self) -> None:
+        self.start(4)
+        origin, liar, named = self.members[:3]
+        self.world.latency = (0.0005, 0.0005)
+        written = self.written()
+        for _ in range(500):
+            self.send(liar, origin, wire.Missed(named.peer))
+            self.world.run(0.002)
+        self.assertLess(written["#PING"], 20)
+
+    def test_origin_that_omits_a_peer_that_it_claims_to_cover_cannot_withhold_the_bundle(self) -> None:
+        self.start()
+        origin = self.leaf()
+        omitted = self.lazy_neighbour(origin)
+        self.talk(1)
+        omitted.mask = _DropBundles(omitted.core.overlay.active[origin.peer].id)
+        self.assertLess(count_hops(self.world, origin)[omitted] * HOP, LAN.graft_timeout)
+
+    def test_invented_tree_links_cause_no_loss_and_no_wait(self) -> None:
+        self.start()
+        liar, everyone = self.leaf(), [peer.peer for peer in self.members]
+        for claimed in ([], everyone):
+            for other in self.members:
+                if other is not liar:
+                    self.send(liar, other, wire.TreeLinks(claimed, []))
+            self.world.run(0.1)
+            self.assertLessEqual(max(self.talk(1)), 4)
+        self.assert_tree_is_intact()
+
+
+@attrs.frozen
+class _DropBundles:
+    """A traffic filter that loses the bundles that arrive on one link."""
+
+    link: int
+
+    def out(self, link: int, lines: list[bytes]) -> list[bytes]:
+        return lines
+
+    def into(self, link: int, lines: list[bytes]) -> list[bytes]:
+        return [line for line in lines if link != self.link or not line.startswith(wire.BUNDLE_PREFIX)]

@@ -103,12 +103,14 @@ class OriginFanout:
         flow = next((flow for flow in self.sender.flows.values() if flow.link.peer == frame.peer), None)
         if flow is None or flow.is_in_doubt or not link.is_neighbour:
             return
+        if self.turn.now < flow.doubted_at + self.turn.config.ping_interval:
+            return  # False reports could otherwise make us ping the peer until it bans us for flooding.
 
         def on_pong() -> None:
             flow.is_in_doubt = False
 
         self.turn.counts["fanout_missed"] += 1
-        flow.is_in_doubt = True
+        flow.is_in_doubt, flow.doubted_at = True, self.turn.now
         self.links.pings.ping(flow.link, on_pong)
         if flow.eager:
             # The tree would take the same link.

@@ -66,6 +66,8 @@ class LinkFlow:
     coverage: Coverage | None = None
     is_in_doubt: bool = False
     """Whether the neighbour has missed a bundle that we pushed, and has not answered a ping since."""
+    doubted_at: float = float("-inf")
+    """When `is_in_doubt` was last set."""
     is_awaited: bool = False
     """Whether a timer is running for an announced bundle that this neighbour should have pushed as its origin."""
 
