@@ -162,6 +162,15 @@ def test_filter_selects_topics_and_search_selects_text(scene: Scene) -> None:
     click(page, ".row:last-child .topic")
     wait_for_values(page, "2")
 
+    # The filter only hides a direct message. The broadcasts show that the stream is open before and after it.
+    sender.broadcast(4, topic="cam.front.raw")
+    wait_for_values(page, "2", "4")
+    sender.send(viewer.peer, "Hidden", topic="ops")
+    sender.broadcast(5, topic="cam.front.raw")
+    wait_for_values(page, "2", "4", "5")
+    fill(page, "#pattern", "ops")
+    wait_for_values(page, '"Hidden"')
+
     # The page matches its retained direct messages itself, and must agree with the peer.
     patterns = [">", "*", "a", "a.*", "a.>", "*.b", "*.*.>", "a+.(b", "é.*"]
     topics = ["", "a", "a.", ".b", "a.b", "axb", "a.b.c", "a..c", "a+.(b", "e\u0301.b"]

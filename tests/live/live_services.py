@@ -96,6 +96,33 @@ def test_thread_keeps_its_slot_after_its_caller_has_given_up() -> None:
         assert queued.result() is True
 
 
+def test_removed_handler_refuses_its_queued_request_while_its_thread_still_runs() -> None:
+    started, may_return = threading.Event(), threading.Event()
+
+    def work(_: Direct) -> bool:
+        started.set()
+        return may_return.wait(2 * TIMEOUT)
+
+    async def main() -> None:
+        with Network() as worker:
+            worker.on_direct(work, topic="jobs", concurrency=1)
+            worker.on_direct(lambda _: None, topic="ping")
+            async with AsyncNetwork() as caller:
+                await caller.join_network("127.0.0.1", worker.port)
+                running, queued = (asyncio.ensure_future(caller.ask(worker.id, n, "jobs", TIMEOUT)) for n in range(2))
+                await asyncio.to_thread(started.wait, TIMEOUT)
+                await caller.ask(worker.id, None, "ping", TIMEOUT)  # the earlier requests have arrived
+                worker.remove_callback(work)
+                try:
+                    with pytest.raises(NoHandler):
+                        await queued
+                finally:
+                    may_return.set()
+                assert await running is True
+
+    asyncio.run(main())
+
+
 def test_asyncio_handler_reaches_its_limit_and_never_exceeds_it() -> None:
     running, counts = set(), []
 

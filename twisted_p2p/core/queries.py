@@ -25,6 +25,10 @@ class DirectoryView(Protocol):
         """All known peers, including the local peer once it has joined."""
 
     @property
+    def own(self) -> Record:
+        """The local peer's record."""
+
+    @property
     def about(self) -> str:
         """The local peer's URL-encoded metadata."""
 

@@ -78,6 +78,8 @@ class CallbackRegistry:
         self._by_kind: dict[type, list[Callback]] = {}
         self._handlers: dict[str | None, Callback] = {}
         """The `on_direct` handlers by topic. The key None holds the default handler."""
+        self.on_handler_removed: Callable[[], object] = bool
+        """Called in the thread that has removed a handler."""
 
     def add(
         self, kind: type, function: Callable[[Any], object], topic: TopicFilter = None, own: bool = False
@@ -128,6 +130,8 @@ class CallbackRegistry:
             callback.is_removed = True
             if self._handlers.get(topic) is callback:
                 del self._handlers[topic]
+        if found:
+            self.on_handler_removed()
         added = [(each, callback) for each in [*self._by_kind.values()] for callback in [*each]]
         removed = [(each, callback) for each, callback in added if callback.function == function]
         for each, callback in removed:

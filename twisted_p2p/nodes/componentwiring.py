@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 
 from twisted_p2p.core.actions import Changed, Deliver, DirectEvent, Gap, Kind, PollUpdate, ReceiptUpdate, SizeMismatch
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.afterfork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
@@ -77,6 +78,7 @@ class NodeComponents(LazyComponents):
         self.directs.list_application_handlers = self.callbacks.list_handlers
         self.directs.set_internal_handler(HANDLERS_TOPIC, self._list_handlers)
         self._limits = ConcurrencyLimits(shell.clock, lambda callback, direct: callback.function(direct))
+        self.callbacks.on_handler_removed = self._limits.refuse_removed
         self._services: ServiceClient | None = None
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
@@ -272,4 +274,6 @@ class NodeComponents(LazyComponents):
     def _list_handlers(self, direct: Direct) -> EncodedValue:
         from twisted_p2p.nodes.services.lookup import list_handlers  # imported lazily: many networks have no services
 
-        return list_handlers(direct.value, self.directs.list_handlers())
+        directory = directory_of(self.shell.core)
+        record = directory.own if directory.is_sample else None
+        return list_handlers(direct.value, self.directs.list_handlers(), record)

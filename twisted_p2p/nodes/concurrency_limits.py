@@ -108,6 +108,14 @@ class ConcurrencyLimits:
             while slots.waiting:
                 slots.waiting.popitem(last=False)[0].done.errback(RequestRefused(STOPPING))
 
+    def refuse_removed(self) -> None:
+        """Refuse the waiting calls of removed handlers, so that they need not wait for the running ones to end."""
+        for slots in [*self._slots.values()]:
+            for call in [*slots.waiting]:
+                if call.callback.is_removed and call in slots.waiting:  # an earlier refusal may have cancelled it
+                    del slots.waiting[call]
+                    call.done.errback(RequestRefused(NO_HANDLER))
+
     def _start_waiting(self, limit: Concurrency, slots: _HandlerSlots) -> None:
         while slots.free and slots.waiting:
             call, _ = slots.waiting.popitem(last=False)

@@ -69,7 +69,7 @@ def serve_events(overview: NodeOverview, request: Request) -> Any:
         raise BadRequest(f"The query parameter pattern may be given at most {MAX_PATTERNS} times.")
     topic = read_patterns(patterns, topics) if patterns else read_topic_filter(topics or None)
     own = query_flag(request, "own")
-    events = EventStream(overview, request, position, topic, own, most)
+    events = EventStream(overview, request, position, topic, own, most, query_flag(request, "all_direct"))
     if position is None and last is not None:
         events.begin_at_newest(last)
     if history and not last_event_id:
@@ -99,11 +99,13 @@ class EventStream:
         topic: TopicFilter,
         own: bool,
         most: int | None = None,
+        all_direct: bool = False,
     ) -> None:
         self._node: Node = overview.node
         self._nick, self._inbox = overview.nick, overview.inbox
         self._date = overview.date
         self._request, self._topic = request, topic
+        self._direct_topic = None if all_direct else topic
         self._read_after = lambda cursor: self._node.messages(cursor, own=own, topic=topic)
         self._log_number = log_number(self._node)
         self._is_live = after is not None and after.is_live
@@ -171,7 +173,7 @@ class EventStream:
             # Send a comment, so that the client sees at once that it is connected.
             self._writer.send_comment()
         self._node.directory.subscribe(self._on_change)
-        self._inbox.add(self._on_direct, self._topic, dismiss=self._dismiss)
+        self._inbox.add(self._on_direct, self._direct_topic, dismiss=self._dismiss)
         self._reading = Deferred.fromCoroutine(self._read())
         self._reading.addErrback(self._on_failure)
 

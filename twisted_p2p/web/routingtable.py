@@ -132,6 +132,7 @@ ROUTES: tuple[ApiRoute[ApiCall], ...] = (
                 "Send only messages whose topics match these patterns, or are given as `topic`. `*` matches one token "
                 "between dots, and a final `>` one or more.",
             ),
+            Parameter("all_direct", bool, "Send direct messages on all topics, whatever `topic` and `pattern` are."),
             Parameter("own", bool, "Include this peer's own messages."),
             Parameter("most", _Count, "If more than this many messages are waiting, skip the older half."),
         ),

@@ -10,6 +10,8 @@ from twisted.internet.defer import CancelledError, Deferred, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import AskError, Direct, NoAnswer, Node, NoHandler, NotJSON, NotRunning, PeerLost
+from twisted_p2p import lazy_attrs as attrs
+from twisted_p2p.core.config import LAN
 from twisted_p2p.core.direct import requestserver
 from twisted_p2p.core.wire import REPLY_MAX
 from twisted_p2p.nodes import wireerrors
@@ -129,6 +131,10 @@ class DiscoveryTests(ServiceCase):
         self.network.thaw(self.ann)
         self.assertEqual(self.network.result(call), "ann")
 
+    def test_timeout_during_a_stalled_lookup_names_the_missing_handler(self) -> None:
+        self.network.freeze(self.ann)
+        self.assertIn("no handler was found", str(self.assertRaises(NoAnswer, self.ask, timeout=2)))
+
     def test_catch_all_handler_is_used_only_while_no_peer_names_the_topic(self) -> None:
         self.work(self.ann, "catch-all", topic=None)
         handler = self.work(self.bob, "named")
@@ -171,7 +177,40 @@ class DiscoveryTests(ServiceCase):
         self.assertTrue(all(topic.encode() in reply for topic in topics[-MAX_LOOKUP_TOPICS:]))
 
 
+class SampleTests(SynchronousTestCase):
+    """With `max_known`, a worker is usually not in its caller's directory."""
+
+    def test_worker_outside_the_sample_is_called_and_outlasts_the_shuffles(self) -> None:
+        network, nodes = MemoryNetwork(config=attrs.evolve(LAN, max_known=10)), []
+        for _ in range(24):
+            nodes.append(network.node())
+            network.advance(0.3)
+        network.advance(15)
+        worker = nodes.pop(7)
+        worker.on_direct(lambda request: pause(worker.shell.clock, request.value).addCallback(lambda _: "done"), "jobs")
+        callers = [node for node in nodes if worker.peer not in {each.id for each in node.peers}][:5]
+        for seconds in (0, 25, 0):
+            calls = [node.ask_any(seconds, "jobs", timeout=50) for node in callers]
+            self.assertEqual(network.result(gatherResults(calls, consumeErrors=True)), ["done"] * 5)
+
+
 class BalancingTests(ServiceCase):
+    def test_worker_whose_requests_time_out_is_avoided_although_it_answers_lookups(self) -> None:
+        self.work(self.ann, "stuck", 1_000, concurrency=1)
+        self.work(self.bob, "bob", 0.5, concurrency=1)
+        calls = (self.caller.ask_any(0, "jobs", timeout=5).addErrback(lambda each: each.type) for _ in range(40))
+        self.assertEqual(Counter(map(self.network.result, calls)), {NoAnswer: 1, "bob": 39})
+        self.work(self.ann, "recovered")
+        self.network.advance(60)
+        self.assertEqual(self.in_turn(4), {"recovered": 2, "bob": 2})
+
+    def test_timeouts_of_slow_jobs_do_not_delay_other_calls(self) -> None:
+        self.ann.on_direct(lambda request: Deferred() if request.value else "fast", "jobs")
+        self.ask()
+        for _ in range(20):
+            self.assertRaises(NoAnswer, self.ask, "slow", timeout=0.1)
+            self.assertEqual(self.ask(timeout=0.1), "fast")
+
     def test_idle_workers_take_turns(self) -> None:
         for node, name in ((self.ann, "ann"), (self.bob, "bob"), (self.cid, "cid")):
             self.work(node, name)
@@ -227,6 +266,33 @@ class FailoverTests(ServiceCase):
     def test_retry_without_another_worker_reports_the_loss_instead_of_no_handler(self) -> None:
         self.bob.remove_callback(self.handlers[1])
         self.assertRaises(PeerLost, self.kill_during_job, retry=True)
+
+    def test_retry_waits_for_the_only_worker_to_restart(self) -> None:
+        self.bob.remove_callback(self.handlers[1])
+        call = self.caller.ask_any(None, "jobs", timeout=30, retry=True)
+        self.network.advance(0.5)
+        self.network.kill(self.ann)
+        self.network.advance(10)
+        self.work(self.network.restart(self.ann), "restarted")
+        self.assertEqual(self.network.result(call), "restarted")
+
+    def test_retry_gives_up_on_a_job_that_every_attempt_loses(self) -> None:
+        def lose(request: Direct) -> None:
+            self.runs.append((None, None))
+            raise AskError(wireerrors.WORKER_LOST)
+
+        self.ann.on_direct(lose, "poison")
+        self.assertRaises(AskError, self.ask, topic="poison", timeout=50, retry=True)
+        self.assertEqual(len(self.runs), 3)
+
+    def test_removing_a_handler_passes_queued_requests_on_before_its_running_job_ends(self) -> None:
+        handler = self.work(self.cid, "cid", 50, "long", concurrency=1)
+        running, queued = (self.caller.ask_any(number, "long", timeout=None) for number in range(2))
+        self.network.advance(0.5)
+        self.work(self.bob, "bob", topic="long")
+        self.cid.remove_callback(handler)
+        self.assertEqual(self.network.result(queued, 5), "bob")
+        self.assertEqual(self.network.result(running), "cid")
 
     def test_retry_replaces_a_frozen_worker_once_it_is_declared_failed(self) -> None:
         call = self.caller.ask_any(None, "jobs", timeout=None, retry=True)

@@ -21,6 +21,7 @@ from twisted_p2p.core.actions import Changed, Kind, PollState
 from twisted_p2p.core.directory.reachabilityformat import DIRECT_LEVEL, level_of
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.tokenbuckets import TokenBuckets
+from twisted_p2p.core.wire import Record
 from twisted_p2p.errors import NotRunning, P2PError
 from twisted_p2p.nodes.directmessaging import HANDLERS_TOPIC, DirectMessaging
 from twisted_p2p.nodes.pendingqueries import PendingQueries
@@ -142,6 +143,12 @@ class ServiceBalancer:
         self._wake(service)
         return call.assigned
 
+    def introduce(self, worker: Worker) -> None:
+        """Put a worker into the directory, if that is a sample which lacks it."""
+        record = worker.record
+        if record is not None and worker.peer not in queries.directory_of(self._shell.core).entries:
+            self._shell.run(lambda core, now: core.introduce(record, now))
+
     def release(self, service: Service, worker: Worker) -> None:
         """End a request."""
         service.table.release(worker.peer)
@@ -161,7 +168,8 @@ class ServiceBalancer:
             if changed.kind in (Kind.LEFT, Kind.FAILED):
                 self.drop(service, changed.peer)
             elif changed.kind in (Kind.JOINED, Kind.READY):
-                service.is_outdated = True
+                # In a sample, peers appear all the time although they are not new.
+                service.is_outdated |= changed.kind is Kind.READY or not self._is_sample()
                 if self._is_older(changed.peer) and changed.peer not in service.table.workers:
                     service.swept_at = -inf
                 self._wake(service)
@@ -215,12 +223,13 @@ class ServiceBalancer:
 
     def _assign_waiting(self, service: Service) -> list[tuple[_WaitingCall, Worker | None]]:
         assigned: list[tuple[_WaitingCall, Worker | None]] = []
+        now = self._clock.seconds()
         for call in service.waiting:
             # Before the first lookup, the table holds only this peer, which must not get a whole burst.
             eligible = service.table.eligible(call.tried) if service.begun else []
             if eligible and eligible[0].is_default and not service.ended:
                 break  # a handler by name may still reply
-            if worker := service.table.take(eligible, prefers_confirmed=len(call.tried) >= MAX_TRIALS):
+            if worker := service.table.take(eligible, prefers_confirmed=len(call.tried) >= MAX_TRIALS, now=now):
                 service.calls += 1
                 assigned.append((call, worker))
             elif not eligible and service.ended > call.since:
@@ -244,6 +253,9 @@ class ServiceBalancer:
 
     def _network_size(self) -> int:
         return queries.directory_of(self._shell.core).living
+
+    def _is_sample(self) -> bool:
+        return queries.directory_of(self._shell.core).is_sample
 
     def _is_older(self, peer: str) -> bool:
         entry = queries.directory_of(self._shell.core).entries.get(peer)
@@ -277,8 +289,10 @@ class ServiceBalancer:
         def on_reply(peer: str, reply: bytes) -> None:
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 handlers = msgspec.json.decode(reply, type=HandlerList)
+                if handlers.record is not None and not (handlers.record.peer == peer and self._is_sample()):
+                    return
                 for service in services:
-                    _record(service, peer, handlers.topics.get(service.topic), handlers.default, now)
+                    _record(service, peer, handlers.topics.get(service.topic), handlers.default, now, handlers.record)
                     if service.ended < number and self._clock.seconds() - now >= LOOKUP_PATIENCE:
                         self._wake(service)
                 self._record_other_topics(peer, handlers, number, now, older)
@@ -306,16 +320,18 @@ class ServiceBalancer:
                 )
                 self._services.move_to_end(topic, last=False)
             if topic in self._services:
-                _record(self._services[topic], peer, slots, None, at)
+                _record(self._services[topic], peer, slots, None, at, handlers.record)
 
 
-def _record(service: Service, peer: str, named: int | None, default: int | None, at: float) -> None:
+def _record(
+    service: Service, peer: str, named: int | None, default: int | None, at: float, record: Record | None = None
+) -> None:
     """Add a peer to a service's workers if it has a handler. The arguments are the slots of its two handlers."""
     if named is not None:
-        service.table.add(Worker(peer, named, listed_at=at))
+        service.table.add(Worker(peer, named, listed_at=at, record=record))
     elif default is not None:
         # A request without a topic is meant for the handlers without one.
-        service.table.add(Worker(peer, default, is_default=bool(service.topic), listed_at=at))
+        service.table.add(Worker(peer, default, is_default=bool(service.topic), listed_at=at, record=record))
 
 
 def _refresh_seconds(peers: int) -> int:

@@ -15,7 +15,7 @@ from twisted_p2p.nodes import wireerrors
 from twisted_p2p.nodes.callbackregistry import check_handler_topic
 from twisted_p2p.nodes.directmessaging import HANDLERS_TOPIC, DirectMessaging, EncodedValue, decode_answer, error_of
 from twisted_p2p.nodes.services.balancer import Service, ServiceBalancer
-from twisted_p2p.nodes.services.workers import Worker
+from twisted_p2p.nodes.services.workers import OVERDUE_FACTOR, Worker
 from twisted_p2p.nodes.timedwaits import pause
 from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, from_wire
@@ -49,8 +49,9 @@ class _ServiceCall:
     """One call of `ask_any`.
 
     Attributes:
-        peer: the worker that has the request at the moment.
+        worker: the worker that has the request at the moment.
         error: why the latest attempt of this round failed, unless the peer simply had no handler.
+        may_wait: whether a timeout bounds the wait for a worker to replace a lost one.
         lost: the latest failure after which the request may have run.
     """
 
@@ -58,7 +59,8 @@ class _ServiceCall:
     request: EncodedValue
     topic: str
     retry: bool
-    peer: str = ""
+    may_wait: bool
+    worker: Worker | None = None
     error: P2PError | None = None
     lost: P2PError | None = None
 
@@ -82,15 +84,22 @@ class ServiceClient:
         """
         check_handler_topic(topic)
         request = EncodedValue(self._encode(value))
-        call = _ServiceCall(self.balancer.open(normalise_name(topic)), request, topic, retry)
+        call = _ServiceCall(self.balancer.open(normalise_name(topic)), request, topic, retry, timeout is not None)
 
-        def on_timeout(result: Any, _: float) -> Any:
+        def on_timeout(result: Any, seconds: float) -> Any:
             if not (isinstance(result, Failure) and result.check(CancelledError)):
                 return result
-            if call.peer:
-                self.balancer.drop(call.service, call.peer)
-            waited = "this peer has not joined its network" if self.balancer.is_joining() else "no worker was available"
-            cause = f"peer {call.peer[:8]} did not respond" if call.peer else waited
+            if call.worker is not None:
+                call.worker.overdue.append(self._clock.seconds() + OVERDUE_FACTOR * seconds)
+                cause = f"peer {call.worker.peer[:8]} did not respond"
+            elif call.lost is not None and not call.service.table.workers:
+                raise call.lost
+            elif self.balancer.is_joining():
+                cause = "this peer has not joined its network"
+            elif call.service.table.workers or call.error is not None:
+                cause = "no worker was available"
+            else:
+                cause = "no handler was found, but some peers have not responded to the lookup"
             raise NoAnswer(f"The request timed out after {timeout:g} s on the topic {topic!r}: {cause}.")
 
         def on_end(result: Any) -> Any:
@@ -120,9 +129,8 @@ class ServiceClient:
             del self._pauses[waiter]
 
     async def _run(self, call: _ServiceCall) -> tuple[str, Any]:
-        for number in range(MAX_ROUNDS):
-            if number:
-                await self._pause()
+        rounds = 0
+        while True:
             call.error, tried, since = None, set[str](), self.balancer.next_lookup()
             while worker := await self.balancer.assign(call.service, tried, since):
                 tried.add(worker.peer)
@@ -132,9 +140,13 @@ class ServiceClient:
                     self.balancer.release(call.service, worker)
                 if response is not None:
                     return worker.peer, decode_answer(response)
-                call.peer = ""
-            if call.error is None and call.service.is_complete:
-                break
+                call.worker = None
+            # A lost worker may be restarting, so a round without any worker does not count.
+            if not (call.error is None and call.lost is not None and call.may_wait):
+                rounds += 1
+                if rounds == MAX_ROUNDS or (call.error is None and call.lost is None and call.service.is_complete):
+                    break
+            await self._pause()
         caveat = "" if call.service.is_complete else " Some peers did not respond to the lookup."
         # The other errors promise that the request has not run.
         raise call.lost or call.error or NoHandler(f"No peer has a handler for the topic {call.topic!r}.{caveat}")
@@ -145,10 +157,12 @@ class ServiceClient:
         if not was_confirmed and not await self._is_responsive(call, worker):
             self.balancer.drop(call.service, worker.peer)
             return None
-        call.peer = worker.peer
+        call.worker = worker
+        self.balancer.introduce(worker)
         outcome = await self._directs.request(worker.peer, call.request, call.topic)
         if outcome.fault is None:
             worker.is_confirmed = True
+            worker.overdue.clear()
             return outcome.value
         error, text = error_of(outcome, worker.peer, call.topic), from_wire(outcome.why)
         # A peer that cannot list its handlers can be found out only by this response, so it has to be trusted once.

@@ -8,7 +8,7 @@ from typing import Annotated
 import msgspec
 
 from twisted_p2p.core.direct.requestserver import MAX_OPEN_REQUESTS
-from twisted_p2p.core.wire import REPLY_MAX, TOPIC_MAX
+from twisted_p2p.core.wire import REPLY_MAX, TOPIC_MAX, Record
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.directmessaging import EncodedValue
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
@@ -30,13 +30,18 @@ class HandlerLookup(msgspec.Struct, frozen=True):
 
 
 class HandlerList(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A peer's handlers for named topics, and its catch-all handler if it has one."""
+    """A peer's handlers for named topics, and its catch-all handler if it has one.
+
+    Attributes:
+        record: the peer's own record, if directories are samples, because the caller may not know its address.
+    """
 
     topics: dict[Topic, Slots]
     default: Slots | None = None
+    record: Record | None = None
 
 
-def list_handlers(request: object, handlers: Mapping[str | None, int]) -> EncodedValue:
+def list_handlers(request: object, handlers: Mapping[str | None, int], record: Record | None = None) -> EncodedValue:
     """Return the reply to a lookup: the requested topics that have a handler, and as many others as fit.
 
     Args:
@@ -52,10 +57,15 @@ def list_handlers(request: object, handlers: Mapping[str | None, int]) -> Encode
     if not handlers:
         raise AskError(NO_HANDLER)
     reply = HandlerList({}, handlers.get(None))
+    if record is not None:
+        requested = {topic: handlers[topic] for topic in wanted if topic in handlers}
+        with_record = HandlerList(requested, reply.default, record)
+        if len(msgspec.json.encode(with_record)) <= REPLY_MAX:
+            reply = with_record
     room = REPLY_MAX - len(msgspec.json.encode(reply))
     for topic in dict.fromkeys([*wanted, *handlers]):
         # Normalising a topic can make it longer than any topic that a request can carry.
-        if topic is not None and topic in handlers and len(topic) <= TOPIC_MAX:
+        if topic is not None and topic in handlers and topic not in reply.topics and len(topic) <= TOPIC_MAX:
             room -= len(msgspec.json.encode({topic: handlers[topic]}))
             if room < 0:
                 break

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Container, Iterator
 from itertools import islice
 
 from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.direct.requestclient import MAX_IN_FLIGHT
+from twisted_p2p.core.wire import Record
 
 MAX_WORKERS = 256
 """The workers that are known per topic. In a larger pool, each caller uses those that reply to it first."""
@@ -15,6 +16,8 @@ MAX_CANDIDATES = 32
 """The older peers that are on trial for one topic at a time."""
 PREFETCH_FACTOR = 2
 """The requests that a worker gets per slot, so that it is not idle for a round trip between two of them."""
+OVERDUE_FACTOR = 10
+"""A request that has timed out still counts as load for this many times its timeout. The value is a guess."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -26,6 +29,8 @@ class Worker:
         is_default: whether the handler is a catch-all handler.
         is_older: whether the peer cannot list its handlers. It is a mere candidate until `is_confirmed` is set.
         listed_at: when the latest lookup began to which the peer has replied.
+        record: the record from that reply, if the directory is a sample.
+        overdue: until when each request counts that has timed out since the worker's latest response.
     """
 
     peer: str
@@ -34,6 +39,8 @@ class Worker:
     is_older: bool = False
     is_confirmed: bool = True
     listed_at: float = 0.0
+    record: Record | None = None
+    overdue: deque[float] = attrs.field(factory=lambda: deque(maxlen=MAX_IN_FLIGHT))
 
     @property
     def window(self) -> int:
@@ -61,7 +68,9 @@ class WorkerTable:
 
     def add(self, worker: Worker) -> None:
         """Add or update a worker. A handler for the topic by name displaces a catch-all handler from a full table."""
-        if worker.peer not in self.workers and len(self.workers) >= MAX_WORKERS:
+        if worker.peer in self.workers:
+            worker.overdue = self.workers[worker.peer].overdue
+        elif len(self.workers) >= MAX_WORKERS:
             displaced = next((each for each in self.workers.values() if each.is_default), None)
             if worker.is_default or displaced is None:
                 return
@@ -96,14 +105,17 @@ class WorkerTable:
                 if peer not in self.workers:
                     self.add(Worker(peer, is_older=True, is_confirmed=False))
 
-    def take(self, eligible: list[Worker], prefers_confirmed: bool) -> Worker | None:
+    def take(self, eligible: list[Worker], prefers_confirmed: bool, now: float) -> Worker | None:
         """Count a request for the worker with the fewest outstanding, and return it; None if all windows are full.
 
-        A worker with a free slot comes before one without. Equal workers take turns.
+        A worker with a free slot comes before one without. Equal workers take turns. A request that has timed out
+        counts too, because its handler may be stuck and still hold the slot.
         """
 
         def rank(worker: Worker) -> tuple[bool, bool, int]:
             load = self.outstanding[worker.peer]
+            if worker.overdue:
+                load += sum(until > now for until in worker.overdue)
             return prefers_confirmed and not worker.is_confirmed, 0 < worker.slots <= load, load
 
         best = min((each for each in eligible if self.outstanding[each.peer] < each.window), key=rank, default=None)

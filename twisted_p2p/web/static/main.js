@@ -218,9 +218,13 @@ async function follow(signal) {
   return 1;
 }
 
-/** The peer applies the pattern, so it finds older matches in its log, and sends no unwanted values. */
+/**
+ * The peer applies the pattern to broadcasts, so it finds older matches in its log, and sends no unwanted values. Direct
+ * messages are not stored, so the page takes them all.
+ */
 async function readEvents(signal) {
-  for await (const batch of events(`events?own=1&last=100&most=500${filter.query}`, signal, "message")) {
+  const path = `events?own=1&last=100&most=500&all_direct=1${filter.query}`;
+  for await (const batch of events(path, signal, "message")) {
     signal.throwIfAborted(); // the batch may have been selected by an earlier pattern
     if (batch.length) isBuffered = false;
     else await pollPeers(signal);
