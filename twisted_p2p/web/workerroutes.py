@@ -14,6 +14,7 @@ from twisted_p2p.nodes.callbackregistry import check_handler_topic
 from twisted_p2p.nodes.directmessaging import Direct
 from twisted_p2p.nodes.eventjson import events_of
 from twisted_p2p.nodes.expulsionguard import check_not_expelled
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.nodes.usertext import normalise_name
 from twisted_p2p.nodes.wireerrors import is_protocol_error
@@ -59,7 +60,7 @@ def serve_requests(overview: NodeOverview, body: WorkerRequestBody, request: Req
     This is a POST request because it changes what the peer does: another site can make a browser send a GET request.
     """
     node, pool = overview.node, overview.workers
-    if node.is_stopped:
+    if Node.is_stopped.of(node):
         raise NotRunning
     check_not_expelled(node.shell.core)
     topics = frozenset(normalise_name(read_topic(topic)) for topic in body.topics)
