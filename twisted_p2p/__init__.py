@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.directmessaging import Direct
     from twisted_p2p.nodes.files.resulttypes import FileAbsent, Progress
     from twisted_p2p.nodes.folders.partialfetcherror import FolderIncomplete
+    from twisted_p2p.nodes.groups.info import GroupInfo
     from twisted_p2p.nodes.membertypes import Expulsion, Member
     from twisted_p2p.nodes.messagecodec import Message
     from twisted_p2p.nodes.node import Node
@@ -103,6 +104,7 @@ __all__ = [
     "FolderResult",
     "Fork",
     "Gap",
+    "GroupInfo",
     "History",
     "HistoryProgress",
     "HistoryReader",
@@ -175,6 +177,7 @@ _DEFINING_MODULES = {
     "Member": "nodes.membertypes",
     "Message": "nodes.messagecodec",
     "Node": "nodes.node",
+    "GroupInfo": "nodes.groups.info",
     "PeerInfo": "nodes.peer_info",
     "MessageReader": "nodes.reader",
     "ReplyStream": "nodes.replies.client",

@@ -37,6 +37,7 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings, read_config
 from twisted_p2p.sim.corechecks import members_known
 from twisted_p2p.sim.deliverychecks import validity
+from twisted_p2p.sim.groups import memberships
 from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
 from twisted_p2p.sim.nodeshell import SimProcess
 from twisted_p2p.sim.peer import SimPeer
@@ -174,6 +175,8 @@ class MemoryNetwork:
     def settle(self, limit: float = 60.0) -> None:
         """Advance the clock until every running node knows every other node and has received all messages.
 
+        The same holds among the members of each group.
+
         A node that another node has banned is not waited for, and neither are its messages.
 
         Raises:
@@ -192,8 +195,10 @@ class MemoryNetwork:
             banned = {origin for peer in world.running for origin in queries.banned_origins(peer.core)}
             members = [peer for peer in world.honest if peer.peer not in banned]
             checks = (validity, members_known) if banned else AT_REST
-            if is_at_rest(world, members, checks) or world.now >= end:
-                return violations(world, members, checks)
+            parts = [(world, members, checks)]
+            parts += [(group, part, AT_REST) for group in world.groups.values() for part in memberships(group)]
+            if all(is_at_rest(*part) for part in parts) or world.now >= end:
+                return [violation for part in parts for violation in violations(*part)]
             world.run(0.25)
 
     def result(self, deferred: Deferred[Any] | Coroutine[Any, Any, Any], limit: float = 60.0) -> Any:
@@ -220,15 +225,21 @@ class MemoryNetwork:
         """Kill a node, as with SIGKILL: it does not leave gracefully, and its timers stop."""
         if node in self._processes:
             self._processes[node][0].clock.is_killed = True
-        self._peers[node].kill()
+        for peer in self._with_groups(node):
+            peer.kill()
+
+    def _with_groups(self, node: Node) -> list[SimPeer]:
+        return [self._peers[node], *self._peers[node].groups.values()]
 
     def freeze(self, node: Node) -> None:
         """Suspend a node, as with SIGSTOP, until `thaw` is called."""
-        self._peers[node].freeze()
+        for peer in self._with_groups(node):
+            peer.freeze()
 
     def thaw(self, node: Node) -> None:
         """Resume a suspended node, as with SIGCONT."""
-        self._peers[node].thaw()
+        for peer in self._with_groups(node):
+            peer.thaw()
 
     def partition(self, left: Sequence[Node], right: Sequence[Node]) -> None:
         """Cut all connections between two groups of nodes."""

@@ -188,18 +188,22 @@ class OpenTunnel:
 
 @attrs.frozen
 class HandOver:
-    """Hand the link over to the shell for transferring file pieces. The core no longer reads or writes it.
+    """Hand the link over to the shell for file pieces or as a trunk. The core no longer reads or writes it.
 
     Attributes:
         link: The link's id, or 0 if no link to the peer could be established.
         give: Whether we serve pieces on the link, rather than request them.
         is_ours: Whether we dialled the link.
+        is_trunk: Whether the link carries the links of groups, rather than pieces.
+        is_relayed: Whether a trunk runs through a relay circuit.
     """
 
     link: int
     peer: str
     give: bool
     is_ours: bool
+    is_trunk: bool = False
+    is_relayed: bool = False
 
 
 @attrs.frozen

@@ -145,7 +145,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
             core.overlay.on_dial_failed(attempt.peer)
         core.requester.on_dial_failed(attempt, f"The peer could not be reached: {reason.value}.")
         if attempt.purpose in PIECE_PURPOSES:
-            core.transfers.on_dial_failed(attempt.peer, attempt.purpose is LinkPurpose.GIVE)
+            core.transfers.on_dial_failed(attempt.peer, attempt.purpose)
         core.join_steps.on_dial_failed(attempt, reason.value)
         core.network_merge.on_dial_failed(attempt, reason.value)
 
@@ -190,7 +190,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_traversal_failed(self, peer: str, purpose: LinkPurpose) -> None:
         if purpose in PIECE_PURPOSES:
-            self._core.transfers.on_dial_failed(peer, purpose is LinkPurpose.GIVE)
+            self._core.transfers.on_dial_failed(peer, purpose)
         elif purpose is LinkPurpose.NEIGHBOUR:
             self._core.direct_links.on_punch_failed(peer)
 

@@ -30,6 +30,8 @@ _NAME = 0
 """The tag that precedes a host name. An IP address is preceded by 4 or 6."""
 NETWORK = "p2p"
 """The default network name, which invitations omit."""
+GROUP_NETWORK_PREFIX = "p2p-group/"
+"""Precedes a group's name in its network name."""
 _HASH_BYTES, _KEY_BYTES, FOUNDER_BYTES, MEMBER_BYTES = 4, 32, 16, 8
 _DAY = 86_400
 _LIST_VERSION_BYTES = 4

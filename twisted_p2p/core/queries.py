@@ -66,6 +66,26 @@ def has_member_at(core: PeerCore, address: Address) -> bool:
     return bool(core.membership.live_peers.at(*address))
 
 
+def directory_version(core: PeerCore) -> str:
+    """Return a hash that changes whenever an entry of the directory does."""
+    return core.membership.digest.root()
+
+
+def should_dial_us(core: PeerCore, peer: str) -> bool:
+    """Return whether a live peer is behind NAT while this peer is reachable, so that only its dial needs no relay."""
+    directory = core.membership
+    is_hidden = directory.is_alive(peer) and not directory.live_peers.can_dial(directory.entries[peer].record)
+    return is_hidden and not directory.reachability.is_hidden
+
+
+def may_go_direct(core: PeerCore, peer: str) -> bool:
+    """Return whether a connection to a peer might now succeed without a relay."""
+    if not core.membership.is_alive(peer):
+        return False
+    record = core.membership.entries[peer].record
+    return core.links.may_dial(record) or core.punching.may_punch(record) or should_dial_us(core, peer)
+
+
 def observed_host(core: PeerCore) -> str:
     """Return the public address at which a dialled peer has last observed this peer, or "" if none has."""
     return core.reach.observed_host

@@ -23,7 +23,7 @@ from twisted_p2p.core.queries import is_link_congested, is_link_open
 from twisted_p2p.core.shellinterface import ShellCounters
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.dialerrors import DialErrorHistory
-from twisted_p2p.net.link import LinkFactory, LinkProtocol
+from twisted_p2p.net.link import LinkFactory, LinkProtocol, RawLinkHandler
 from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.relaycircuits import CircuitRateLimiter, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
@@ -48,7 +48,11 @@ class ConnectionManager:
     Attributes:
         links: The connections by link id.
         listener: The factory for inbound connections.
+        on_trunk: Takes over a trunk and returns its handler, or is told of a failed dial. None without groups.
     """
+
+    is_authenticated = False
+    """Whether the transport authenticates the remote peer even without TLS."""
 
     def __init__(
         self,
@@ -67,6 +71,7 @@ class ConnectionManager:
         self._credentials, self._turns, self._tally = credentials, turns, tally
         self._pieces, self._on_connection = pieces, on_connection
         self.links: dict[int, LinkProtocol] = {}
+        self.on_trunk: Callable[[HandOver, LinkProtocol | None], RawLinkHandler | None] | None = None
         self._last_link_id = 0
         self._wrong_protocol_log, self._dial_errors = WrongProtocolLog(), DialErrorHistory()
         self._relay_limiter = relay_limiter
@@ -123,14 +128,25 @@ class ConnectionManager:
             link.pause_reading(action.seconds)
 
     def hand_over(self, action: HandOver) -> None:
-        """Turn a connection into a piece link, or report that the piece link could not be opened."""
+        """Turn a connection into a piece link or a trunk, or report that it could not be opened."""
         link = self.links.get(action.link)
+        if action.is_trunk:
+            self._hand_over_trunk(action, link)
+            return
         piece_link = self._pieces.on_handover(action, None if link is None else link.transport)
         if link is None:
             return
         link.hand_over(piece_link)
         if piece_link is not None and is_link_congested(self._turns.core, action.link):
             piece_link.on_congested()
+
+    def _hand_over_trunk(self, action: HandOver, link: LinkProtocol | None) -> None:
+        if self.on_trunk is not None:
+            trunk = self.on_trunk(action, link)
+            if trunk is not None and is_link_congested(self._turns.core, action.link):
+                trunk.on_congested()
+        elif link is not None:
+            link.hang_up(abort=True)
 
     def relay(self, action: JoinCircuit) -> None:
         """Join two connections into a relay circuit.
@@ -164,8 +180,8 @@ class ConnectionManager:
         self._on_connection()
         local, remote = link.transport.getHost(), link.transport.getPeer()
         host, ports = getattr(remote, "host", ""), (getattr(local, "port", 0), getattr(remote, "port", 0))
-        uses_tls = self._credentials is not None
-        self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, uses_tls, ports))
+        proves = self._credentials is not None or self.is_authenticated
+        self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports))
 
     def on_link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
         """Report the peer id that TLS has authenticated. `binding` is the connection's unique channel binding."""

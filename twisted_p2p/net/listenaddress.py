@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
@@ -21,6 +21,23 @@ from twisted_p2p.store.networkstatefile import NetworkStateFile
 
 MAX_LAN_ADDRESSES = 3
 """How many of the machine's addresses an invitation has. A newcomer may wait a dial timeout for each."""
+
+
+class Endpoint(Protocol):
+    """Where a shell accepts links: a `ListenAddress`, which documents the members, or the port of a group."""
+
+    address: Address
+    port: int
+
+    @property
+    def is_open(self) -> bool: ...
+    def open(self, factory: Any) -> None: ...
+    def lan_addresses(self) -> list[Address]: ...
+    def refresh_if_offline(self) -> None: ...
+    def advertise(self, network: str, keys: Callable[[], Sequence[bytes]]) -> None: ...
+    def discover(self, queries_lan: bool = False) -> Deferred[list[Address]]: ...
+    def close(self) -> Deferred[None] | None: ...
+    def close_after_fork(self) -> None: ...
 
 
 class ListenAddress:

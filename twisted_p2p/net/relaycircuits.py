@@ -30,7 +30,7 @@ _RELAYED_ADDRESS = IPv4Address("TCP", "", 0)
 """The placeholder address of a relayed peer, whose real address is unknown."""
 
 
-def _tcp_transport(transport: Any) -> Any:
+def tcp_transport(transport: Any) -> Any:
     """Return the transport below TLS, or the transport itself if it has no TLS."""
     return getattr(transport, "transport", None) or transport
 
@@ -77,7 +77,7 @@ class CircuitEnd:
         """
         self._has_traffic = False
         self._idle_timer: IDelayedCall | None = None
-        _tcp_transport(link.transport).bufferSize = rate_limiter.read_size
+        tcp_transport(link.transport).bufferSize = rate_limiter.read_size
 
     def on_data(self, data: bytes) -> None:
         """Forward received bytes, and pause reading if they exceed the rate limit."""
@@ -156,7 +156,7 @@ class Tunnel:
         self._inner_protocol: Any = None
         self._producer: Any = None
         self._write = link.transport.write
-        self._connection = _tcp_transport(link.transport)
+        self._connection = tcp_transport(link.transport)
         self.disconnecting = False
 
     def connect_protocol(self, inner_protocol: Any) -> None:

@@ -48,7 +48,7 @@ from twisted_p2p.net.clocks import PeerClock
 from twisted_p2p.net.connections import ConnectionManager
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.holepunchports import can_share
-from twisted_p2p.net.listenaddress import ListenAddress
+from twisted_p2p.net.listenaddress import Endpoint, ListenAddress
 from twisted_p2p.net.messagelogrecovery import LogRecovery
 from twisted_p2p.net.piecelinks import PieceLinks
 from twisted_p2p.net.refusallog import RefusalLog
@@ -80,6 +80,7 @@ class PeerService(MultiService):
     """
 
     log = Logger()
+    _connections_class: type[ConnectionManager] = ConnectionManager
 
     def __init__(
         self,
@@ -92,7 +93,7 @@ class PeerService(MultiService):
         self._reactor, self._time = reactor, PeerClock(reactor, date)
         self.clock, self.settings, self.config = self._time.timers, settings, settings.config
         self._admission = NetworkAdmission(settings)
-        self._storage = PeerStorage(settings)
+        self._storage = self._open_storage()
         try:
             self._admission.open(self._storage.path, self._storage.signer.peer)
             self._bans = BanList(self._storage.bans, self.config.bans_max)
@@ -131,7 +132,7 @@ class PeerService(MultiService):
         self.listeners: list[Callable[[ApplicationEvent], object]] = []
         self.pieces = PieceLinks(self.run, self.clock, self.config.pieces_rate)
         """The dedicated links for file pieces."""
-        self.connections = ConnectionManager(
+        self.connections = self._connections_class(
             self.clock,
             self.config,
             None if settings.plaintext else TLSCredentials(self._signer),
@@ -142,20 +143,7 @@ class PeerService(MultiService):
             may_connect=self._may_connect,
             on_connection=lambda: self._listen_address.refresh_if_offline(),
         )
-        discovery = surroundings or PeerDiscovery()
-        self._listen_address = ListenAddress(
-            reactor,
-            self.clock,
-            settings,
-            discovery,
-            self.connections.transports,
-            self._on_address_changed,
-            self._admission.state,
-        )
-        self._admission.screening.is_on_link = self._listen_address.is_on_link
-        if settings.discovers:
-            self._admission.screening.is_foreign_lan = self._listen_address.is_foreign
-            self._admission.screening.on_link_open = self._listen_address.on_link_open
+        self._listen_address: Endpoint = self._make_endpoint(surroundings)
         self._action_handlers: dict[type[Action], Callable[[Any], object]] = {
             WriteLines: self.connections.write,
             Dial: self.connections.dial,
@@ -175,6 +163,26 @@ class PeerService(MultiService):
         self._refusals = RefusalLog()
         self._leaving: Deferred[None] | None = None
         register_fork_hook(self, PeerService._close_after_fork)
+
+    def _open_storage(self) -> PeerStorage:
+        return PeerStorage(self.settings)
+
+    def _make_endpoint(self, surroundings: PeerDiscovery | None) -> Endpoint:
+        discovery = surroundings or PeerDiscovery()
+        address = ListenAddress(
+            self._reactor,
+            self.clock,
+            self.settings,
+            discovery,
+            self.connections.transports,
+            self._on_address_changed,
+            self._admission.state,
+        )
+        self._admission.screening.is_on_link = address.is_on_link
+        if self.settings.discovers:
+            self._admission.screening.is_foreign_lan = address.is_foreign
+            self._admission.screening.on_link_open = address.on_link_open
+        return address
 
     @property
     def core(self) -> PeerCore:

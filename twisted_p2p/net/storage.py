@@ -33,16 +33,16 @@ class PeerStorage:
 
     log: IMessageLog
 
-    def __init__(self, settings: Settings) -> None:
-        """Open the data directory, if the settings name one. Raises DataDirError."""
+    def __init__(self, settings: Settings, signer: Ed25519Signer | None = None) -> None:
+        """Open the data directory, if the settings name one. A group passes its peer's key. Raises DataDirError."""
         self.path: Path | None = None
         self.offers: SharedFilesDatabase | None = None
         self.dictionaries: DictionaryDatabase | None = None
         self.bans: BansFile | None = None
         config = settings.config
-        self._folder = None if settings.data_dir is None else DataDir.open(settings.data_dir)
+        self._folder = None if settings.data_dir is None else DataDir.open(settings.data_dir, signer=signer)
         if self._folder is None:
-            self.signer = Ed25519Signer()
+            self.signer = signer or Ed25519Signer()
             self.log = MemoryLog(attrs.evolve(config, retention_count=min(config.retention_count, MAX_MEMORY_BUNDLES)))
         else:
             self.signer, self.path = self._folder.signer, self._folder.path

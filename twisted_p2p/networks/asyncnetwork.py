@@ -39,6 +39,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from twisted_p2p.core.actions import Receipt
+    from twisted_p2p.core.config import Config
+    from twisted_p2p.core.wire import History
     from twisted_p2p.networks.dictionaryfrontends import AsyncDictionary
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
@@ -64,8 +66,11 @@ class AsyncNetwork(NetworkBase):
     @takes_settings
     def __init__(self, host: str = "localhost", *, port: int | str = 0, **settings: Unpack[PeerSettings]) -> None:
         """Create a peer without starting it. The arguments and exceptions are the same as for `Network`."""
+        self.__attach(ThreadedPeer(host, settings, self.__make_caller, port))
+
+    def __attach(self, peer: ThreadedPeer) -> None:
         self.__caller: LoopCaller | None = None
-        self.__peer = ThreadedPeer(host, settings, self.__make_caller, port)
+        self.__peer = peer
         self.__subscriptions = SubscriptionLoop(self.__peer.callbacks.subscriptions)
         NetworkBase.__init__(self, self.__peer, True, self.__adopt_current_loop, self.__subscriptions.make_consumer)
 
@@ -104,10 +109,39 @@ class AsyncNetwork(NetworkBase):
         """Leave the network, wait for pending callbacks, and stop the peer. See `Network.stop`."""
         self.__adopt_current_loop()
         log_error = await asyncio.shield(in_thread(self.__peer.stop))
+        groups = [each.facade for each in self.__peer.groups.values() if isinstance(each.facade, AsyncNetwork)]
+        await asyncio.gather(*(group.stop() for group in groups))  # they have left, and now finish their callbacks
         if self.__caller is not None:
             await self.__caller.finish(await self.__subscriptions.finish(DELIVER_TIMEOUT))
         if log_error is not None:
             raise log_error
+
+    async def group(
+        self,
+        name: str,
+        *,
+        private: bool = False,
+        ephemeral: bool = False,
+        history: History | None = None,
+        config: Config | None = None,
+        synchronous: str | None = None,
+        about: Mapping[str, str] | None = None,
+    ) -> AsyncNetwork:
+        """Open a group, whose messages only its members receive, forward and store. See `Network.group`."""
+        from twisted_p2p.networks.groups import ThreadedGroup, open_group  # imported lazily: many peers have no group
+        from twisted_p2p.nodes.groups.options import GroupOptions
+
+        options = GroupOptions(name, private, ephemeral, history, config, synchronous, about)
+
+        def make() -> ThreadedGroup:
+            owner = AsyncNetwork.__new__(AsyncNetwork)
+            peer = ThreadedGroup(self.__peer, options, owner.__make_caller, owner)
+            owner.__attach(peer)
+            return peer
+
+        group: AsyncNetwork = await asyncio.shield(in_thread(lambda: open_group(self.__peer, options, make)))
+        group.__adopt_current_loop()
+        return group
 
     async def __aenter__(self) -> AsyncNetwork:
         await self.start()

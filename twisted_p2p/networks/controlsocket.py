@@ -6,6 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
+from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.controlsocket import ControlSocket
@@ -25,7 +26,8 @@ def open_control_socket(overview: NodeOverview, reactor: Any, end: Callable[[], 
     """
     node, programs = overview.node, None
     with contextlib.suppress(RuntimeError):  # no home directory, so `p2p` will need --data-dir
-        programs = programs_folder()
+        # A group is found through its peer, and must not look like a second running peer.
+        programs = None if node.network.startswith(GROUP_NETWORK_PREFIX) else programs_folder()
     control = ControlSocket(reactor, AdminHandlers(overview, node.reload, end), programs)
     control.start(folder_name(node.network, node.port))
     return control

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from twisted_p2p.core.actions import Receipt
+    from twisted_p2p.core.config import Config
+    from twisted_p2p.core.wire import History
     from twisted_p2p.networks.dictionaryfrontends import Dictionary
     from twisted_p2p.nodes.archive.historyreader import HistoryProgress
     from twisted_p2p.nodes.files.resulttypes import FolderFetchArguments, Progress
@@ -53,6 +55,7 @@ class Network(NetworkBase):
     The main methods, by task:
 
     - Bootstrap and discovery: `Network.join_network`, `Network.invite`, `Network.peers`
+    - Traffic that only some peers carry: `Network.group`, `Network.groups`
     - Revocable membership: `Network.members`, `Network.expel`
     - Pub/sub: `Network.broadcast`, `Network.on_message`, `Network.messages`, `Network.who_has`
     - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_stream`, `Network.ask_all`,
@@ -115,6 +118,59 @@ class Network(NetworkBase):
         log_error = self.__peer.stop()
         if log_error is not None:
             raise log_error
+
+    def group(
+        self,
+        name: str,
+        *,
+        private: bool = False,
+        ephemeral: bool = False,
+        history: History | None = None,
+        config: Config | None = None,
+        synchronous: str | None = None,
+        about: Mapping[str, str] | None = None,
+    ) -> Network:
+        """Open a group: a network inside this one, whose messages only its members receive, forward and store.
+
+            video = peer.group("video")
+            video.on_message(show)
+            video.join_network()        # joins the group, or creates it
+            video.broadcast(frame)
+
+        The group has the whole API of a peer, and this peer's id. It is already started, and stops with this peer or
+        when this peer is expelled. Its `stop` leaves the group and keeps its data. Its `join_network` takes no address,
+        and raises JoinError if the group has live members of which none can be reached or admits this peer.
+
+        While the group is open, further calls with only its name, or with the same arguments, return the same object.
+
+        Args:
+            name: 1 to 40 characters from a-z, 0-9, - and _.
+            private: create the group with a member list, and never join a public group of this name. The creator
+                calls the group's `invite` with a name, and the invited peer passes the line to `join_network`.
+            ephemeral: write nothing to disk, and retain messages for only a few seconds. After an absence, this peer
+                gets a gap and live messages instead of a backlog, provided that the other members are ephemeral too.
+            history: which messages to fetch from before this peer joined the group. The default is none.
+            config, synchronous, about: as for the constructor. They default to this peer's settings.
+
+        Raises:
+            TypeError, ValueError: an argument is invalid, a private group would have no data directory, or the peer's
+                metadata leaves no room to advertise the group.
+            P2PError: this peer has 100 groups, or is itself a group.
+            DataDirError, LogError, NotAMember, NotRunning
+        """
+        from twisted_p2p.networks.groups import ThreadedGroup, open_group  # imported lazily: many peers have no group
+        from twisted_p2p.nodes.groups.options import GroupOptions
+
+        options = GroupOptions(name, private, ephemeral, history, config, synchronous, about)
+
+        def make() -> ThreadedGroup:
+            owner = Network.__new__(Network)
+            owner.__peer = peer = ThreadedGroup(self.__peer, options, ThreadCaller, owner)
+            NetworkBase.__init__(owner, peer)
+            return peer
+
+        group: Network = open_group(self.__peer, options, make)
+        return group
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(

@@ -15,11 +15,13 @@ from twisted_p2p.nodes.added_members import ADDED_TO_NETWORKS, AssignablePropert
 from twisted_p2p.nodes.argumentchecks import check_callback
 from twisted_p2p.nodes.handler_methods import DirectHandlerMethods
 from twisted_p2p.nodes.messagecodec import Message
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.peer_info import PeerInfo, describe_running
 from twisted_p2p.nodes.subscriptionmethods import EventSubscriptions
 from twisted_p2p.nodes.topicfilters import TopicFilter, Topics
 
 if TYPE_CHECKING:
+    from twisted_p2p.nodes.groups.info import GroupInfo
     from twisted_p2p.nodes.pubsub.consumer import Consumer, SubscriptionOptions
 
 
@@ -105,6 +107,11 @@ class NetworkBase(DirectHandlerMethods, EventSubscriptions):
         A failed peer stays in the list until its failure has been detected, which takes several seconds.
         """
         return self.__peer.entries(lambda node: node.peers)
+
+    @AssignableProperty
+    def groups(self) -> list[GroupInfo]:
+        """The open groups, as `GroupInfo` records sorted by name. Empty unless this peer is running."""
+        return self.__peer.entries(Node.groups.of)
 
     @AssignableProperty
     def knows_all(self) -> bool:

@@ -40,6 +40,7 @@ class ThreadedPeer:
     Attributes:
         node_thread: the node and its threads; None while the peer is not running.
         facade: the `Network` that `Network.running` returns for this peer; None until one is needed.
+        groups: the groups that were started, by name. The dict is replaced under `groups_lock`, and never changed.
     """
 
     make_node: Callable[..., Node] = Node
@@ -65,6 +66,8 @@ class ThreadedPeer:
         self.callbacks, self.validators = CallbackRegistry(), Validators()
         self.node_thread: NodeThread | None = None
         self.facade: object = None
+        self.groups: dict[str, ThreadedPeer] = {}
+        self.groups_lock = threading.RLock()
         self._make_caller = make_caller
         self._last: NodeThread | None = None
         """The most recent run, until it has stopped completely."""
@@ -83,11 +86,7 @@ class ThreadedPeer:
         with self._lock:
             if self.node_thread is not None:
                 raise P2PError("This peer is already running. Call stop() first.")
-            settings = attrs.asdict(attrs.evolve(self.settings, port=port), recurse=False)
-            make_node = functools.partial(self._create_node, settings)
-            data_dir = self.settings.data_dir
-            joins_at_start = data_dir is not None or bool(self.settings.join)
-            node_thread = NodeThread(make_node, self.callbacks, self._make_caller, data_dir, joins_at_start)
+            node_thread = self._make_node_thread(port)
             node_thread.start()
             # From here on a signal handler may stop the peer at any point.
             node_thread.unregister_exit_hook = call_at_exit(lambda: self._stop_at_exit(node_thread))
@@ -97,6 +96,13 @@ class ThreadedPeer:
             node_thread.open_control_socket(self._leave_soon)
             # Callbacks may use the peer as soon as they are called.
             node_thread.start_delivery()
+
+    def _make_node_thread(self, port: int) -> NodeThread:
+        settings = attrs.asdict(attrs.evolve(self.settings, port=port), recurse=False)
+        make_node = functools.partial(self._create_node, settings)
+        data_dir = self.settings.data_dir
+        joins_at_start = data_dir is not None or bool(self.settings.join)
+        return NodeThread(make_node, self.callbacks, self._make_caller, data_dir, joins_at_start)
 
     def _create_node(self, settings: dict[str, Any], reactor: Any) -> Node:
         node = self.make_node(reactor, **settings)
@@ -120,6 +126,7 @@ class ThreadedPeer:
             if self.node_thread is not None:
                 self.node_thread, self._is_interrupted, self._stop_reason = None, is_interrupted, why_not
                 running.pop(self, None)
+        self._stop_groups(is_interrupted, why_not)
         if node_thread is not None:
             node_thread.stop(is_interrupted)
             with self._lock:
@@ -127,9 +134,18 @@ class ThreadedPeer:
                     self._last = None
         return None if node_thread is None else node_thread.publishing.last_refusal()
 
-    def _leave_soon(self) -> None:
+    def _stop_groups(self, is_interrupted: bool, why_not: str) -> None:
+        """Stop the groups. They all leave at the same time, because each may take a few seconds."""
+        groups = [*self.groups.values()]
+        for group in groups:
+            if (node_thread := group.node_thread) is not None:
+                node_thread.begin_leaving(is_interrupted)
+        for group in groups:
+            group.stop(is_interrupted, why_not)
+
+    def _leave_soon(self, why_not: str = _STOPPED_BY_COMMAND) -> None:
         """Stop the peer for `p2p leave`. This needs a new thread, because the reactor thread cannot wait for itself."""
-        threading.Thread(target=lambda: self.stop(why_not=_STOPPED_BY_COMMAND), name="p2p leave", daemon=True).start()
+        threading.Thread(target=lambda: self.stop(why_not=why_not), name="p2p leave", daemon=True).start()
 
     def _stop_at_exit(self, node_thread: NodeThread) -> None:
         """Stop one run of the peer at process exit, or complete a stop that another thread has started."""
@@ -141,6 +157,7 @@ class ThreadedPeer:
     def _close_after_fork(self) -> None:
         """Mark the peer as not running in a forked child process. It keeps running in the parent."""
         self._lock = threading.RLock()  # another thread of the parent may have held the old lock
+        self.groups, self.groups_lock = {}, threading.RLock()
         node_thread, self.node_thread, self._last = self._last, None, None
         running.pop(self, None)
         if node_thread is not None:

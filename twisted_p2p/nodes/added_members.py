@@ -11,11 +11,12 @@ from typing import Any, Generic, TypeVar, overload
 
 T = TypeVar("T")
 
-_ADDED_TO_ALL = ("__repr__", "ask_any", "id", "peers", "subscribe")
+_ADDED_TO_ALL = ("__repr__", "ask_any", "group", "groups", "id", "peers", "subscribe")
 ADDED_TO_NODE = (
     *_ADDED_TO_ALL,
     "attach_callbacks",
     "call_service",
+    "group_registry",
     "subscription_counts",
     "is_stopped",
     "reply_streams",

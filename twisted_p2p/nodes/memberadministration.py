@@ -89,6 +89,19 @@ class MemberAdministration:
         base: Invitation = self._shell.invitation(last_day, is_founder)
         return base if name is None else self._invite_by_name(base, name, is_multi_use)
 
+    def create_list(self) -> None:
+        """Become the founder of a list whose only member is this peer."""
+        self._shell.invitation(0, True)  # creates the founder's key
+        self._shell.publish_member_list(self._start_editing("")[0].sign())
+
+    def _start_editing(self, reserved: str) -> tuple[ListEditor, ISigner]:
+        """Return an editor and its key. A new list admits all known peers, under names other than `reserved`."""
+        editor, key = self._editor()
+        if not self._roster.lists:
+            editor.add_members(self._initial_names(reserved))
+            editor.require_enforcement([self._shell.peer])
+        return editor, key
+
     def _refuse_second_list(self) -> None:
         if holder := queries.holder_of_missing_list(self._shell.core):
             raise MembershipError(_HAS_LIST.format(peer=holder))
@@ -96,10 +109,7 @@ class MemberAdministration:
     def _invite_by_name(self, base: Invitation, name: str, is_multi_use: bool) -> Invitation:
         """Put an invitation on the list, creating the list if necessary, and return `base` with its ticket."""
         self._refuse_second_list()
-        editor, key = self._editor()
-        if not self._roster.lists:
-            editor.add_members(self._initial_names(name))
-            editor.require_enforcement([self._shell.peer])
+        editor, key = self._start_editing(name)
         namesakes = _named(editor.entries.values(), name)
         fleets = {entry.key: entry for entry in namesakes if entry.kind == MULTI_USE}
         existing = max(fleets.values(), key=lambda entry: entry.serial, default=None)

@@ -32,6 +32,7 @@ from twisted_p2p.core.actions import (
     JoinCircuit,
     OpenTunnel,
     PauseReading,
+    Reason,
     Receipt,
     ReceiptUpdate,
     ReplaceCore,
@@ -55,6 +56,7 @@ from twisted_p2p.core.memberlist.signedlist import MemberList
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import ban_expiries
 from twisted_p2p.core.shellinterface import ApplicationEvent, IPeerShell, ShellCounters
+from twisted_p2p.core.trunks.trunk import Trunk
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.connection import SimConnection
 from twisted_p2p.sim.cpubacklog import ReadBacklog
@@ -169,6 +171,11 @@ class SimPeer:
         """The relay circuits: maps each relayed link to the link on which its data is forwarded."""
         self.handed: list[HandOver] = []
         """The links for file transfers, including failed attempts. The simulator sends nothing on them."""
+        self.trunks: dict[int, Trunk] = {}
+        self.on_trunk: Callable[[HandOver], object] | None = None
+        """Takes over a trunk. None while the process has no groups."""
+        self.groups: dict[str, SimPeer] = {}
+        """The peer's member of each group that it has ever opened."""
         self.listeners: list[Callable[[ApplicationEvent], object]] = []
         self.received: list[Bundle] = []
         self.gaps: list[Gap] = []
@@ -446,6 +453,12 @@ class SimPeer:
         for link, connection in list(self.connections.items()):
             self.world.close(connection, self, link)
         self.connections = {}
+        while self.trunks:
+            self.trunks.popitem()[1].on_connection_lost()
+
+    def forget_seeds(self) -> None:
+        """Forget how the peer has joined, because its next process starts with other arguments."""
+        self._joins, self._genesis = {}, False
 
     def restart(self) -> None:
         """Restart a killed peer from its committed state. The application resumes from its last position."""
@@ -662,7 +675,7 @@ class SimPeer:
     def _perform(self, actions: Actions) -> None:
         for action in actions:
             if isinstance(action, WriteLines):
-                if action.link not in self.circuits:
+                if action.link not in self.circuits and action.link not in self.trunks:
                     self.world.write(self, action if self.mask is None else self._masked(self.mask, action))
             elif isinstance(action, Dial):
                 self.world.dial(self, action)
@@ -670,6 +683,7 @@ class SimPeer:
                 connection = self.connections.pop(action.link, None)
                 if connection is not None:
                     self.world.close(connection, self, action.link)
+                self._end_trunk(action.link)
             elif isinstance(action, PauseReading):
                 self.world.pause(self, action)
             elif isinstance(action, Banned):
@@ -683,7 +697,7 @@ class SimPeer:
             elif isinstance(action, AdmissionRefused):
                 self.refused.append(action)
             elif isinstance(action, HandOver):
-                self.handed.append(action)
+                self._hand_over(action)
             elif isinstance(action, JoinCircuit):
                 self.circuits |= {action.link: action.other, action.other: action.link}
             elif isinstance(action, OpenTunnel):
@@ -692,6 +706,30 @@ class SimPeer:
                 self._record_event(action)
                 for listener in self.listeners:
                     listener(action)
+
+    def _hand_over(self, action: HandOver) -> None:
+        if not action.is_trunk:
+            self.handed.append(action)
+        elif self.on_trunk is not None:
+            self.on_trunk(action)
+        else:
+            self.run(lambda core, now: core.link_fault(action.link, Reason.CLOSED, now))
+
+    def _end_trunk(self, link: int) -> None:
+        if (trunk := self.trunks.pop(link, None)) is not None:
+            trunk.on_connection_lost()
+
+    def on_link_down(self, link: int) -> None:
+        """Handle a connection that has closed."""
+        self._end_trunk(link)
+        self.do(lambda now: self.core.link_down(link, Reason.CLOSED, now))
+
+    def set_congested(self, link: int, is_congested: bool) -> None:
+        """Handle a connection whose write buffer has filled or drained."""
+        if (trunk := self.trunks.get(link)) is not None:
+            (trunk.on_congested if is_congested else trunk.on_drained)()
+        else:
+            self.do(lambda now: (self.core.congested if is_congested else self.core.drained)(link, now))
 
     def _renew(self) -> None:
         """Replace the core. A real shell does this without restarting its process."""
@@ -705,6 +743,9 @@ class SimPeer:
         """Handle lines that have arrived on a link."""
         if link in self.circuits:
             self.world.write(self, WriteLines(self.circuits[link], lines))
+            return
+        if link in self.trunks:
+            self.trunks[link].on_data(b"".join(lines))
             return
         if self.mask is not None:
             lines = self.mask.into(link, lines)

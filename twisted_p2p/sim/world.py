@@ -84,6 +84,8 @@ class World:
         self.at_home, self.routers = at_home, NatRouters()
         self.on_write: Callable[[WriteLines], object] | None = None
         """Called with everything that a peer writes to a link."""
+        self.groups: dict[str, World] = {}
+        """The world of each group that a peer has opened."""
         self.notes: list[str] = []
         """Measurements that a scenario adds to its report."""
         self._heap: list[tuple[float, int, SimDelayedCall | Callable[[], object]]] = []
@@ -374,7 +376,7 @@ class World:
         pipe.unread += size
         if pipe.unread > WINDOW and not pipe.congested:
             pipe.congested = True
-            self.at(self.now, lambda: peer.do(lambda now: peer.core.congested(action.link, now)))
+            self.at(self.now, lambda: peer.set_congested(action.link, True))
 
         arrive = partial(self._arrive, connection, pipe, peer, action.lines, size)
         if self._cuts or self._unplugged:
@@ -440,7 +442,7 @@ class World:
         if pipe.congested and pipe.unread <= WINDOW // 2:
             pipe.congested = False
             back = connection.out_of(pipe.number).number
-            writer.do(lambda now: writer.core.drained(back, now))
+            writer.set_congested(back, False)
 
     def _receive_within_limit(self, reader: SimPeer, link: int, lines: list[bytes]) -> None:
         """Pass on the lines up to the first that is too long, which closes the link as it does on a socket."""
@@ -462,7 +464,7 @@ class World:
 
         def end() -> None:
             if other.connections.pop(pipe.number, None) is not None:
-                other.do(lambda now: other.core.link_down(pipe.number, Reason.CLOSED, now))
+                other.on_link_down(pipe.number)
 
         def arrive() -> None:
             if pipe.held:

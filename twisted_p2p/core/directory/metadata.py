@@ -12,6 +12,13 @@ MAX_ABOUT_LENGTH = MORE_MAX - PROTOCOL_FIELDS_LENGTH - len("&")
 """The maximum length of the URL-encoded metadata, in characters."""
 RESERVED_PREFIX = "p2p"
 """Metadata keys and request topics with this prefix are reserved for the protocol."""
+GROUPS_KEY = "p2p-groups"
+"""The key of the field that advertises a peer's groups."""
+
+
+def groups_field(more: str) -> str:
+    """Return the value of the field that advertises groups; "" if there is none."""
+    return f"&{more}".partition(f"&{GROUPS_KEY}=")[2].partition("&")[0]
 
 
 def write_about(about: Mapping[str, str] | None) -> str:

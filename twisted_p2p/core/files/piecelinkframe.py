@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 
 class Pieces(Struct, frozen=True, tag_field="title", tag="#PIECES"):
-    """Dedicates the link to pieces. If `give` is true, the dialler uploads; otherwise it downloads."""
+    """Dedicates the link to pieces. If `give` is true, the dialler uploads; otherwise it downloads.
+
+    With `trunk`, the link becomes a trunk for groups instead.
+    """
 
     give: bool = False
+    trunk: bool | UnsetType = UNSET

@@ -28,10 +28,11 @@ class LinkPurpose(enum.Enum):
     GIVE = enum.auto()  # for serving file pieces to a peer that cannot dial us
     PUNCH = enum.auto()  # for asking a relay to connect us to a peer behind NAT
     DOOR = PUNCH  # the released name
+    TRUNK = 100  # carries the links of all groups that two peers share
 
 
 _REFUSALS = (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)
-PIECE_PURPOSES = (LinkPurpose.PIECES, LinkPurpose.GIVE)
+PIECE_PURPOSES = (LinkPurpose.PIECES, LinkPurpose.GIVE, LinkPurpose.TRUNK)
 DEDICATED_PURPOSES = (*PIECE_PURPOSES, LinkPurpose.PUNCH)
 """Outbound links with these purposes carry no other traffic."""
 

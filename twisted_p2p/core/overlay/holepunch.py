@@ -167,8 +167,8 @@ class HolePuncher:
         punch.link = link
         self.links.pings.forget(link)
         link.keep_open(punch.until)
-        is_neighbour = punch.purpose is LinkPurpose.NEIGHBOUR
-        self.links.send(link, Punch(punch.n, punch.peer, punch.relay, is_neighbour))
+        is_neighbour, is_trunk = punch.purpose is LinkPurpose.NEIGHBOUR, punch.purpose is LinkPurpose.TRUNK
+        self.links.send(link, Punch(punch.n, punch.peer, punch.relay, is_neighbour, trunk=is_trunk))
 
     def on_relay_link_lost(self, n: str) -> None:
         """Handle a closed link or failed dial to the relay of attempt `n`."""

@@ -30,6 +30,8 @@ seconds between further requests. Keys are free to create (Sybil attack), so a r
 """
 MAX_CIRCUITS, MAX_CIRCUITS_PER_PEER = 64, 4
 """The maximum number of relay circuits, in total and per peer."""
+MAX_TRUNK_CIRCUITS, MAX_TRUNK_CIRCUITS_PER_PEER = 256, 32
+"""The same for circuits that carry trunks. These are long-lived, so they must not take the slots of file transfers."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -38,11 +40,13 @@ class _Rendezvous:
 
     Attributes:
         relay: Whether either peer has requested a relay circuit.
+        is_trunk: Whether the circuit would carry a trunk.
     """
 
     first: Link
     peer: str
     relay: bool
+    is_trunk: bool = False
     second: Link | None = None
 
 
@@ -63,6 +67,8 @@ class RelayServer:
     """The attempts in progress, by the id that the initiator chose."""
     _circuit_ends: dict[int, Link] = attrs.field(factory=dict)
     """For each link in a circuit, by id, the other link of that circuit. The oldest circuit comes first."""
+    _trunk_ends: dict[int, None] = attrs.field(factory=dict)
+    """The links of the circuits that carry trunks."""
     _request_rate_limit: TokenBuckets = attrs.field(
         factory=lambda: TokenBuckets(PUNCH_REQUEST_BURST, PUNCH_REQUEST_INTERVAL)
     )
@@ -106,7 +112,7 @@ class RelayServer:
         ):
             self._refuse(link, frame)
             return
-        self._rendezvous[frame.n] = _Rendezvous(link, frame.peer, frame.relay)
+        self._rendezvous[frame.n] = _Rendezvous(link, frame.peer, frame.relay, frame.trunk)
         self.turn.timers.after(PUNCH_TIMEOUT, lambda: self._give_up(frame.n))
         self.links.send(client, Punch(frame.n, link.peer, frame.relay, frame.neighbour))
 
@@ -142,7 +148,7 @@ class RelayServer:
         first = rendezvous.first
         del self._rendezvous[n]
         are_free = all(link.end is None and link.id not in self._circuit_ends for link in (first, second))
-        if not (are_free and self._make_room(first, second)):
+        if not (are_free and self._make_room(first, second, rendezvous.is_trunk)):
             for link, other in ((first, second), (second, first)):
                 if link.id not in self._circuit_ends:
                     self._refuse(link, Punch(n, other.peer))
@@ -150,21 +156,22 @@ class RelayServer:
         for link, other in ((first, second), (second, first)):
             link.begin_request()
             self._circuit_ends[link.id] = other
+            if rendezvous.is_trunk:
+                self._trunk_ends[link.id] = None
         self.turn.counts["relays"] += 1
         # Notify only the target, which notifies the initiator, so that no data arrives before both have switched.
         self.links.send(second, Punch(n, first.peer, relay=True))
         self.turn.connect(JoinCircuit(first.id, second.id))
 
-    def _make_room(self, first: Link, second: Link) -> bool:
+    def _make_room(self, first: Link, second: Link, is_trunk: bool) -> bool:
         """Return whether another circuit fits. If all slots are taken, a circuit of the host with the most may be
         closed.
         """
-        joined = [*self._circuit_ends.values()]
-        if any(
-            sum(link.peer == newcomer.peer for link in joined) >= MAX_CIRCUITS_PER_PEER for newcomer in (first, second)
-        ):
+        joined = [link for link in self._circuit_ends.values() if (link.id in self._trunk_ends) == is_trunk]
+        per_peer = MAX_TRUNK_CIRCUITS_PER_PEER if is_trunk else MAX_CIRCUITS_PER_PEER
+        if any(sum(link.peer == newcomer.peer for link in joined) >= per_peer for newcomer in (first, second)):
             return False
-        if self.circuit_count < MAX_CIRCUITS:
+        if len(joined) // 2 < (MAX_TRUNK_CIRCUITS if is_trunk else MAX_CIRCUITS):
             return True
         oldest = oldest_of_largest_group(first, joined)
         if oldest is not None:
@@ -176,6 +183,8 @@ class RelayServer:
         other = self._circuit_ends.pop(link.id, None)
         if other is not None:
             self._circuit_ends.pop(other.id, None)
+            self._trunk_ends.pop(link.id, None)
+            self._trunk_ends.pop(other.id, None)
             self.links.hang_up(other, Reason.CLOSED)
 
     def expire(self) -> None:

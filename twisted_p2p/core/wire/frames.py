@@ -127,6 +127,7 @@ class Punch(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#PU
         relay: The relay should join the two peers' connections into a circuit, or has done so.
         neighbour: The link is intended to be a neighbour link.
         host, port: From the relay: the address at which to dial `peer` now.
+        trunk: From the initiator: a circuit would carry a trunk, and so count against the relay's budget for those.
     """
 
     n: Nonce
@@ -135,6 +136,7 @@ class Punch(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#PU
     neighbour: bool = False
     host: ObservedHost = ""
     port: Annotated[int, Meta(ge=0, le=PORT_MAX)] = 0
+    trunk: bool = False
 
 
 # --- joining

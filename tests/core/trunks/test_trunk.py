@@ -1,0 +1,166 @@
+"""Tests the framing, flow control and limits of trunks, between two pools that are connected in memory."""
+
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.core.actions import HandOver
+from twisted_p2p.core.trunks.pool import MAX_HELD_BYTES, UPGRADE_INTERVAL, GroupPort, TrunkPool
+from twisted_p2p.core.trunks.trunk import (
+    CONTROL_BURST,
+    HEADER,
+    IDLE_TIMEOUT,
+    SILENCE_TIMEOUT,
+    WINDOW,
+    Channel,
+    FrameType,
+    OpenFailure,
+    Trunk,
+)
+
+
+class Buffer:
+    """A wire that collects what is written."""
+
+    def __init__(self) -> None:
+        self.data, self.is_aborted = b"", False
+
+    def write(self, data: bytes) -> None:
+        self.data += data
+
+    def abort(self) -> None:
+        self.is_aborted = True
+
+
+class Recorder:
+    """A channel handler that records its events."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.channel, self.data = channel, b""
+        self.is_congested = self.is_lost = False
+        channel.handler = self
+
+    def on_data(self, data: bytes) -> None:
+        self.data += data
+
+    def on_congested(self) -> None:
+        self.is_congested = True
+
+    def on_drained(self) -> None:
+        self.is_congested = False
+
+    def on_connection_lost(self) -> None:
+        self.is_lost = True
+
+
+class TrunkTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.clock, self.dials = Clock(), list[str]()
+        self.ann, self.bob = (TrunkPool(self.clock, own, self.dials.append, lambda _: True) for own in "ab")
+        self.accepted, self.wires = list[Recorder](), list[tuple[Buffer, Trunk]]()
+        GroupPort(self.bob, "video", lambda: True, bool).listen(lambda each: self.accepted.append(Recorder(each)))
+
+    def connect(self, is_relayed: bool = False) -> tuple[Trunk, Trunk]:
+        out, back = Buffer(), Buffer()
+        ours = self.ann.attach(HandOver(1, "b", False, True, True, is_relayed), out)
+        theirs = self.bob.attach(HandOver(1, "a", False, False, True, is_relayed), back)
+        self.wires += [(out, theirs), (back, ours)]
+        self.ann.start(ours)
+        self.bob.start(theirs)
+        self.carry()
+        return ours, theirs
+
+    def carry(self, step: int = 2**30) -> None:
+        while any(wire.data for wire, _ in self.wires):
+            for wire, reader in self.wires:
+                data, wire.data = wire.data[:step], wire.data[step:]
+                if data:
+                    reader.on_data(data)
+        self.clock.advance(0)
+
+    def wait(self, seconds: float) -> None:
+        for _ in range(int(seconds)):
+            self.clock.advance(1)
+            self.carry()
+
+    def open(self, step: int = 2**30) -> tuple[Recorder, Recorder]:
+        opened = list[Channel | OpenFailure]()
+        self.ann.open("b", "video", opened.append)
+        self.carry(step)
+        assert isinstance(opened[0], Channel)
+        return Recorder(opened[0]), self.accepted[-1]
+
+    def test_frames_may_be_split_at_any_byte(self) -> None:
+        self.connect()
+        for step in range(1, 30):
+            (first, first_end), (second, second_end) = self.open(step), self.open(step)
+            first.channel.write(b"one")
+            second.channel.write(b"two")
+            first.channel.write(b"three")
+            first.channel.close()
+            self.carry(step)
+            self.assertEqual((first_end.data, first_end.is_lost), (b"onethree", True))
+            self.assertEqual((second_end.data, second_end.is_lost), (b"two", False))
+
+    def test_other_group_is_denied(self) -> None:
+        self.connect()
+        opened = list[Channel | OpenFailure]()
+        self.ann.open("b", "chat", opened.append)
+        self.carry()
+        self.assertEqual(opened, [OpenFailure.DENIED])
+
+    def test_paused_channel_stops_only_its_own_sender(self) -> None:
+        self.connect()
+        (busy, busy_end), (quiet, quiet_end) = self.open(), self.open()
+        busy_end.channel.set_paused(True)
+        busy.channel.write(bytes(WINDOW))
+        quiet.channel.write(b"hello")
+        self.carry()
+        self.assertEqual((busy.is_congested, busy_end.data), (True, b""))
+        self.assertEqual((quiet.is_congested, quiet_end.data), (False, b"hello"))
+        busy_end.channel.set_paused(False)
+        self.carry()
+        self.assertEqual((busy.is_congested, len(busy_end.data)), (False, WINDOW))
+
+    def test_sender_that_ignores_the_window_loses_its_channel(self) -> None:
+        self.connect()
+        sender, receiver = self.open()
+        receiver.channel.set_paused(True)
+        sender.channel.write(bytes(MAX_HELD_BYTES + 1))
+        self.carry()
+        self.assertTrue(sender.is_lost)
+        self.assertTrue(self.bob.reserve(MAX_HELD_BYTES))
+
+    def test_invalid_frames_close_the_trunk(self) -> None:
+        for data in (
+            HEADER.pack(99, 0, 0),
+            HEADER.pack(FrameType.DATA, 1, 0),
+            HEADER.pack(FrameType.OPEN, 1, 2**31),
+            HEADER.pack(FrameType.OPEN, 2, 5) + b"video",
+            (HEADER.pack(FrameType.OPEN, 1, 5) + b"video") * 2,
+            HEADER.pack(FrameType.OPEN, 1, 5) + b"video" + HEADER.pack(FrameType.CREDIT, 1, 1),
+            HEADER.pack(FrameType.PING, 0, 0) * 2 * CONTROL_BURST,
+        ):
+            _, theirs = self.connect()
+            theirs.on_data(data)
+            self.assertTrue(theirs.is_closed, data[:30])
+
+    def test_trunk_stays_open_only_while_it_is_used_and_the_peer_responds(self) -> None:
+        used, _ = self.connect()
+        self.open()
+        self.wait(2 * IDLE_TIMEOUT)
+        self.assertFalse(used.is_closed)
+        self.clock.pump([1] * int(SILENCE_TIMEOUT + 2))
+        self.assertTrue(used.is_closed)
+        unused, _ = self.connect()
+        self.wait(IDLE_TIMEOUT + 2)
+        self.assertEqual((unused.is_closed, self.clock.getDelayedCalls()), (True, []))
+
+    def test_direct_trunk_replaces_relayed_one(self) -> None:
+        relayed, _ = self.connect(is_relayed=True)
+        self.open()
+        self.wait(UPGRADE_INTERVAL + 2)
+        self.assertEqual(self.dials, ["b"])
+        self.assertTrue(self.connect(is_relayed=True)[0].is_closed)
+        direct, _ = self.connect()
+        self.wait(2)
+        self.assertEqual((relayed.is_closed, self.ann.trunk_to("b")), (True, direct))

@@ -1,0 +1,60 @@
+"""Tests groups on real sockets and disks, through `Network` and `AsyncNetwork`."""
+
+import asyncio
+import shutil
+from pathlib import Path
+from queue import Queue
+
+import pytest
+
+from twisted_p2p import AsyncNetwork, JoinError, Message, Network, NotRunning
+
+DEADLINE = 60.0
+
+
+def test_private_group_delivers_persists_and_fails_closed(tmp_path: Path) -> None:
+    received = Queue[Message]()
+    with Network(data_dir=tmp_path / "ann", genesis=True) as ann, Network(data_dir=tmp_path / "bob") as bob:
+        bob.join_network(*ann.address, timeout=DEADLINE)
+        founder, member = ann.group("staff", private=True), bob.group("staff", private=True)
+        founder.join_network(timeout=DEADLINE)
+        member.join_network(founder.invite(name="bob"), timeout=DEADLINE)
+        content = bytes(range(256)) * 12_000
+        assert member.fetch(founder.share(content), timeout=DEADLINE) == content
+
+        member.stop()
+        founder.broadcast("while away")
+        member = bob.group("staff")
+        member.on_message(received.put)
+        member.join_network(timeout=DEADLINE)
+        assert received.get(timeout=DEADLINE).value == "while away"
+        assert [(each.name, each.private) for each in bob.groups] == [("staff", True)]
+        assert not (tmp_path / "bob/groups/staff/key").exists()
+
+        member.stop()
+        shutil.rmtree(tmp_path / "bob/groups/staff")
+        with pytest.raises(JoinError, match="first creator"):
+            bob.group("staff", private=True).join_network(timeout=DEADLINE)
+    with pytest.raises(NotRunning):
+        founder.broadcast("after the peer has stopped")
+
+
+def test_ephemeral_group_of_async_peers_writes_nothing(tmp_path: Path) -> None:
+    async def main() -> None:
+        received = asyncio.Queue[Message]()
+        async with AsyncNetwork(data_dir=tmp_path, genesis=True) as ann, AsyncNetwork() as bob:
+            await bob.join_network(*ann.address, timeout=DEADLINE)
+            camera, viewer = await ann.group("video", ephemeral=True), await bob.group("video", ephemeral=True)
+            joined = asyncio.Event()
+            camera.on_change(lambda changed: changed.peer == bob.id and joined.set())
+            viewer.on_message(received.put)
+            await camera.join_network(timeout=DEADLINE)
+            await viewer.join_network(timeout=DEADLINE)
+            await asyncio.wait_for(joined.wait(), DEADLINE)
+            await camera.broadcast(b"frame")
+            assert (await asyncio.wait_for(received.get(), DEADLINE)).value == b"frame"
+            with pytest.raises(ValueError, match="data_dir"):
+                await bob.group("staff", private=True)
+
+    asyncio.run(main())
+    assert not (tmp_path / "groups").exists()

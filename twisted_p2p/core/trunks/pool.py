@@ -1,0 +1,216 @@
+"""The trunks of one peer, and the port through which each of its groups opens and accepts channels."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted_p2p.core.actions import HandOver, Reason
+from twisted_p2p.core.boundeddict import put_bounded
+from twisted_p2p.core.tokenbuckets import TokenBuckets
+from twisted_p2p.core.trunks.naming import peer_at
+from twisted_p2p.core.trunks.trunk import (
+    KEEPALIVE_INTERVAL,
+    SILENCE_TIMEOUT,
+    Channel,
+    Clock,
+    FrameType,
+    OpenCallback,
+    OpenFailure,
+    Trunk,
+    Wire,
+)
+
+MAX_HELD_BYTES = 2**25
+"""The limit on what all paused channels hold together. A channel that exceeds it is closed."""
+UPGRADE_INTERVAL = 120.0
+"""Seconds between attempts to replace a relayed trunk with a direct one."""
+CHANNEL_BINDING = b"trunk"
+"""The trunk has authenticated both ends, so the proofs of a group's handshake need no unique channel binding."""
+_CHECK_INTERVAL, _MAX_FAILURES, _DIAL_BACK_BURST = 1.0, 1_000, 5
+
+
+class TrunkPool:
+    """Opens trunks on demand, and closes those that are no longer needed.
+
+    Args:
+        own: The local peer's id.
+        dial: Starts an attempt to get a trunk to a peer. `attach` or `on_dial_failed` reports the outcome.
+        may_go_direct: Returns whether a dial to a peer might succeed without a relay.
+    """
+
+    def __init__(
+        self, clock: Clock, own: str, dial: Callable[[str], object], may_go_direct: Callable[[str], bool]
+    ) -> None:
+        self.clock, self._own, self._dial, self._may_go_direct = clock, own, dial, may_go_direct
+        self.ports: dict[str, GroupPort] = {}
+        self.trunks: dict[str, list[Trunk]] = {}
+        self._waiting: dict[str, tuple[float, list[tuple[str, OpenCallback]]]] = {}
+        """For each peer that is being dialled: the deadline, and the channels to open."""
+        self._upgrade_at: dict[str, float] = {}
+        self._dial_back_limit = TokenBuckets(_DIAL_BACK_BURST, SILENCE_TIMEOUT)
+        self._held = 0
+        self._timer: Any = None
+        self._is_stopped = False
+
+    def open(self, peer: str, group: str, callback: OpenCallback) -> None:
+        """Open a channel, after dialling a trunk if necessary."""
+        if self._is_stopped:
+            callback(OpenFailure.NO_TRUNK)
+        elif (trunk := self.trunk_to(peer)) is not None:
+            trunk.open(group, callback)
+        elif peer in self._waiting:
+            self._waiting[peer][1].append((group, callback))
+        else:
+            self._waiting[peer] = self.clock.seconds() + SILENCE_TIMEOUT, [(group, callback)]
+            self._schedule_check()
+            self._dial(peer)
+
+    def dial_back(self, peer: str, dial: Callable[[str], object]) -> None:
+        """Call `dial` for a peer that has asked for a trunk, at a limited rate."""
+        now = self.clock.seconds()
+        self._dial_back_limit.expire(now)
+        if self._dial_back_limit.try_take(peer, now):
+            dial(peer)
+
+    def trunk_to(self, peer: str) -> Trunk | None:
+        """Return the best trunk to a peer. Both ends prefer the same one, so that a duplicate becomes idle."""
+        recently = self.clock.seconds() - 2 * KEEPALIVE_INTERVAL
+        return max(
+            (trunk for trunk in reversed(self.trunks.get(peer, ())) if trunk.is_ready),
+            key=lambda trunk: (trunk.heard_at > recently, not trunk.is_relayed, trunk.is_ours == (self._own < peer)),
+            default=None,
+        )
+
+    def attach(self, handover: HandOver, wire: Wire) -> Trunk:
+        """Create the trunk for a connection that the core has handed over. Call `start` once it receives events."""
+        trunk = Trunk(self, wire, handover.peer, handover.is_ours, handover.is_relayed)
+        self.trunks.setdefault(trunk.peer, []).append(trunk)
+        return trunk
+
+    def start(self, trunk: Trunk) -> None:
+        """Start using an attached trunk, unless it is only a second circuit to the same peer."""
+        if self._is_stopped or (trunk.is_ours and trunk.is_relayed and self.trunk_to(trunk.peer)):
+            trunk.close()
+            return
+        self._schedule_check()
+        if trunk.is_ours:
+            trunk.send(FrameType.PING)
+            self.on_ready(trunk)
+
+    def on_dial_failed(self, peer: str) -> None:
+        """Fail the channels that wait for a trunk to a peer."""
+        for _, callback in self._waiting.pop(peer, (0.0, []))[1]:
+            callback(OpenFailure.NO_TRUNK)
+
+    def stop(self) -> None:
+        """Stop the timer and all dials. The main core closes the trunks when it leaves."""
+        self._is_stopped = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for peer in [*self._waiting]:
+            self.on_dial_failed(peer)
+
+    def _schedule_check(self) -> None:
+        if self._timer is None and (self.trunks or self._waiting) and not self._is_stopped:
+            self._timer = self.clock.callLater(_CHECK_INTERVAL, self._check)
+
+    def _check(self) -> None:
+        self._timer, now = None, self.clock.seconds()
+        self._schedule_check()
+        for peer in [peer for peer, (deadline, _) in self._waiting.items() if deadline < now]:
+            self.on_dial_failed(peer)
+        for peer, trunks in [*self.trunks.items()]:
+            best = self.trunk_to(peer)
+            for trunk in [*trunks]:
+                if trunk.is_relayed and best is not None and not best.is_relayed:
+                    trunk.close()  # the groups reconnect through the direct trunk
+                else:
+                    trunk.check()
+            if best is not None and best.is_relayed and best.is_ours and not best.is_closed:
+                self._try_upgrade(peer, now)
+
+    def _try_upgrade(self, peer: str, now: float) -> None:
+        if self._upgrade_at.setdefault(peer, now + UPGRADE_INTERVAL) <= now and self._may_go_direct(peer):
+            del self._upgrade_at[peer]
+            self._dial(peer)
+
+    # --- TrunkOwner
+
+    def acceptor_of(self, group: str) -> Callable[[Channel], object] | None:
+        """See `TrunkOwner`."""
+        port = self.ports.get(group)
+        return port.accept if port is not None and port.is_enabled() else None
+
+    def reserve(self, size: int) -> bool:
+        """See `TrunkOwner`."""
+        self._held += size
+        return self._held <= MAX_HELD_BYTES
+
+    def on_ready(self, trunk: Trunk) -> None:
+        """See `TrunkOwner`."""
+        trunk.is_ready = True
+        for group, callback in self._waiting.pop(trunk.peer, (0.0, []))[1]:
+            self.open(trunk.peer, group, callback)
+
+    def on_lost(self, trunk: Trunk) -> None:
+        """See `TrunkOwner`."""
+        self.trunks[trunk.peer].remove(trunk)
+        if not self.trunks[trunk.peer]:
+            del self.trunks[trunk.peer]
+            self._upgrade_at.pop(trunk.peer, None)
+
+
+class GroupPort:
+    """Takes the place of TCP for the shell of one group.
+
+    Args:
+        is_enabled: Returns whether the group may have links.
+        is_alive: Returns whether the main network regards a peer as alive.
+
+    Attributes:
+        accept: Takes inbound channels; None while the shell is not listening.
+        failures: Why the latest dial to a peer has failed.
+    """
+
+    def __init__(
+        self, pool: TrunkPool, name: str, is_enabled: Callable[[], bool], is_alive: Callable[[str], bool]
+    ) -> None:
+        self.pool, self.name, self.is_enabled, self._is_alive = pool, name, is_enabled, is_alive
+        self.accept: Callable[[Channel], object] | None = None
+        self.failures: dict[str, OpenFailure] = {}
+        self.on_denied: Callable[[str], object] = bool
+        """Called with a peer that is not in the group."""
+
+    def listen(self, accept: Callable[[Channel], object] | None) -> None:
+        """Start accepting channels, or stop if `accept` is None."""
+        self.accept = accept
+        if accept is not None:
+            self.pool.ports[self.name] = self
+        elif self.pool.ports.get(self.name) is self:
+            del self.pool.ports[self.name]
+
+    def dial(self, host: str, on_open: Callable[[Channel], object], on_failed: Callable[[Reason], object]) -> None:
+        """Perform a `Dial` of the group's core. The callbacks run after this call has returned."""
+        if self.is_enabled():
+            self.pool.clock.callLater(0, self.connect, peer_at(host), on_open, on_failed)
+        else:
+            self.pool.clock.callLater(0, on_failed, Reason.NO_RESOURCES)
+
+    def connect(self, peer: str, on_open: Callable[[Channel], object], on_failed: Callable[[Reason], object]) -> None:
+        """Open a channel to a peer, and record the outcome."""
+
+        def on_result(result: Channel | OpenFailure) -> None:
+            if isinstance(result, Channel):
+                self.failures.pop(peer, None)
+                on_open(result)
+                return
+            put_bounded(self.failures, peer, result, _MAX_FAILURES)
+            if result is OpenFailure.DENIED:
+                self.on_denied(peer)
+            # The main network decides whether a peer has failed. NO_RESOURCES raises no suspicion.
+            is_gone = result is OpenFailure.DENIED or not self._is_alive(peer)
+            on_failed(Reason.UNREACHABLE if is_gone else Reason.NO_RESOURCES)
+
+        self.pool.open(peer, self.name, on_result)

@@ -1,0 +1,1 @@
+"""Groups: networks inside the main network, whose traffic only their members carry."""

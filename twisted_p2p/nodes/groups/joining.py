@@ -1,0 +1,285 @@
+"""Joins or creates a group, and merges it with the parts that were created separately.
+
+A group is created only while no live peer advertises it. Otherwise the join succeeds or fails, and never splits it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Mapping
+from typing import Literal
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from twisted_p2p.core import queries
+from twisted_p2p.core.actions import Changed, Kind, Reason
+from twisted_p2p.core.invitation import Invitation
+from twisted_p2p.core.memberlist.admissionrules import Denial
+from twisted_p2p.core.shellinterface import IPeerShell
+from twisted_p2p.core.trunks.naming import address_of, peer_at
+from twisted_p2p.core.trunks.pool import GroupPort
+from twisted_p2p.core.trunks.trunk import Channel
+from twisted_p2p.errors import JoinError, LogError, NotRunning, P2PError
+from twisted_p2p.nodes.groups.info import GroupInfo
+from twisted_p2p.nodes.localdiscovery import store_role
+from twisted_p2p.nodes.memberadministration import MemberAdministration
+
+SEEDS_AT_ONCE = 4
+FIRST_BACKOFF, MAX_BACKOFF = 2.0, 60.0
+REPORT_DELAY = 10.0
+"""Seconds after which an advertiser that has not become a member is reported as unreachable."""
+_WARNING_INTERVAL = 600.0
+_NEEDS_INVITATION = "Ask the group's founder for an invitation by name, and pass it to join_network."
+_FINAL_REFUSALS = {
+    Denial.NOT_A_MEMBER.value: f"admits only invited peers, because the group is private. {_NEEDS_INVITATION}",
+    Denial.EXPELLED.value: f"reports that this peer was expelled from the group. {_NEEDS_INVITATION}",
+    Denial.INVITATION_USED.value: f"reports that another peer has used the invitation. {_NEEDS_INVITATION}",
+    Denial.INVITATION_REVOKED.value: f"reports that the invitation was revoked. {_NEEDS_INVITATION}",
+    Denial.LIST_LOST.value: f"refuses this peer, which has lost the group's member list. {_NEEDS_INVITATION}",
+}
+_EXISTS = f"is already in a group of this name, and only its first creator owns a name. {_NEEDS_INVITATION}"
+_NOT_MERGING = "refuses to merge. It may have created a separate group of this name, of which one is private"
+
+_log = Logger(namespace="p2p")
+
+
+class GroupJoiner:
+    """Brings one group into the state that the application wants.
+
+    Args:
+        is_private: Whether the application has asked for a private group.
+        wake: Requests a call of `update` soon.
+
+    Attributes:
+        is_wanted: Whether a `join_network` call is pending or has succeeded.
+        unreachable: See `GroupInfo`. The dict is replaced, and never changed, so any thread may read it.
+    """
+
+    def __init__(self, shell: IPeerShell, port: GroupPort, is_private: bool, wake: Callable[[], object]) -> None:
+        self._shell, self._port, self._is_private, self._wake = shell, port, is_private, wake
+        self.is_wanted = self.is_closed = False
+        self.unreachable: dict[str, str] = {}
+        self._calls: list[Deferred[None]] = []
+        self._invited: list[str] = []
+        """The members that the invitation of a pending call names."""
+        self._seeds: dict[str, str] = {}
+        """The peers that the current join has tried, each with the reason for its latest failure, if any."""
+        self._advertised: Mapping[str, int] = {}
+        self._denied: dict[str, int] = {}
+        """The advertisers that are not in the group (a tag collision), each with the incarnation of its record."""
+        self._backoffs: dict[str, tuple[float, float, float]] = {}
+        """For each peer on which the two directories disagree: since when, the time of the next dial, and the pause."""
+        self._last_causes = ""
+        """Why the latest call that was cancelled or timed out had not succeeded."""
+        self._warn_at = 0.0
+        port.on_denied = self._on_denied
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this peer has joined, and was not expelled."""
+        core = self._shell.core
+        return core.member_since is not None and self.may_link() and not queries.is_expelled(core)
+
+    @property
+    def _lacks_list(self) -> bool:
+        return self._is_private and not queries.roster_of(self._shell.core).is_enforcing
+
+    def may_link(self) -> bool:
+        """Return whether the group may have links. A private group has none until it enforces a member list."""
+        return not self._lacks_list and (self.is_wanted or queries.has_shared_baseline(self._shell.core))
+
+    def describe(self, is_ephemeral: bool, data_dir: str | None) -> GroupInfo:
+        """Return the current state of the group."""
+        core, is_member = self._shell.core, self.is_member
+        state: Literal["open", "joining", "joined", "expelled"] = "joining" if self.is_wanted else "open"
+        if is_member or queries.is_expelled(core):
+            state = "joined" if is_member else "expelled"
+        return GroupInfo(
+            self._port.name,
+            state,
+            self._is_private or queries.roster_of(core).is_enforcing,
+            is_ephemeral,
+            queries.directory_of(core).living + 1 if is_member else 0,
+            self.unreachable if is_member else {},
+            data_dir,
+        )
+
+    # --- calls of the application
+
+    def join(self, invitation: Invitation | None, timeout: float | None) -> Deferred[None]:
+        """Join the group, with an invitation that the shell has adopted, if any."""
+        call: Deferred[None] = Deferred(self._give_up)
+        self._calls.append(call)
+        self.is_wanted = True
+        if invitation is not None:
+            self._invited = [peer_at(host) for host, _ in invitation.addresses]
+            self._add_seeds(self._invited)
+        self._wake()
+        if timeout is None:
+            return call
+
+        def on_timeout(*_: object) -> None:
+            raise JoinError(f"Could not join the group {self._port.name} within {timeout:g} s. {self._last_causes}")
+
+        return call.addTimeout(timeout, self._shell.clock, on_timeout)
+
+    def close(self) -> None:
+        """Fail the pending calls, because the group is stopping."""
+        self.is_closed = True
+        self.fail(NotRunning())
+
+    def fail(self, error: Exception) -> None:
+        """Fail the pending calls, and return to the state before them."""
+        calls, self._calls, self.is_wanted = self._calls, [], False
+        self._withdraw()
+        self._wake()
+        for call in calls:
+            call.errback(error)
+
+    def _give_up(self, call: Deferred[None]) -> None:
+        self._last_causes = self._explain()
+        self._calls.remove(call)
+        if not self._calls:
+            self.is_wanted = self.is_member
+            self._withdraw()
+
+    def _explain(self) -> str:
+        causes = [f"Peer {peer[:8]} {why or 'has not responded yet.'}" for peer, why in self._seeds.items()]
+        return " ".join(causes[:SEEDS_AT_ONCE]) or "This peer has not joined the main network yet."
+
+    # --- events
+
+    def on_change(self, changed: Changed) -> None:
+        """Handle an event of the group's core."""
+        peer = peer_at(changed.ip_addr)
+        if changed.kind is Kind.RETRY and peer in self._seeds:
+            failure = self._port.failures.get(peer)
+            refusal = _FINAL_REFUSALS.get(changed.met, f"refused the link: {changed.met or changed.reason}.")
+            self._seeds[peer] = refusal if failure is None else f"{failure.value}."
+        if self._calls or changed.kind in (Kind.READY, Kind.EXPELLED):
+            self._wake()
+
+    def _on_denied(self, peer: str) -> None:
+        if peer in self._advertised:
+            self._denied[peer] = self._advertised[peer]
+            self._wake()
+
+    def update(self, advertised: Mapping[str, int], main: queries.DirectoryView) -> None:
+        """Take the next step, given the live peers whose records have the group's tag, with their incarnations."""
+        self._advertised = advertised
+        self._denied = {peer: seen for peer, seen in self._denied.items() if advertised.get(peer) == seen}
+        advertisers = [peer for peer in advertised if peer not in self._denied]
+        try:
+            if self.is_wanted and not self._has_joined():
+                self._continue_join(advertisers)
+            if self._has_joined():
+                self._finish_join()
+                self._reconcile(advertisers, main)
+        except P2PError as error:
+            if self._calls or not isinstance(error, LogError):  # the shell recovers from a log failure by itself
+                self.fail(error)
+
+    # --- joining
+
+    def _has_joined(self) -> bool:
+        return self.is_member and (self._shell.core.has_company or not self._invited)
+
+    def _continue_join(self, advertisers: list[str]) -> None:
+        candidates = [*dict.fromkeys([*self._invited, *advertisers])]
+        reasons = [self._seeds[peer] for peer in candidates if peer in self._seeds]
+        untried = [peer for peer in candidates if peer not in self._seeds]
+        if queries.is_expelled(self._shell.core) and not self._invited:
+            raise JoinError(f"This peer was expelled from the group {self._port.name}. {_NEEDS_INVITATION}")
+        if not candidates:
+            self._create()
+        elif _EXISTS in reasons or (not untried and all(why in _FINAL_REFUSALS.values() for why in reasons)):
+            self._seeds = dict(sorted(self._seeds.items(), key=lambda seed: not seed[1]))
+            raise JoinError(f"Cannot join the group {self._port.name}. {self._explain()}")
+        elif self._lacks_list and all(reasons):
+            self._probe(untried[0] if untried else min(candidates, key=[*self._seeds].index))
+        elif untried and all(reasons):
+            self._add_seeds(untried[:SEEDS_AT_ONCE])
+
+    def _add_seeds(self, peers: list[str]) -> None:
+        self._seeds |= dict.fromkeys(peers, "")
+        store_role(self._shell, False)
+        self._shell.join([*map(address_of, self._seeds)])
+
+    def _probe(self, peer: str) -> None:
+        """Find out whether an advertiser is really in the group, without starting a link."""
+
+        def note(why: str) -> None:
+            if self._seeds.pop(peer, None) is not None:
+                self._seeds[peer] = why
+
+        def on_open(channel: Channel) -> None:
+            channel.close()
+            note(_EXISTS)
+            self._wake()
+
+        def on_failed(_: Reason) -> None:
+            note(f"{self._port.failures[peer].value}.")
+
+        self._seeds[peer] = ""
+        self._port.connect(peer, on_open, on_failed)
+
+    def _create(self) -> None:
+        shell = self._shell
+        self._withdraw()
+        if not queries.has_shared_baseline(shell.core):
+            store_role(shell, True)
+            if self._lacks_list:
+                MemberAdministration(shell).create_list()
+        elif self._lacks_list:
+            raise JoinError(
+                f"This peer has the data of a public group named {self._port.name}, so it cannot create a private one. "
+                "Choose another name, or remove the group's data directory."
+            )
+        shell.join([], genesis=True)
+
+    def _finish_join(self) -> None:
+        self.is_wanted = True
+        if not queries.has_shared_baseline(self._shell.core):
+            self._shell.run(lambda core, now: core.share_baseline(now))
+        self._withdraw()
+        calls, self._calls = self._calls, []
+        for call in calls:
+            call.callback(None)
+
+    def _withdraw(self) -> None:
+        """Stop using the seeds. The core would otherwise probe them for ever, even after they have left the group."""
+        seeds, self._seeds, self._invited = self._seeds, {}, []
+        for peer in seeds:
+            self._shell.withdraw(address_of(peer))
+
+    # --- merging
+
+    def _reconcile(self, advertisers: list[str], main: queries.DirectoryView) -> None:
+        """Dial an advertiser that is not a member, to merge, or a member that has gone, so that the group notices."""
+        core, now = self._shell.core, self._shell.clock.seconds()
+        group, roster = queries.directory_of(core), queries.roster_of(core)
+        strangers = [peer for peer in advertisers if not (group.is_alive(peer) or roster.is_removed(peer))]
+        gone = [record.peer for record in group.others() if record.peer not in self._advertised]
+        # The tag of a new member is still in transit.
+        first_dial = {peer: now + FIRST_BACKOFF * main.is_alive(peer) for peer in gone} | dict.fromkeys(strangers, now)
+        self._backoffs = {peer: self._backoffs.get(peer, (now, at, FIRST_BACKOFF)) for peer, at in first_dial.items()}
+        peer = min(self._backoffs, key=lambda each: self._backoffs[each][1], default="")
+        if peer and self._backoffs[peer][1] <= now:
+            since, _, pause = self._backoffs[peer]
+            self._backoffs[peer] = since, now + pause, min(2 * pause, MAX_BACKOFF)
+            with contextlib.suppress(LogError):  # reported by the shell
+                self._shell.run(lambda core, now: core.meet_member(address_of(peer), peer, now))
+        self._report([peer for peer in strangers if now - self._backoffs[peer][0] >= REPORT_DELAY], now)
+
+    def _report(self, peers: list[str], now: float) -> None:
+        failures = self._port.failures
+        self.unreachable = {peer: failures[peer].value if peer in failures else _NOT_MERGING for peer in peers}
+        if peers and now >= self._warn_at:
+            self._warn_at = now + _WARNING_INTERVAL
+            _log.warn(
+                "The group {name} is split: peer {peer} advertises it, but {why}.",
+                name=self._port.name,
+                peer=peers[0][:8],
+                why=self.unreachable[peers[0]],
+            )

@@ -1,0 +1,98 @@
+"""The arguments of `group`, and the settings of a group that follow from them."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+import attrs
+
+from twisted_p2p.core.config import Config
+from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX, Invitation, is_invitation, read_invitation
+from twisted_p2p.core.trunks.naming import network_of, read_group_name
+from twisted_p2p.core.wire import History
+from twisted_p2p.errors import BadAddress, JoinError, P2PError
+from twisted_p2p.settings import PeerSettings, Settings, read_config, read_flag
+
+NO_ADDRESSES = "A group finds its members itself. Call join_network() without an address, or with an invitation."
+GROUPS_FOLDER = "groups"
+_QUIET_INTERVALS = {
+    "ping_interval": 30.0,
+    "probe_interval": 20.0,
+    "departed_probe_interval": 60.0,
+    "alone_interval": 60.0,
+    "sync_interval": 30.0,
+    "refill_interval": 5.0,
+}
+"""The shortest intervals in a group. The trunk has the keepalive, and the main network detects failed peers."""
+_EPHEMERAL_LIMITS = {"retention_age": 3.0, "retention_bytes": 2**25, "gap_patience": 1.0}
+"""The highest values in an ephemeral group. A member that has fallen behind reports a gap almost at once."""
+
+
+def group_directory(data_dir: str | os.PathLike[str], name: str) -> str:
+    """Return the data directory of a group, given that of its peer."""
+    return os.path.join(data_dir, GROUPS_FOLDER, read_group_name(name))
+
+
+def _read_private(value: object) -> bool:
+    return read_flag("private", value)
+
+
+def _read_ephemeral(value: object) -> bool:
+    return read_flag("ephemeral", value)
+
+
+@attrs.frozen
+class GroupOptions:
+    """The arguments of `Network.group`. Raises TypeError or ValueError."""
+
+    name: str = attrs.field(converter=read_group_name)
+    private: bool = attrs.field(default=False, converter=_read_private)
+    ephemeral: bool = attrs.field(default=False, converter=_read_ephemeral)
+    history: History | None = None
+    config: Config | None = None
+    synchronous: str | None = None
+    about: Mapping[str, str] | None = None
+
+    def __attrs_post_init__(self) -> None:
+        if self.private and self.ephemeral:
+            raise ValueError("A private group stores its member list on disk, so it cannot be ephemeral.")
+
+    def check_same(self, earlier: GroupOptions) -> None:
+        """Raise ValueError unless these options only name the group, or equal those with which it was opened."""
+        if self not in (earlier, GroupOptions(self.name)):
+            raise ValueError(f"The group {self.name} is already open with other arguments. Stop it first.")
+
+    def read_invitation(self, line: object, port: object) -> Invitation | None:
+        """Return the invitation among the arguments of `join_network`, if any. Raises BadAddress or JoinError."""
+        if port is not None or (line and not is_invitation(line)):
+            raise BadAddress(NO_ADDRESSES)
+        if not line:
+            return None
+        invitation = read_invitation(str(line))
+        if invitation.network != network_of(self.name):
+            raise JoinError(f"This invitation is for the network {invitation.network}, not for the group {self.name}.")
+        if self.private and not invitation.list_version:
+            raise JoinError(f"This invitation is for a public group named {self.name}, but private=True was given.")
+        return invitation
+
+    def settings(self, main: Settings) -> PeerSettings:
+        """Return the settings of the group's node, given those of its peer."""
+        if main.network.startswith(GROUP_NETWORK_PREFIX):
+            raise P2PError("A group cannot contain groups. Call group() on the peer.")
+        config = main.config if self.config is None else read_config(self.config)
+        if config.max_known or main.config.max_known:
+            raise ValueError("Groups need a directory of all peers, so they cannot be used with max_known.")
+        changes: dict[str, Any] = {name: max(getattr(config, name), least) for name, least in _QUIET_INTERVALS.items()}
+        if self.ephemeral:
+            changes |= {name: min(getattr(config, name), most) for name, most in _EPHEMERAL_LIMITS.items()}
+        return PeerSettings(
+            network=network_of(self.name),
+            config=attrs.evolve(config, **changes),
+            data_dir=None if self.ephemeral or main.data_dir is None else group_directory(main.data_dir, self.name),
+            synchronous=main.synchronous if self.synchronous is None else self.synchronous,
+            history=self.history,
+            about=main.about if self.about is None else self.about,
+            plaintext=True,  # the trunk encrypts
+        )

@@ -1,0 +1,218 @@
+"""The groups of one node: opens them, advertises them, and finds the other peers that advertise them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from typing import Any, Generic, Protocol, TypeVar, cast
+
+from twisted.internet.defer import Deferred, gatherResults
+from twisted.logger import Logger
+
+from twisted_p2p.core import queries
+from twisted_p2p.core.directory.metadata import MAX_ABOUT_LENGTH
+from twisted_p2p.core.shellinterface import IPeerShell
+from twisted_p2p.core.trunks.naming import MAX_GROUPS, tag_of, tags_in, with_groups
+from twisted_p2p.core.trunks.pool import GroupPort, TrunkPool
+from twisted_p2p.errors import LogError, NotAMember, NotRunning, P2PError
+from twisted_p2p.net.groups import SocketGroupHost
+from twisted_p2p.net.service import PeerService
+from twisted_p2p.nodes.componentwiring import NodeComponents
+from twisted_p2p.nodes.directmessaging import Direct
+from twisted_p2p.nodes.expulsionguard import check_not_expelled, describe_expulsion
+from twisted_p2p.nodes.groups.joining import GroupJoiner
+from twisted_p2p.nodes.groups.options import GroupOptions
+from twisted_p2p.settings import Settings
+
+DIAL_BACK_TOPIC, DIAL_BACK_TIMEOUT = "p2p-trunk", 5.0
+"""The request with which a reachable peer asks a peer behind NAT to dial a trunk, so that no relay is needed."""
+UPDATE_INTERVAL = 1.0
+
+
+class GroupHost(Protocol):
+    """A shell that can run groups."""
+
+    has_disk: bool
+
+    def make_group(self, port: GroupPort, settings: Settings, is_ephemeral: bool) -> IPeerShell:
+        """Create the shell of a group, and pass trunks to the port's pool from now on. Raises DataDirError."""
+
+
+class RegisteredGroup(Protocol):
+    """The members of `GroupNode` that the registry uses."""
+
+    shell: IPeerShell
+    options: GroupOptions
+    joiner: GroupJoiner
+    running: int
+
+    def attach(self, options: GroupOptions, joiner: GroupJoiner, on_stopped: Callable[[], object]) -> None:
+        """Complete the construction."""
+
+    def stopService(self) -> Deferred[None]:
+        """Leave the group."""
+
+    def leave(self, reason: str) -> Deferred[None]:
+        """Leave the group, and stop its front end."""
+
+
+NodeT = TypeVar("NodeT", bound=RegisteredGroup)
+
+
+class GroupRegistry(Generic[NodeT]):
+    """Created by the first call of `Node.group`, so a peer without groups has none.
+
+    Attributes:
+        nodes: The open groups by name. The dict is replaced, and never changed, so any thread may read it.
+    """
+
+    log = Logger()
+
+    def __init__(self, reactor: Any, main: NodeComponents, settings: Settings, make_node: Callable[..., NodeT]) -> None:
+        self._make_node = make_node
+        self._reactor, self._main, self._settings, self._shell = reactor, main, settings, main.shell
+        self._host: GroupHost = (
+            SocketGroupHost(reactor, main.shell) if isinstance(main.shell, PeerService) else cast(GroupHost, main.shell)
+        )
+        self.nodes: dict[str, NodeT] = {}
+        self.pool = TrunkPool(
+            self._shell.clock, self._shell.peer, self._dial, lambda peer: queries.may_go_direct(self._shell.core, peer)
+        )
+        self._about = self._published = queries.directory_of(self._shell.core).about
+        self._advertised_names: list[str] = []
+        self._advertisers: dict[str, dict[str, int]] = {}
+        """For each tag, the live peers that advertise it, with the incarnations of their records."""
+        self._indexed: object = None
+        """The version of the directory from which `_advertisers` was built."""
+        self._timer: Any = None
+        self._is_due = self._is_stopped = self._is_expelled = False
+        main.directs.set_internal_handler(DIAL_BACK_TOPIC, self._on_dial_back)
+
+    def open(self, options: GroupOptions) -> NodeT:
+        """Return the node of a group, and create it unless it is open."""
+        name = options.name
+        if self._is_stopped:
+            raise NotRunning()
+        check_not_expelled(self._shell.core)
+        if (group := self.nodes.get(name)) is not None:
+            if group.joiner.is_closed:
+                raise P2PError(f"This peer is still leaving the group {name}. Wait until it has stopped.")
+            options.check_same(group.options)
+            return group
+        if len(self.nodes) >= MAX_GROUPS:
+            raise P2PError(f"Cannot open the group {name}: a peer can be in at most {MAX_GROUPS} groups.")
+        if options.private and not self._host.has_disk:
+            raise ValueError("A private group stores its member list on disk, so the peer needs a data_dir.")
+        self._check_length(self._about, [*self.nodes, name])
+        group = self._create(options)
+        self.nodes = {**self.nodes, name: group}
+        self.wake()
+        return group
+
+    def _create(self, options: GroupOptions) -> NodeT:
+        port = GroupPort(self.pool, options.name, lambda: group.joiner.may_link(), self.is_alive)
+
+        def shell(reactor: Any, settings: Settings) -> IPeerShell:
+            return self._host.make_group(port, settings, options.ephemeral)
+
+        def on_stopped() -> None:
+            port.listen(None)
+            self.nodes = {name: each for name, each in self.nodes.items() if each is not group}
+
+        group: NodeT = self._make_node(self._reactor, shell=shell, **options.settings(self._settings))
+        group.attach(options, GroupJoiner(group.shell, port, options.private, self.wake), on_stopped)
+        return group
+
+    def stop(self) -> Deferred[Any]:
+        """Leave all groups, because the peer is stopping."""
+        self._is_stopped = True
+        self._cancel_timer()
+        return gatherResults([group.stopService() for group in self.nodes.values()]).addBoth(lambda _: self.pool.stop())
+
+    # --- advertising
+
+    def describe(self, about: str) -> None:
+        """Publish the application's metadata together with the tags. Raises ValueError if they do not fit."""
+        self._check_length(about, [*self.nodes])
+        self._about = about
+        self._publish()
+
+    def _check_length(self, about: str, names: list[str]) -> None:
+        if (length := len(with_groups(about, names))) > MAX_ABOUT_LENGTH:
+            raise ValueError(
+                f"The peer's metadata (about) and the tags of its {len(names)} groups need {length} characters; the "
+                f"limit is {MAX_ABOUT_LENGTH}. Shorten the metadata, or use fewer groups."
+            )
+
+    def _publish(self) -> None:
+        if (metadata := with_groups(self._about, self._advertised_names)) != self._published:
+            self._published = metadata
+            self._shell.describe(metadata)
+
+    # --- periodic updates
+
+    def wake(self) -> None:
+        """Update the groups and their advertisement in the next reactor iteration."""
+        if not (self._is_due or self._is_stopped):
+            self._cancel_timer()
+            self._is_due, self._timer = True, self._shell.clock.callLater(0, self._update)
+
+    def _cancel_timer(self) -> None:
+        timer, self._timer = self._timer, None
+        if timer is not None:
+            timer.cancel()
+
+    def _update(self) -> None:
+        self._is_due = False
+        self._timer = self._shell.clock.callLater(UPDATE_INTERVAL, self._update) if self.nodes else None
+        was_expelled, self._is_expelled = self._is_expelled, queries.is_expelled(self._shell.core)
+        if self._is_expelled and not was_expelled:
+            self._end_all(f"{describe_expulsion(self._shell.core)} That has ended all of its groups.")
+        if not (self._main.is_joining or self._is_expelled):
+            self._index_advertisers()
+            directory = queries.directory_of(self._shell.core)
+            for name, group in self.nodes.items():
+                if group.running:
+                    group.joiner.update(self._advertisers.get(tag_of(name), {}), directory)
+                if group.running and group.options.ephemeral:
+                    with contextlib.suppress(LogError):  # reported by the shell
+                        group.shell.run(lambda core, now: core.expire_log(now))
+        names = [name for name, group in self.nodes.items() if group.running and group.joiner.is_member]
+        if names != self._advertised_names and not self._is_stopped:
+            self._advertised_names = names
+            self._publish()
+
+    def _end_all(self, reason: str) -> None:
+        for group in self.nodes.values():
+            group.joiner.fail(NotAMember(reason))
+            group.leave(reason)
+
+    def _index_advertisers(self) -> None:
+        if (version := queries.directory_version(self._shell.core)) != self._indexed:
+            self._indexed, self._advertisers = version, {}
+            for record in queries.directory_of(self._shell.core).others():
+                for tag in tags_in(record.more):
+                    self._advertisers.setdefault(tag, {})[record.peer] = record.incarnation
+
+    # --- trunks
+
+    def is_alive(self, peer: str) -> bool:
+        """Return whether the main network regards a peer as alive."""
+        return queries.directory_of(self._shell.core).is_alive(peer)
+
+    def _dial(self, peer: str) -> None:
+        if queries.should_dial_us(self._shell.core, peer):
+            asked = self._main.directs.ask(peer, None, DIAL_BACK_TOPIC, answer=True, timeout=DIAL_BACK_TIMEOUT)
+            asked.addErrback(lambda _: self._open_trunk(peer))
+        else:
+            self._open_trunk(peer)
+
+    def _open_trunk(self, peer: str) -> None:
+        try:
+            self._shell.run(lambda core, now: core.open_trunk(peer, now))
+        except LogError:
+            self.pool.on_dial_failed(peer)
+
+    def _on_dial_back(self, request: Direct) -> None:
+        if self.nodes:
+            self.pool.dial_back(request.origin, self._open_trunk)
