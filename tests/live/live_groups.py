@@ -32,9 +32,16 @@ def test_private_group_delivers_persists_and_fails_closed(tmp_path: Path) -> Non
         assert not (tmp_path / "bob/groups/staff/key").exists()
 
         member.stop()
-        shutil.rmtree(tmp_path / "bob/groups/staff")
+        shutil.move(tmp_path / "bob/groups/staff", tmp_path / "backup")
         with pytest.raises(JoinError, match="first creator"):
             bob.group("staff", private=True).join_network(timeout=DEADLINE)
+
+        bob.group("staff").stop()
+        founder.expel("bob")
+        shutil.rmtree(tmp_path / "bob/groups/staff")
+        shutil.move(tmp_path / "backup", tmp_path / "bob/groups/staff")
+        with pytest.raises(JoinError, match="expelled"):
+            bob.group("staff").join_network(timeout=DEADLINE)
     with pytest.raises(NotRunning):
         founder.broadcast("after the peer has stopped")
 

@@ -6,8 +6,11 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, BadAddress, Gap, JoinError, Node, NotAMember, P2PError
+from twisted_p2p.core.overlay.relayserver import MAX_CIRCUITS_PER_PEER
+from twisted_p2p.core.queries import relay_circuit_count
 from twisted_p2p.core.trunks.naming import MAX_GROUPS, tag_of
 from twisted_p2p.nodes.node import GroupNode
+from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -185,6 +188,17 @@ class GroupTests(GroupTestCase):
         groups[0].broadcast("hello")
         network.settle()
         self.assertEqual([self.received[group] for group in groups[1:]], [["hello"]] * 3)
+
+    def test_relayed_trunks_have_their_own_circuit_budget(self) -> None:
+        network = self.network = MemoryNetwork()
+        network.world.at_home, network.world.routers.usual = 1.0, NatPortPolicy.DRAWS
+        relay, *nodes = (network.node() for _ in range(9))
+        network.advance(30)
+        groups = [self.join(node) for node in nodes]
+        groups[0].broadcast("hello")
+        network.settle()
+        self.assertEqual([self.received[group] for group in groups[1:]], [["hello"]] * 7)
+        self.assertGreater(relay_circuit_count(relay.shell.core), len(nodes) * MAX_CIRCUITS_PER_PEER // 2)
 
     def test_metadata_and_tags_share_the_record(self) -> None:
         self.join(self.ann)
