@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.syntaxtrees import nodes_of
 from tests.test_layers import ROOT, modules_below
-from twisted_p2p import AsyncNetwork, Network, Node
+from twisted_p2p import AsyncNetwork, Network, Node, NotRunning
 from twisted_p2p.nodes.added_members import ADDED_TO_NETWORKS, ADDED_TO_NODE
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -36,6 +36,11 @@ class AddedMemberTests(SynchronousTestCase):
             listed = ADDED_TO_NODE if peer_class is Node else ADDED_TO_NETWORKS
             self.assertLessEqual({"id", "peers"}, added_to(peer_class))
             self.assertEqual(added_to(peer_class) - {*listed}, set(), "Add these to nodes/added_members.py.")
+
+    def test_hasattr_does_not_raise_while_the_peer_is_not_running(self) -> None:
+        for peer in (Network(), AsyncNetwork()):
+            self.assertIn("id", [name for name in added_to(type(peer)) if not hasattr(peer, name)])
+            self.assertRaises(NotRunning, getattr, peer, "id")
 
     def test_attribute_survives_the_constructor_and_can_be_replaced(self) -> None:
         for peer_class in CLASSES:

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar, overload
 
+from twisted_p2p.errors import NotRunning
+
 T = TypeVar("T")
 
 _ADDED_TO_ALL = ("__repr__", "ask_any", "group", "groups", "id", "peers", "subscribe")
@@ -23,6 +25,10 @@ ADDED_TO_NODE = (
     "settings",
 )
 ADDED_TO_NETWORKS = (*_ADDED_TO_ALL, "address", "broadcast_all", "data_dir", "knows_all", "network", "on_messages")
+
+
+class _NotRunningAttribute(NotRunning, AttributeError):
+    """Lets a subclass test for its own attribute with `hasattr` or `getattr` before it has assigned one."""
 
 
 class AssignableProperty(Generic[T]):
@@ -40,7 +46,12 @@ class AssignableProperty(Generic[T]):
     def __get__(self, instance: object, owner: type | None = None) -> T: ...
 
     def __get__(self, instance: object, owner: type | None = None) -> AssignableProperty[T] | T:
-        return self if instance is None else self.of(instance)
+        if instance is None:
+            return self
+        try:
+            return self.of(instance)
+        except NotRunning as error:
+            raise _NotRunningAttribute(*error.args) from None
 
 
 def prefer_mixins(subclass: type, names: Iterable[str]) -> None:
