@@ -11,17 +11,17 @@ import time
 from twisted_p2p import Network
 
 
-def send(peer: Network) -> None:
+def send(video: Network) -> None:
     for number in itertools.count(1):
         jpeg = os.urandom(20_000)  # replace this with your camera's frame
-        peer.broadcast(number.to_bytes(4, "big") + jpeg, topic="cam.front")
+        video.broadcast(number.to_bytes(4, "big") + jpeg, topic="cam.front")
         time.sleep(1 / 25)
 
 
-def watch(peer: Network) -> None:
+def watch(video: Network) -> None:
     # While the loop is busy, each new frame replaces the waiting frame of its camera.
-    with peer.subscribe("cam.*", type=bytes, latest=True) as frames:
-        print(f"Watching on port {peer.port}", flush=True)
+    with video.subscribe("cam.*", type=bytes, latest=True) as frames:
+        print("Watching", flush=True)
         for frame in frames:
             number, jpeg = int.from_bytes(frame.value[:4], "big"), frame.value[4:]
             print(f"{frame.topic}: frame {number}, {len(jpeg)} bytes", flush=True)
@@ -31,4 +31,7 @@ def watch(peer: Network) -> None:
 role, *address = (each for each in sys.argv[1:] if each != "--lan")
 with Network(network="camera", lan="--lan" in sys.argv) as peer:
     peer.join_network(*address)
-    {"send": send, "watch": watch}[role](peer)
+    print(f"Listening on port {peer.port}")
+    video = peer.group("video", ephemeral=True)  # only its members carry the frames, and none stores them
+    video.join_network()
+    {"send": send, "watch": watch}[role](video)

@@ -2,14 +2,23 @@
 
 import asyncio
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 from queue import Queue
 
 import pytest
 
+from tests.live.live_examples import DOCS, page_block
 from twisted_p2p import AsyncNetwork, JoinError, Message, Network, NotRunning
 
 DEADLINE = 60.0
+
+
+def test_example_of_the_guide_prints_what_its_comment_says() -> None:
+    program = page_block(DOCS / "guides/groups.md")
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=2 * DEADLINE).strip()
+    assert printed.startswith("b'") and f"# {printed}" in program
 
 
 def test_private_group_delivers_persists_and_fails_closed(tmp_path: Path) -> None:

@@ -28,9 +28,11 @@ def test_slow_viewer_of_the_camera_example_is_never_more_than_two_frames_behind(
 
     The distance is counted in frames, from the moment of arrival, so the speed of the machine does not matter.
     """
-    with Network(network="camera") as camera:
-        viewer = example(peers, "camera", "watch", f"127.0.0.1:{camera.port}", name="viewer")
-        viewer.wait_output("Watching on port")
+    with Network(network="camera") as peer:
+        camera = peer.group("video", ephemeral=True)
+        viewer = example(peers, "camera", "watch", f"127.0.0.1:{peer.port}", name="viewer")
+        viewer.wait_output("Watching")
+        camera.join_network(timeout=TIMEOUT)
         (other,) = viewer.wait_for(lambda: camera.peers, "the camera to know the viewer")
         for newest in range(BURST, 4 * BURST, BURST):
             for number in range(newest - BURST + 1, newest + 1):
@@ -42,7 +44,7 @@ def test_slow_viewer_of_the_camera_example_is_never_more_than_two_frames_behind(
             viewer.wait_for(lambda newest=newest: newest in shown(viewer), "the newest frame")
             assert newest in shown(viewer)[: before + 2]
 
-        sender = example(peers, "camera", "send", f"127.0.0.1:{camera.port}", name="camera")
+        sender = example(peers, "camera", "send", f"127.0.0.1:{peer.port}", name="camera")
         before = len(shown(viewer))
         viewer.wait_for(lambda: len(shown(viewer)) >= before + 3, "frames from the example's camera")
         numbers = shown(viewer)[before:]
