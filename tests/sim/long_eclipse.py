@@ -130,7 +130,9 @@ class TargetedAttackTests(SynchronousTestCase):
         for _ in range(20):
             broadcast_from([newcomer, members[1]])
             world.run(1)
-        world.run(30)
+        # The attacker soon takes the newcomer's slots at honest peers, so messages wait for a random probe.
+        world.run_until(lambda: len(newcomer.received) >= 20, 120)
+        world.run(10)
         self.assertEqual(sum(bundle.origin == members[1].peer for bundle in newcomer.received), 20)
         for peer in members:
             self.assertEqual(sum(bundle.origin == newcomer.peer for bundle in peer.received), 20)

@@ -77,6 +77,8 @@ class OriginFanout:
         return now >= self._resume_at
 
     def _is_candidate(self, flow: LinkFlow, stream: Stream, size: int) -> bool:
+        if flow.link.attempt.is_arranged and not flow.eager:
+            return False  # A hole-punched link is only a fallback for the relays.
         is_ready = flow.links_received is not None and not flow.is_in_doubt and stream not in flow.cursor
         return is_ready and self.sender.can_push(flow, size)
 
