@@ -55,6 +55,28 @@ def test_private_group_delivers_persists_and_fails_closed(tmp_path: Path) -> Non
         founder.broadcast("after the peer has stopped")
 
 
+def test_group_that_was_private_never_becomes_public_or_gets_a_second_founder(tmp_path: Path) -> None:
+    with Network(data_dir=tmp_path) as ann, pytest.raises(JoinError, match="not joined the main network"):
+        ann.group("staff", private=True).join_network(timeout=0.1)
+    with Network(data_dir=tmp_path, genesis=True) as ann:
+        with ann.group("staff", private=True) as staff:
+            staff.join_network(timeout=DEADLINE)
+        with pytest.raises(ValueError, match="cannot be ephemeral"):
+            ann.group("staff", ephemeral=True)
+
+        for is_private in (False, True):
+            shutil.rmtree(tmp_path / "groups")
+            with (
+                ann.group("staff", private=is_private) as staff,
+                pytest.raises(JoinError, match="lost the member list"),
+            ):
+                staff.join_network(timeout=DEADLINE)
+
+        (tmp_path / "private-groups/staff").unlink()
+        ann.group("staff").join_network(timeout=DEADLINE)
+        assert [(each.state, each.private) for each in ann.groups] == [("joined", False)]
+
+
 def test_ephemeral_group_of_async_peers_writes_nothing(tmp_path: Path) -> None:
     async def main() -> None:
         received = asyncio.Queue[Message]()

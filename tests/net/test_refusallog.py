@@ -39,6 +39,10 @@ class RefusalLogTests(SynchronousTestCase):
             ],
         )
 
+    def test_line_of_a_group_names_the_group(self) -> None:
+        RefusalLog("p2p-group/staff").record(AdmissionRefused("a1" * 32, "", RefusalReason.DENIED), 0)
+        self.assertEqual(self.lines, [f"No link with {'a1' * 32} in the group staff: it is on the deny list."])
+
     def test_repeated_refusal_is_suppressed_but_a_new_reason_is_logged_at_once(self) -> None:
         for now in (0, 1, REPEAT_INTERVAL - 1):
             self.refuse(1, now)

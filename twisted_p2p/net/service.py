@@ -160,7 +160,7 @@ class PeerService(MultiService):
             Finished: self._close,
         }
         """The handler for each type of action. All other actions go to the listeners."""
-        self._refusals = RefusalLog()
+        self._refusals = RefusalLog(settings.network)
         self._leaving: Deferred[None] | None = None
         register_fork_hook(self, PeerService._close_after_fork)
 

@@ -134,6 +134,25 @@ class GroupTests(GroupTestCase):
         self.network.advance(30)
         self.assertEqual([[*group.info.unreachable] for group in groups], [[self.cat.id], [self.bob.id]])
 
+    def test_members_that_lose_their_trunk_report_the_split_and_recover(self) -> None:
+        """Both stay alive in the main network, through a peer that is not in the group."""
+        groups = [self.join(self.bob), self.join(self.cat)]
+        self.cut(self.bob, self.cat)
+        groups[0].broadcast("meanwhile")
+        self.network.advance(120)
+        self.assertEqual([[*group.info.unreachable] for group in groups], [[self.cat.id], [self.bob.id]])
+        self.network.heal()
+        self.network.advance(90)
+        self.assertEqual([(group.info.members, group.info.unreachable) for group in groups], [(2, {})] * 2)
+        self.assertEqual(self.received[groups[1]], ["meanwhile"])
+
+    def test_members_without_a_trunk_stay_connected_through_a_third(self) -> None:
+        groups = [self.join(node) for node in (self.ann, self.bob, self.cat)]
+        self.cut(self.bob, self.cat)
+        for _ in range(20):
+            self.network.advance(10)
+            self.assertEqual([(group.info.members, group.info.unreachable) for group in groups], [(3, {})] * 3)
+
     def test_colliding_tag_does_not_prevent_creation(self) -> None:
         names = dict[str, str]()
         name = next(name for name in map(str, range(10_000)) if names.setdefault(tag_of(name), name) != name)
@@ -240,6 +259,21 @@ class PrivateGroupTests(GroupTestCase):
     def test_second_creator_is_refused(self) -> None:
         self.assertIn("first creator", self.join_error(self.open(self.cat, "staff", private=True)))
 
+    def test_creator_that_follows_at_once_is_refused(self) -> None:
+        self.network.result(self.open(self.ann, "board", private=True).join_network())
+        self.assertIn("first creator", self.join_error(self.open(self.cat, "board", private=True)))
+
+    def test_one_of_simultaneous_creators_becomes_the_founder(self) -> None:
+        for number, stagger in enumerate((0.0, 0.9)):
+            errors = list[str]()
+            groups = [self.open(node, f"board{number}", private=True) for node in (self.ann, self.bob, self.cat)]
+            for group in groups:
+                group.join_network().addErrback(lambda failure, errors=errors: errors.append(str(failure.value)))
+                self.network.advance(stagger)
+            self.network.advance(15)
+            self.assertEqual(sorted(group.info.state for group in groups), ["joined", "open", "open"])
+            self.assertEqual(["first creator" in error for error in errors], [True, True])
+
     def test_private_flag_does_not_join_a_public_group(self) -> None:
         public = self.join(self.ann)
         group = self.open(self.cat, private=True)
@@ -247,10 +281,13 @@ class PrivateGroupTests(GroupTestCase):
         self.assertRaises(JoinError, group.join_network, public.invite())
 
     def test_groups_created_apart_do_not_merge(self) -> None:
-        private, public = self.open(self.ann, private=True), self.open(self.cat)
+        self.network.partition([self.ann, self.bob], [self.cat])
+        self.network.advance(40)
+        private, public = self.join(self.ann, private=True), self.join(self.cat)
         for group in (private, public):
-            group.join_network().addCallback(lambda _, group=group: group.broadcast("hello"))
-        self.network.advance(60)
+            group.broadcast("hello")
+        self.network.heal()
+        self.network.advance(120)
         self.assertEqual((self.received[private], self.received[public]), ([], []))
         self.assertIn("refuses to merge", private.info.unreachable[self.cat.id])
 
@@ -268,6 +305,11 @@ class PrivateGroupTests(GroupTestCase):
         self.network.kill(self.bob)
         self.assertTrue(self.join(self.restart(self.ann), "staff").info.private)
         self.assertIn("admits only invited peers", self.join_error(self.open(self.cat, "staff")))
+
+    def test_ephemeral_group_refuses_the_invitation(self) -> None:
+        group = self.open(self.cat, "staff", ephemeral=True)
+        error = self.assertRaises(JoinError, group.join_network, self.founder.invite(name="cat"))
+        self.assertIn("cannot be ephemeral", str(error))
 
     def test_invitation_is_valid_only_for_its_group(self) -> None:
         line = self.founder.invite(name="cat")

@@ -25,6 +25,8 @@ MAX_HELD_BYTES = 2**25
 """The limit on what all paused channels hold together. A channel that exceeds it is closed."""
 UPGRADE_INTERVAL = 120.0
 """Seconds between attempts to replace a relayed trunk with a direct one."""
+SUSPICION_DELAY = 10.0
+"""Seconds for which dials to a peer that is alive in the main network may fail before its group suspects it."""
 CHANNEL_BINDING = b"trunk"
 """The trunk has authenticated both ends, so the proofs of a group's handshake need no unique channel binding."""
 _CHECK_INTERVAL, _MAX_FAILURES, _DIAL_BACK_BURST = 1.0, 1_000, 5
@@ -180,6 +182,7 @@ class GroupPort:
         self.pool, self.name, self.is_enabled, self._is_alive = pool, name, is_enabled, is_alive
         self.accept: Callable[[Channel], object] | None = None
         self.failures: dict[str, OpenFailure] = {}
+        self._failing_since: dict[str, float] = {}
         self.on_denied: Callable[[str], object] = bool
         """Called with a peer that is not in the group."""
 
@@ -204,13 +207,18 @@ class GroupPort:
         def on_result(result: Channel | OpenFailure) -> None:
             if isinstance(result, Channel):
                 self.failures.pop(peer, None)
+                self._failing_since.pop(peer, None)
                 on_open(result)
                 return
             put_bounded(self.failures, peer, result, _MAX_FAILURES)
             if result is OpenFailure.DENIED:
                 self.on_denied(peer)
-            # The main network decides whether a peer has failed. NO_RESOURCES raises no suspicion.
-            is_gone = result is OpenFailure.DENIED or not self._is_alive(peer)
+            now = self.pool.clock.seconds()
+            since = self._failing_since.get(peer, now)
+            put_bounded(self._failing_since, peer, since, _MAX_FAILURES)
+            # NO_RESOURCES raises no suspicion. A lasting failure must raise one, or a split would go unnoticed: the
+            # peer refutes it if other members still connect it to us.
+            is_gone = result is OpenFailure.DENIED or not self._is_alive(peer) or now - since >= SUSPICION_DELAY
             on_failed(Reason.UNREACHABLE if is_gone else Reason.NO_RESOURCES)
 
         self.pool.open(peer, self.name, on_result)

@@ -6,7 +6,9 @@ A group is created only while no live peer advertises it. Otherwise the join suc
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Literal
 
 from twisted.internet.defer import Deferred
@@ -16,6 +18,7 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.memberlist.admissionrules import Denial
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.trunks.naming import address_of, peer_at
 from twisted_p2p.core.trunks.pool import GroupPort
@@ -24,11 +27,14 @@ from twisted_p2p.errors import JoinError, LogError, NotRunning, P2PError
 from twisted_p2p.nodes.groups.info import GroupInfo
 from twisted_p2p.nodes.localdiscovery import store_role
 from twisted_p2p.nodes.memberadministration import MemberAdministration
+from twisted_p2p.store.datadir import data_dir_errors, make_durable_folder, write_file
 
 SEEDS_AT_ONCE = 4
 FIRST_BACKOFF, MAX_BACKOFF = 2.0, 60.0
 REPORT_DELAY = 10.0
 """Seconds after which an advertiser that has not become a member is reported as unreachable."""
+CLAIM_DELAY, OUTRANKED_CLAIM_DELAY = 2.0, 6.0
+"""Seconds for which a peer advertises a private group before it creates it; longer if a lower id advertises it too."""
 _WARNING_INTERVAL = 600.0
 _NEEDS_INVITATION = "Ask the group's founder for an invitation by name, and pass it to join_network."
 _FINAL_REFUSALS = {
@@ -49,6 +55,7 @@ class GroupJoiner:
 
     Args:
         is_private: Whether the application has asked for a private group.
+        marker: The file that exists once this peer has been in a private group of this name.
         wake: Requests a call of `update` soon.
 
     Attributes:
@@ -56,8 +63,15 @@ class GroupJoiner:
         unreachable: See `GroupInfo`. The dict is replaced, and never changed, so any thread may read it.
     """
 
-    def __init__(self, shell: IPeerShell, port: GroupPort, is_private: bool, wake: Callable[[], object]) -> None:
-        self._shell, self._port, self._is_private, self._wake = shell, port, is_private, wake
+    def __init__(
+        self, shell: IPeerShell, port: GroupPort, is_private: bool, marker: Path | None, wake: Callable[[], object]
+    ) -> None:
+        self._shell, self._port, self._marker, self._wake = shell, port, marker, wake
+        self._is_marked = marker is not None and os.path.exists(marker)
+        self._is_private, self._should_mark = is_private or self._is_marked, not self._is_marked
+        self._claimed_at: float | None = None
+        """Since when this peer has advertised a private group that it is about to create."""
+        self._has_rechecked = False
         self.is_wanted = self.is_closed = False
         self.unreachable: dict[str, str] = {}
         self._calls: list[Deferred[None]] = []
@@ -80,6 +94,11 @@ class GroupJoiner:
         """Whether this peer has joined, and was not expelled."""
         core = self._shell.core
         return core.member_since is not None and self.may_link() and not queries.is_expelled(core)
+
+    @property
+    def is_advertised(self) -> bool:
+        """Whether this peer's record should have the group's tag."""
+        return self.is_member or self._claimed_at is not None
 
     @property
     def _lacks_list(self) -> bool:
@@ -111,7 +130,7 @@ class GroupJoiner:
         """Join the group, with an invitation that the shell has adopted, if any."""
         call: Deferred[None] = Deferred(self._give_up)
         self._calls.append(call)
-        self.is_wanted = True
+        self.is_wanted, self._denied, self._should_mark = True, {}, not self._is_marked
         if invitation is not None:
             self._invited = [peer_at(host) for host, _ in invitation.addresses]
             self._add_seeds(self._invited)
@@ -146,6 +165,8 @@ class GroupJoiner:
 
     def _explain(self) -> str:
         causes = [f"Peer {peer[:8]} {why or 'has not responded yet.'}" for peer, why in self._seeds.items()]
+        if not causes and self._claimed_at is not None:
+            return f"Creating a private group takes {CLAIM_DELAY:g} to {OUTRANKED_CLAIM_DELAY + 1:g} s."
         return " ".join(causes[:SEEDS_AT_ONCE]) or "This peer has not joined the main network yet."
 
     # --- events
@@ -165,17 +186,17 @@ class GroupJoiner:
             self._denied[peer] = self._advertised[peer]
             self._wake()
 
-    def update(self, advertised: Mapping[str, int], main: queries.DirectoryView) -> None:
+    def update(self, advertised: Mapping[str, int], main: PeerCore) -> None:
         """Take the next step, given the live peers whose records have the group's tag, with their incarnations."""
         self._advertised = advertised
         self._denied = {peer: seen for peer, seen in self._denied.items() if advertised.get(peer) == seen}
         advertisers = [peer for peer in advertised if peer not in self._denied]
         try:
             if self.is_wanted and not self._has_joined():
-                self._continue_join(advertisers)
+                self._continue_join(advertisers, main)
             if self._has_joined():
                 self._finish_join()
-                self._reconcile(advertisers, main)
+                self._reconcile(advertisers, queries.directory_of(main))
         except P2PError as error:
             if self._calls or not isinstance(error, LogError):  # the shell recovers from a log failure by itself
                 self.fail(error)
@@ -185,14 +206,15 @@ class GroupJoiner:
     def _has_joined(self) -> bool:
         return self.is_member and (self._shell.core.has_company or not self._invited)
 
-    def _continue_join(self, advertisers: list[str]) -> None:
+    def _continue_join(self, advertisers: list[str], main: PeerCore) -> None:
         candidates = [*dict.fromkeys([*self._invited, *advertisers])]
         reasons = [self._seeds[peer] for peer in candidates if peer in self._seeds]
         untried = [peer for peer in candidates if peer not in self._seeds]
         if queries.is_expelled(self._shell.core) and not self._invited:
             raise JoinError(f"This peer was expelled from the group {self._port.name}. {_NEEDS_INVITATION}")
         if not candidates:
-            self._create()
+            if not self._lacks_list or self._claim(main):
+                self._create()
         elif _EXISTS in reasons or (not untried and all(why in _FINAL_REFUSALS.values() for why in reasons)):
             self._seeds = dict(sorted(self._seeds.items(), key=lambda seed: not seed[1]))
             raise JoinError(f"Cannot join the group {self._port.name}. {self._explain()}")
@@ -224,6 +246,36 @@ class GroupJoiner:
         self._seeds[peer] = ""
         self._port.connect(peer, on_open, on_failed)
 
+    def _claim(self, main: PeerCore) -> bool:
+        """Advertise a private group that is about to be created, and return whether it is time to create it.
+
+        Private groups with different founders never merge, so simultaneous creators must not both succeed. The one
+        with the lowest id goes first, and the others then find its group.
+        """
+        name, now = self._port.name, self._shell.clock.seconds()
+        if self._is_marked:
+            raise JoinError(
+                f"This peer has lost the member list of the private group {name}. Restore the group's directory, or "
+                f"join with an invitation. To create a new group of this name, delete {self._marker}."
+            )
+        if queries.has_shared_baseline(self._shell.core):
+            raise JoinError(
+                f"This peer has the data of a public group named {name}, so it cannot create a private one. "
+                "Choose another name, or remove the group's data directory."
+            )
+        if main.member_since is None:
+            return False
+        if self._claimed_at is None:
+            self._claimed_at, self._has_rechecked = now, False
+        is_outranked = any(peer < self._shell.peer for peer in self._advertised)
+        if now - self._claimed_at < (OUTRANKED_CLAIM_DELAY if is_outranked else CLAIM_DELAY):
+            return False
+        if self._denied and not self._has_rechecked:
+            self._denied, self._seeds, self._has_rechecked = {}, {}, True
+            self._wake()
+            return False
+        return True
+
     def _create(self) -> None:
         shell = self._shell
         self._withdraw()
@@ -231,15 +283,16 @@ class GroupJoiner:
             store_role(shell, True)
             if self._lacks_list:
                 MemberAdministration(shell).create_list()
-        elif self._lacks_list:
-            raise JoinError(
-                f"This peer has the data of a public group named {self._port.name}, so it cannot create a private one. "
-                "Choose another name, or remove the group's data directory."
-            )
         shell.join([], genesis=True)
 
     def _finish_join(self) -> None:
         self.is_wanted = True
+        if self._marker and self._should_mark and queries.roster_of(self._shell.core).is_enforcing:
+            self._should_mark = False  # after a failure, the next call tries again
+            with data_dir_errors(self._marker.parent):
+                make_durable_folder(self._marker.parent)
+                write_file(self._marker, "", 0o600)
+            self._is_marked = True
         if not queries.has_shared_baseline(self._shell.core):
             self._shell.run(lambda core, now: core.share_baseline(now))
         self._withdraw()
@@ -250,6 +303,7 @@ class GroupJoiner:
     def _withdraw(self) -> None:
         """Stop using the seeds. The core would otherwise probe them for ever, even after they have left the group."""
         seeds, self._seeds, self._invited = self._seeds, {}, []
+        self._claimed_at = None
         for peer in seeds:
             self._shell.withdraw(address_of(peer))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import attrs
@@ -16,7 +17,8 @@ from twisted_p2p.errors import BadAddress, JoinError, P2PError
 from twisted_p2p.settings import PeerSettings, Settings, read_config, read_flag
 
 NO_ADDRESSES = "A group finds its members itself. Call join_network() without an address, or with an invitation."
-GROUPS_FOLDER = "groups"
+_STORES_LIST = "It stores its member list on disk."
+GROUPS_FOLDER, PRIVATE_FOLDER = "groups", "private-groups"
 _QUIET_INTERVALS = {
     "ping_interval": 30.0,
     "probe_interval": 20.0,
@@ -64,6 +66,10 @@ class GroupOptions:
         if self not in (earlier, GroupOptions(self.name)):
             raise ValueError(f"The group {self.name} is already open with other arguments. Stop it first.")
 
+    def private_marker(self, main: Settings) -> Path | None:
+        """Return the file that records that this group is private. It survives the loss of the group's directory."""
+        return None if main.data_dir is None else Path(main.data_dir, PRIVATE_FOLDER, self.name).absolute()
+
     def read_invitation(self, line: object, port: object) -> Invitation | None:
         """Return the invitation among the arguments of `join_network`, if any. Raises BadAddress or JoinError."""
         if port is not None or (line and not is_invitation(line)):
@@ -75,6 +81,8 @@ class GroupOptions:
             raise JoinError(f"This invitation is for the network {invitation.network}, not for the group {self.name}.")
         if self.private and not invitation.list_version:
             raise JoinError(f"This invitation is for a public group named {self.name}, but private=True was given.")
+        if self.ephemeral and invitation.list_version:
+            raise JoinError(f"This invitation is for a private group, which cannot be ephemeral. {_STORES_LIST}")
         return invitation
 
     def settings(self, main: Settings) -> PeerSettings:
@@ -86,6 +94,8 @@ class GroupOptions:
             raise ValueError("Groups need a directory of all peers, so they cannot be used with max_known.")
         changes: dict[str, Any] = {name: max(getattr(config, name), least) for name, least in _QUIET_INTERVALS.items()}
         if self.ephemeral:
+            if (marker := self.private_marker(main)) is not None and os.path.exists(marker):
+                raise ValueError(f"The group {self.name} is private, so it cannot be ephemeral. {_STORES_LIST}")
             changes |= {name: min(getattr(config, name), most) for name, most in _EPHEMERAL_LIMITS.items()}
         return PeerSettings(
             network=network_of(self.name),

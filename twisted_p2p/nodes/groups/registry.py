@@ -120,7 +120,8 @@ class GroupRegistry(Generic[NodeT]):
             self.nodes = {name: each for name, each in self.nodes.items() if each is not group}
 
         group: NodeT = self._make_node(self._reactor, shell=shell, **options.settings(self._settings))
-        group.attach(options, GroupJoiner(group.shell, port, options.private, self.wake), on_stopped)
+        joiner = GroupJoiner(group.shell, port, options.private, options.private_marker(self._settings), self.wake)
+        group.attach(options, joiner, on_stopped)
         return group
 
     def stop(self) -> Deferred[Any]:
@@ -170,14 +171,13 @@ class GroupRegistry(Generic[NodeT]):
             self._end_all(f"{describe_expulsion(self._shell.core)} That has ended all of its groups.")
         if not (self._main.is_joining or self._is_expelled):
             self._index_advertisers()
-            directory = queries.directory_of(self._shell.core)
             for name, group in self.nodes.items():
                 if group.running:
-                    group.joiner.update(self._advertisers.get(tag_of(name), {}), directory)
+                    group.joiner.update(self._advertisers.get(tag_of(name), {}), self._shell.core)
                 if group.running and group.options.ephemeral:
                     with contextlib.suppress(LogError):  # reported by the shell
                         group.shell.run(lambda core, now: core.expire_log(now))
-        names = [name for name, group in self.nodes.items() if group.running and group.joiner.is_member]
+        names = [name for name, group in self.nodes.items() if group.running and group.joiner.is_advertised]
         if names != self._advertised_names and not self._is_stopped:
             self._advertised_names = names
             self._publish()
