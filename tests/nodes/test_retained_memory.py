@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import gc
+import math
 import tracemalloc
 from collections.abc import Callable
+from contextlib import AbstractContextManager
+from unittest import mock
 
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.broadcast.test_echoalgorithm import NAME
 from tests.core.broadcast.test_scattergather import PollCase, inquiry, reply
+from twisted_p2p import lazy_attrs
 from twisted_p2p.core import wire
 from twisted_p2p.nodes.dictionary.lwwmap import Entry
 from twisted_p2p.nodes.dictionary.pagecodec import PageBuilder, unpack
@@ -22,11 +26,17 @@ TEXT = "x" * SIZE
 JSON = b'"%b"' % TEXT.encode()
 
 
+def without_class_generation() -> AbstractContextManager[object]:
+    """Keep a class from generating its methods at an instance count that depends on the earlier tests."""
+    return mock.patch.object(lazy_attrs, "INTERPRETED_INSTANCES", math.inf)
+
+
 def retained_by(action: Callable[[], object]) -> int:
     """Return the bytes that `action` has allocated and not freed, including its result."""
     tracemalloc.start()
     try:
-        result = action()
+        with without_class_generation():
+            result = action()
         gc.collect(0)
         size = tracemalloc.get_traced_memory()[0]
         del result

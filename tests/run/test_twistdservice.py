@@ -67,6 +67,7 @@ class FakeNode:
 
     peer = A
     knows_all = True
+    settings = None
     address = ("127.0.0.1", 7)
     nodes_in_network = ({"peer": A}, {"peer": B})
 
