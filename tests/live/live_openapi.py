@@ -42,6 +42,7 @@ LOCAL_FIELDS = {"path", "exclude_from", "gitignore"}
 OTHER_FIELDS = {
     *("topic", "file", "timeout", "overwrite", "name", "exclude", "watch", "dry_run", "folder", "delete"),
     *("newer_than", "only", "max_delete", "adopt", "list_only", "days", "multi_use"),
+    *("private", "ephemeral", "invitation"),
 }
 """The other fields of the owner's routes. A new field must be classified before it gets generated input."""
 OWNER_BODIES = [route for route in ROUTES if route.is_owner_only and route.body is not None]
@@ -129,6 +130,7 @@ def test_generated_requests_get_the_described_responses(peers: Peers, tmp_path: 
         ("POST", "/api/folders", {"path": str(sandbox / "folder")}),
         ("POST", "/api/invitations", {"name": "ann"}),
         ("PUT", "/api/dictionaries/0/0", [1]),
+        ("PUT", "/api/groups/0", {}),
     ):
         assert call(data_dir, method, target, json.dumps(body).encode(), "application/json")[0] == 200
 

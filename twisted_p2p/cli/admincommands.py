@@ -129,7 +129,11 @@ def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn
             if after is None:
                 raise
         if not is_disconnected:
-            screen.print_error("The peer has stopped. Waiting for it to restart.")
+            screen.print_error(
+                f"The peer has stopped, or left the group {peer.group}. Waiting for it to return."
+                if peer.group
+                else "The peer has stopped. Waiting for it to restart."
+            )
             is_disconnected = True
         outputerrors.wait(RECONNECT_DELAY, screen.out)
 
@@ -165,7 +169,7 @@ def bans(peer: ControlClient, screen: Screen, options: Namespace) -> int:
         found = peer.request("GET", "/api/bans")
     except PeerStopped:
         # Fall back to the bans file, unless a Python program holds the data directory: it would miss the change.
-        if not (peer.folder / "version").exists() or lock_holder_pid(peer.folder):
+        if peer.group or not (peer.folder / "version").exists() or lock_holder_pid(peer.folder):
             raise
         found = _stored_bans(peer.folder, options.lift)
         if options.lift is not None:
@@ -216,16 +220,20 @@ def reload(peer: ControlClient, screen: Screen, options: Namespace) -> int:
 
 def leave(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p leave`. Return 0 if other peers have received all of this peer's messages."""
-    answer = peer.request("POST", "/api/leave", {}, server_timeout=30.0)
+    return report_departure(peer.request("POST", "/api/leave", {}, server_timeout=30.0), screen, options)
+
+
+def report_departure(answer: Mapping[str, Any], screen: Screen, options: Namespace) -> int:
+    """Print the response to a request to leave the network or a group, and return the exit code."""
+    group = getattr(options, "group", None)
+    left = f"{formatting.name_of(answer)} has left" + (f" the group {group}" if group else "")
     if options.json:
         screen.print_json([answer])
     elif answer["heard"] or not answer["others"]:
         rest = "Other peers have received all its messages." if answer["heard"] else "There were no other peers."
-        screen.print([f"{formatting.name_of(answer)} has left. {rest}"])
+        screen.print([f"{left}. {rest}"])
     else:
-        screen.print_error(
-            f"{formatting.name_of(answer)} has left, but its last messages may not have reached any other peer."
-        )
+        screen.print_error(f"{left}, but its last messages may not have reached any other peer.")
     return EXIT_SUCCESS if answer["heard"] or not answer["others"] else EXIT_FAILURE
 
 
@@ -243,6 +251,8 @@ def try_join(screen: Screen, options: Namespace) -> int:
     from twisted_p2p.errors import P2PError
     from twisted_p2p.run.invitationinput import read_join
 
+    if getattr(options, "group", None) is not None:
+        raise CommandLineError("--join tests the main network. To diagnose a group, omit --join.")
     if options.port is not None or options.data_dir is not None:
         raise CommandLineError(
             "--port and --data-dir select a running peer, but --join starts its own: use --join HOST:PORT."

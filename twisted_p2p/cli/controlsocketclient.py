@@ -53,6 +53,10 @@ class PeerStopped(PeerUnavailable):
     """The peer has stopped or was never started."""
 
 
+class GroupMissing(PeerStopped):
+    """The peer is not in the group. Like a stopped peer, the group may return."""
+
+
 class RequestRejected(Exception):
     """The peer rejected the request. The message is the peer's reason."""
 
@@ -99,10 +103,12 @@ class ControlClient:
     Attributes:
         output: The stream to which the caller writes events. `events` raises OutputClosed when its reader closes it.
         last_event_id: The most recent event id. Pass it as `after` to resume without missing an event.
+        group, prefix: The group that the requests are for, and the base path of its API; "" for the main network.
     """
 
     output: TextIO | None = None
     last_event_id: str | None = None
+    group = prefix = ""
 
     def __init__(self, folder: Path, timeout: float = RESPONSE_TIMEOUT, hint: str = "") -> None:
         """`hint` is appended to the error message if no peer is running in `folder`."""
@@ -164,7 +170,7 @@ class ControlClient:
             raise PeerStopped(_no_peer_message(self.folder) + self._hint) from None
         try:
             connection.sock.settimeout(self._timeout + server_timeout)
-            connection.request(method, path, body, headers | connection.headers)
+            connection.request(method, self.prefix + path, body, headers | connection.headers)
             return connection.getresponse()
         except TimeoutError:
             raise PeerUnavailable(
@@ -193,6 +199,10 @@ def _decode_response(response: http.client.HTTPResponse) -> Any:
         raise PeerStopped(_PEER_STOPPED_MESSAGE)
     kind = RequestTooLarge if response.status == 413 else PeerStalled if details.get("later") else RequestRejected
     reason = details.get("error", response.reason)
+    if details.get("no_group"):
+        raise GroupMissing(reason)
+    if str(reason).startswith("Not found: /api/groups"):
+        reason = "The running peer is from release 1.2.0 or earlier, which has no groups. Restart it with this release."
     if unknown := re.match(r"Invalid request body: Object contains unknown field `(\w+)`", str(reason)):
         reason = (
             f'The running peer is from an earlier release, which does not support "{unknown[1]}". Restart it with this '

@@ -21,6 +21,7 @@ from twisted_p2p.cli import (
     dictionarycommands,
     filecommands,
     foldercommands,
+    group_commands,
     idcommand,
     membercommands,
     outputerrors,
@@ -45,12 +46,13 @@ from twisted_p2p.run.redaction import redact
 from twisted_p2p.run.startupsignals import exit_on_interrupt
 from twisted_p2p.system import machine
 
-_COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir", "--config")
+_COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir", "--config", "--group")
 """The options that take a value and are common to all subcommands."""
 _NEWER_OPTIONS = (
     "--config",
     "--dry-run",
     "--exclude-from",
+    "--group",
     "--no-exclude",
     "--no-gitignore",
     "--no-watch",
@@ -63,7 +65,7 @@ SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 COMMANDS = (
     *("run", "archive", "status", "peers", "send", "ask", "follow", "share", "unshare", "fetch"),
     *("get", "set", "unset", "watch", "forget", "id", "bans", "reload"),
-    *("invite", "members", "expel", "leave", "doctor"),
+    *("invite", "members", "expel", "group", "leave", "doctor"),
 )
 _COMMAND_SYNONYMS = {
     "run": ("start", "join", "up", "serve", "connect", "chat"),
@@ -211,7 +213,7 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         for starting in (run, archive):
             for flag in flags:
                 starting.add_argument(f"--{flag[0]}", action="store_true")
-            for name in (*(parameter[0] for parameter in parameters), "join", "about", "web-origin"):
+            for name in (*(parameter[0] for parameter in parameters), "join", "about", "web-origin", "group"):
                 starting.add_argument(f"--{name}", action="store")
 
     def add(name: str, task: SubcommandHandler, text: str) -> argparse.ArgumentParser:
@@ -228,6 +230,11 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         command.add_argument(
             "--config", type=require_value, metavar="FILE", help="select the peer by its configuration file"
         )
+        if name != "group":
+            group = command.add_argument(
+                "--group", type=require_value, metavar="NAME", help="act on this group instead of the main network"
+            )
+            group.completer = _group_names  # type: ignore[attr-defined]  # read by argcomplete
         return command
 
     add("status", admincommands.status, "show the peer's status; exit 0 if it is ready")
@@ -434,6 +441,21 @@ def make_parser(with_run: bool = False) -> _CommandParser:
         "name", type=parse_name, metavar="NAME", help="a name from p2p members, or at least six digits of a peer id"
     )
     member.completer = _member_names  # type: ignore[attr-defined]  # read by argcomplete
+    group = add("group", group_commands.group, "join, leave or list groups, whose traffic only their members carry")
+    group.add_argument(
+        "action",
+        choices=["join", "leave", "list"],
+        help="join or create a group, also at every later start; leave one; or list them",
+    )
+    named = group.add_argument("name", nargs="?", type=require_value, metavar="NAME", help="the name of the group")
+    named.completer = _group_names  # type: ignore[attr-defined]  # read by argcomplete
+    kind = group.add_mutually_exclusive_group()
+    kind.add_argument("--private", action="store_true", help="create a group that admits only the peers you invite")
+    kind.add_argument("--ephemeral", action="store_true", help="store no messages on disk, and retain only seconds")
+    kind.add_argument(
+        "--invitation", type=require_value, metavar="-", help="join with an invitation; - reads it from standard input"
+    )
+    group.add_argument("--timeout", type=parse_seconds, metavar="S", help="seconds to wait for a member [default: 30]")
     add("leave", admincommands.leave, "leave the network and stop the peer")
     doctor = add("doctor", admincommands.doctor, "diagnose problems and suggest fixes")
     doctor.add_argument(
@@ -460,7 +482,12 @@ def _without_payload(words: Sequence[str], options: argparse.Namespace) -> list[
 
 
 def _select_peer(options: argparse.Namespace) -> ControlClient:
-    """Return a client for the peer that the common options select. Raises CommandLineError, PeerUnavailable."""
+    """Return a client for the selected peer or group. Raises CommandLineError, PeerUnavailable, RequestRejected."""
+    peer, group = _find_main_peer(options), getattr(options, "group", None)
+    return peer if group is None else group_commands.select_group(peer, group)
+
+
+def _find_main_peer(options: argparse.Namespace) -> ControlClient:
     if getattr(options, "config", None) is None:
         return find_peer(options.data_dir, options.port)
     from twisted_p2p.cli.config_selection import find_configured_peer  # imported lazily: it needs the core
@@ -479,6 +506,14 @@ def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
         for peer in peers
         if not peer["self"] and peer["state"] == "here"
     ]
+
+
+def _group_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
+    """Return the names of the peer's groups, for tab completion."""
+    try:
+        return [each["name"] for each in _find_main_peer(parsed_args).request("GET", "/api/groups")]
+    except (CommandLineError, PeerUnavailable, RequestRejected):
+        return []
 
 
 def _member_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:

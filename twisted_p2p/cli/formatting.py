@@ -60,6 +60,9 @@ def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]
     ]
     if status.get("member_list") and not expulsion_warning(status):
         lines.append(f"members     {member_list_text(status['member_list'])}")
+    if groups := status.get("groups"):
+        shown = [each["name"] + ("" if each["state"] == "joined" else f" ({each['state']})") for each in groups]
+        lines.append(f"groups      {', '.join(shown)}")
     if status.get("rejected") or status.get("banned_senders"):
         rejected, banned = count(status["rejected"], "invalid bundle"), count(status["banned_senders"], "sender")
         lines.append(f"rejected    {rejected}; {banned} banned (see p2p bans)")
@@ -97,19 +100,20 @@ def relay_text(status: Mapping[str, Any]) -> str:
 
 def headline(status: Mapping[str, Any], others: int) -> str:
     """Return the first line of `p2p status`: whether the peer has joined and is up to date."""
-    name, network = name_of(status), status["network"]
+    name, group = name_of(status), status.get("group")
+    network = f"the group {group}" if group else f"the network {status['network']}"
     if expulsion_warning(status):
-        return f"{name} is no longer a member of the network {network}."
+        return f"{name} is no longer a member of {network}."
     if any(warning["code"] == "app-failed" for warning in status["warnings"]):
         return f"{name} is not ready, because its application no longer works."
     if not status["ready"]:
-        return f"{name} has not joined the network {network} yet."
+        return f"{name} has not joined {network} yet."
     if any(warning["code"] == "alone" for warning in status["warnings"]):
-        return f"{name} is in the network {network}, but is not connected to any peer."
+        return f"{name} is in {network}, but is not connected to any peer."
     if not others:
-        return f"{name} is alone in the network {network}."
+        return f"{name} is alone in {network}."
     behind = f"is {behind_text(status['behind'])}" if status["behind"] else "is up to date"
-    return f"{name} is in the network {network} with {count(others, 'other peer')}, and {behind}."
+    return f"{name} is in {network} with {count(others, 'other peer')}, and {behind}."
 
 
 def messages_text(status: Mapping[str, Any]) -> str:

@@ -52,8 +52,12 @@ def invite(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     if options.json:
         screen.print_json([answer])
     else:
-        _print_invitation(screen, answer["line"])
-        screen.print_error(invitation_notice(answer["addresses"], answer.get("kind", "open")))
+        _print_invitation(screen, answer["line"], peer.group)
+        screen.print_error(
+            f"On a peer of this network, run p2p group join {peer.group} --invitation - and paste the invitation."
+            if peer.group
+            else invitation_notice(answer["addresses"], answer.get("kind", "open"))
+        )
     if creates_list:
         members = [each for each in peer.request("GET", "/api/members", server_timeout=_LIST_TIMEOUT) if each["peer"]]
         screen.print_error(f"Created the member list, with {_names(members)}. {_ONLY_MEMBERS}")
@@ -73,9 +77,9 @@ def _confirm_new_list(peer: ControlClient, screen: Screen) -> bool:
     return screen.confirm("Create the member list?")
 
 
-def _print_invitation(screen: Screen, line: str) -> None:
+def _print_invitation(screen: Screen, line: str, group: str) -> None:
     screen.print([line])
-    if screen.is_terminal:
+    if screen.is_terminal and not group:
         usage = "To join, run p2p run --join - and paste the invitation. In Python, call join_network(INVITATION)."
         screen.print(["", *qr_lines(line), usage])
 

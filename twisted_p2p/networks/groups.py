@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import BadAddress, NotRunning, P2PError
@@ -13,10 +13,21 @@ from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
 from twisted_p2p.networks.peerlifecycle import ThreadedPeer, running
 from twisted_p2p.networks.reactorthread import PendingCall
 from twisted_p2p.nodes.groups.options import NO_ADDRESSES, GroupOptions
-from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.node import GroupNode, Node
+
+if TYPE_CHECKING:
+    from twisted_p2p.web.monitor.overview import NodeOverview
 
 
 class _GroupThread(NodeThread):
+    main: NodeThread
+
+    def overview(self) -> NodeOverview:
+        from twisted_p2p.web.monitor.groups import overview_of_group  # imported lazily, as in the base class
+
+        overview: NodeOverview = overview_of_group(self.main.overview(), cast(GroupNode, self.node))
+        return overview
+
     def join(self, target: JoinTarget, timeout: float | None) -> PendingCall[None]:
         if target and not isinstance(target, Invitation):
             raise BadAddress(NO_ADDRESSES)
@@ -64,7 +75,9 @@ class ThreadedGroup(ThreadedPeer):
             node.end = self._leave_soon
             return node
 
-        return _GroupThread(make_node, self.callbacks, self._make_caller, self.settings.data_dir, True, main.thread)
+        thread = _GroupThread(make_node, self.callbacks, self._make_caller, self.settings.data_dir, True, main.thread)
+        thread.main = main
+        return thread
 
 
 def open_group(parent: ThreadedPeer, options: GroupOptions, make: Callable[[], ThreadedGroup]) -> Any:

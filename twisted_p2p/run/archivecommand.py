@@ -6,11 +6,14 @@ import os
 import re
 import sys
 from collections.abc import Sequence
+from functools import partial
+from operator import attrgetter
 
 from twisted.logger import Logger
 from twisted.python import usage
 
 from twisted_p2p.core.directory.metadata import write_about
+from twisted_p2p.core.trunks.naming import network_of
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, open_database, open_sqlite
@@ -25,6 +28,7 @@ from twisted_p2p.run.redaction import redact
 from twisted_p2p.run.startupsignals import hold_signals
 from twisted_p2p.run.twistdservice import Options, PeerProcess
 from twisted_p2p.store.pathvalidation import BadPath
+from twisted_p2p.web.monitor.groups import group_nodes
 from twisted_p2p.web.monitor.warnings import Finding
 
 DEFAULT_DATABASE_FILE = "archive.sqlite"
@@ -45,7 +49,8 @@ def archive(words: Sequence[str]) -> int:
     options = ArchiveOptions()
     options.longdesc = (
         "Run a peer that stores every message of its network in a database, exactly once and permanently. Unlike "
-        "p2p run, it has one default data directory per network, whatever its port, and does not accept --ephemeral."
+        "p2p run, it has one default data directory per network, whatever its port, and does not accept --ephemeral. "
+        "With --group, it archives the named groups instead of the main network."
     )
     addresses, others = _split_database(words)
     options.has_database = bool(addresses)
@@ -53,7 +58,9 @@ def archive(words: Sequence[str]) -> int:
         return EXIT_USAGE
     try:
         _apply_archive_defaults(options)
-        database = _open_archive_database(addresses, options)
+        if addresses and len(options["group"]) > 1:
+            raise ValueError("--group: a database stores only one group. Omit the database, or give one group.")
+        databases = {group: _open_archive_database(addresses, options, group) for group in options["group"] or [""]}
     except (WrongDatabase, DataDirError, BadPath, ValueError) as error:
         print(f"p2p: {redact(str(error), words)} (Options: p2p archive --help)", file=sys.stderr)
         return EXIT_USAGE
@@ -67,15 +74,23 @@ def archive(words: Sequence[str]) -> int:
             failed.append(why)
             reactor.stop()
 
-        worker, reading = DatabaseWorker(reactor), DatabaseWorker(reactor)
-        writer = ArchiveWriter(process.node, database, reactor, worker.call, give_up)
-        writer.start()
-        process.findings.extra_checks.append(lambda: _warnings(writer))
-        # History queries use their own connection and thread, so that readers never delay the writer.
-        pages = PageServer(_open_archive_database(addresses, options), reading.call, lambda: writer.is_filling)
-        process.node.directs.set_internal_handler(TOPIC, pages.answer)
-        for end in (writer.stop, worker.stop, reading.stop):
-            reactor.addSystemEventTrigger("before", "shutdown", end)
+        for group, database in databases.items():
+            node = group_nodes(process.node).get(group) if group else process.node
+            if node is None:
+                reactor.callWhenRunning(give_up, f"Cannot archive the group {group}, which could not be opened.")
+                return
+            if group and process.groups is not None:
+                process.groups.archived.add(group)
+            worker, reading = DatabaseWorker(reactor), DatabaseWorker(reactor)
+            writer = ArchiveWriter(node, database, reactor, worker.call, give_up)
+            writer.start()
+            process.findings.extra_checks.append(partial(_warnings, writer))
+            # History queries use their own connection and thread, so that readers never delay the writer.
+            is_filling = partial(attrgetter("is_filling"), writer)
+            pages = PageServer(_open_archive_database(addresses, options, group), reading.call, is_filling)
+            node.directs.set_internal_handler(TOPIC, pages.answer)
+            for end in (writer.stop, worker.stop, reading.stop):
+                reactor.addSystemEventTrigger("before", "shutdown", end)
 
     code = run_peer(options, is_plain=True, attach=attach)
     return EXIT_FAILURE if failed else code
@@ -136,15 +151,19 @@ def _apply_archive_defaults(options: Options) -> None:
     """Adjust the options for an archive, which needs a durable log and requests all available history."""
     if options["ephemeral"]:
         raise ValueError("--ephemeral: an archive needs a durable log to resume after a crash. Omit this option.")
-    if options["history"] is None:
-        options["history"] = History()
     options["no-console"] = 1
     roles = [role for role in options["about"].get(ROLES, "").split(",") if role]
-    options["about"][ROLES] = ",".join(dict.fromkeys([*roles, ARCHIVE]))
-    write_about(options["about"])
+    about = options["about"] | {ROLES: ",".join(dict.fromkeys([*roles, ARCHIVE]))}
+    write_about(about)
+    # Readers look for the role, so the peer announces it only where it archives.
+    for settings in options["group"].values() or [options]:
+        settings["about"], settings["history"] = about, options["history"] or History()
 
 
-def _open_archive_database(addresses: Sequence[str], options: Options) -> ArchiveDatabase:
+def _open_archive_database(addresses: Sequence[str], options: Options, group: str = "") -> ArchiveDatabase:
+    """Open the database of a group or, if `group` is "", of the main network."""
+    network = network_of(group) if group else options["network"]
     if addresses:
-        return open_database(addresses[0], options["network"])
-    return open_sqlite(os.path.join(options["data-dir"], DEFAULT_DATABASE_FILE), options["network"])
+        return open_database(addresses[0], network)
+    file = f"archive-{group}.sqlite" if group else DEFAULT_DATABASE_FILE
+    return open_sqlite(os.path.join(options["data-dir"], file), network)

@@ -35,7 +35,7 @@ _MINIMUMS: dict[str, float] = {
 }
 """The lowest value of each protocol setting that must not be 0."""
 _COMMAND_LINE_ONLY = ("config", "help", "version", "begin")
-_LIST_OPTIONS = ("join", "web-origin")
+_LIST_OPTIONS = ("join", "web-origin", "group")
 _SETTINGS = tuple(attrs.fields_dict(Config))
 _ABOUT_HEADER = re.compile(r"""^[ \t]*\[[ \t"']*about[ \t"']*\]""", re.MULTILINE)
 

@@ -193,6 +193,7 @@ class Options(usage.Options):
         self["about"] = {}
         self["invitation"] = None
         self["web-origin"] = []
+        self["group"] = {}  # for each name, further arguments for `Node.group`
         self.warnings: list[str] = []
         """Describes options that are accepted, but may not do what the user expects."""
         self.resumes_member = False
@@ -236,6 +237,13 @@ class Options(usage.Options):
         with _as_usage_error("--web-origin"):
             self["web-origin"].append(read_origin(text))
 
+    def opt_group(self, text: str) -> None:
+        """NAME of a group to join or create. May be repeated. For a private or ephemeral one, use p2p group join."""
+        from twisted_p2p.core.trunks.naming import read_group_name  # imported lazily: many peers have no group
+
+        with _as_usage_error("--group"):
+            self["group"][read_group_name(text)] = {}
+
     def opt_about(self, text: str) -> None:
         """NAME=TEXT metadata visible to all peers; nick=ann sets the nickname. May be repeated."""
         with contextlib.suppress(UnicodeDecodeError):
@@ -259,6 +267,7 @@ class Options(usage.Options):
         These programs would otherwise print the full help before the error, and twist would exit with 64.
         """
         words = sys.argv[1:] if options is None else options
+        words = ["--genesis" if word == "--g" else word for word in words]  # unambiguous in release 1.2
         try:
             if "--_shell-completion" not in words[-2:]:
                 self._given = check_arguments(words, self.known, SINGLE_USE_OPTIONS)
@@ -331,6 +340,8 @@ class Options(usage.Options):
             self.saved.options["network"] = [self["network"]]
         with _as_usage_error("--max-known"):
             self["max-known"] = _parse_max_known(self["max-known"])
+        if self["group"] and self["max-known"]:
+            raise usage.UsageError("--group: groups need a directory of all peers. Omit --max-known.")
         self._check_addresses()
         with _as_usage_error("--synchronous"):
             self["synchronous"] = read_synchronous(self["synchronous"])
@@ -341,6 +352,7 @@ class Options(usage.Options):
             self["relay-rate"] = parse_rate(self["relay-rate"])
         with _as_usage_error("--history"):
             self["history"] = None if self["history"] is None else parse_history(self["history"])
+        self["group"] = {name: {"history": self["history"]} if self["history"] else {} for name in self["group"]}
         self._choose_data_dir()
         if self["data-dir"] is None and "synchronous" in self._given:
             self.warnings.append("--synchronous has no effect, because this peer stores nothing: add --data-dir DIR.")
@@ -368,6 +380,7 @@ class Options(usage.Options):
             "join": [*self._contacts],
             "about": [f"{name}={text}" for name, text in self["about"].items()],
             "web-origin": [*self["web-origin"]],
+            "group": [*self["group"]],
         }
         for name in sorted(given.intersection(self).difference(_NOT_REPEATED)):
             value = self[name]
@@ -401,7 +414,12 @@ class Options(usage.Options):
         if about:
             options["about"] = about
         self._given = {*self._given, *options}
-        handlers = {"join": self.opt_join, "about": self.opt_about, "web-origin": self.opt_web_origin}
+        handlers = {
+            "join": self.opt_join,
+            "about": self.opt_about,
+            "web-origin": self.opt_web_origin,
+            "group": self.opt_group,
+        }
         for name, values in options.items():
             if name in handlers:
                 for value in values:

@@ -51,6 +51,7 @@ from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.store.dirlock import lock_holder_pid
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.controlsocket import ControlSocket
+from twisted_p2p.web.group_keeper import GroupKeeper
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 from twisted_p2p.web.pageserver import WebPage, read_token
@@ -82,10 +83,12 @@ class PeerProcess(Service):
 
     Attributes:
         findings: The source of the warnings that `p2p status` shows.
+        groups: Joins the groups of the options and of `p2p group join`.
         exit_code: The code that the application has passed to `sys.exit`, or else 0.
     """
 
     findings: HealthMonitor
+    groups: GroupKeeper | None = None
 
     def __init__(
         self,
@@ -162,6 +165,8 @@ class PeerProcess(Service):
             )
         self._joined = self.node.when_ready() if self._skips_discovery else self.node.join_network()
         self._joined.addCallbacks(self._on_ready, lambda _: None)
+        if self.groups is not None:
+            self.groups.start()
         if self._console is not None:
             self._console.start()
         if self._control is not None:
@@ -207,6 +212,8 @@ class PeerProcess(Service):
         if self._console is not None:
             self._console.stop_reading()
         self._nat_status.stop()
+        if self.groups is not None:
+            self.groups.stop()
         if self._application is not None:
             await self._application.stop()
         await self.node.stopService()
@@ -357,12 +364,16 @@ def makeService(options: Options) -> PeerProcess:
     if events is not None:
         overview.inbox.add(lambda direct: events.direct(direct, clock.callFromThread))
     owner = AdminHandlers(overview, lambda: process.reload_files(), clock.stop)
+    try:
+        owner.groups = GroupKeeper(overview, options["group"])
+    except DataDirError as error:
+        sys.exit(f"p2p: {error}")
     page = _make_page(overview, clock, options)
     if page is not None:
         overview.set_page_url(lambda: page.address + page.token_fragment)
     control = ControlSocket(clock, owner)
     process = PeerProcess(node, clock, options, console, events, sys.__stderr__, control, page, application)
-    process.findings = overview.findings
+    process.findings, process.groups = overview.findings, owner.groups
     return process
 
 

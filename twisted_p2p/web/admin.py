@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -10,10 +11,13 @@ from twisted.internet.defer import Deferred
 from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.invitation import read_invitation
-from twisted_p2p.core.queries import is_leave_acknowledged, roster_of
+from twisted_p2p.core.queries import roster_of
 from twisted_p2p.nodes.peernameresolution import PeerLookupError
 from twisted_p2p.store.bans import match_banned
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
+
+if TYPE_CHECKING:
+    from twisted_p2p.web.group_keeper import GroupKeeper
 
 
 class InvitationRequestBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -31,12 +35,14 @@ class AdminHandlers:
     Attributes:
         reload: Reloads the same files as SIGHUP. Raises P2PError.
         end: Stops the process. The peer first leaves its network, after which `on_left` is called.
+        groups: Joins groups on request. None in a program, which chooses its groups itself.
     """
 
     overview: NodeOverview
     reload: Callable[[], object]
     end: Callable[[], object]
     _leaving: list[Deferred[JsonObject]] = attrs.field(factory=list)
+    groups: GroupKeeper | None = None
 
     def bans(self) -> list[JsonObject]:
         """Return the response to `GET /api/bans`."""
@@ -96,6 +102,5 @@ class AdminHandlers:
         """Respond to the pending leave requests, stating whether another peer has all of this peer's messages."""
         node, leaving = self.overview.node, self._leaving
         self._leaving = []
-        others, heard = len(node.nodes_in_network) - 1, is_leave_acknowledged(node.shell.core)
         for left in leaving:
-            left.callback({"peer": node.peer, "nick": self.overview.nick(node.peer), "others": others, "heard": heard})
+            left.callback(self.overview.describe_departure(node))

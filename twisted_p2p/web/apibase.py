@@ -15,6 +15,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import (
     AskError,
+    JoinError,
     LogError,
     MembershipError,
     MessageTooBig,
@@ -55,7 +56,13 @@ class TopicTaken(P2PError):
     __doc__ = "The peer's program handles the topic itself."
 
 
+class UnknownGroup(P2PError):
+    __doc__ = "The peer is not in this group."
+
+
 _STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
+    (UnknownGroup, 404),
+    (JoinError, 409),
     (PeerLookupError, 404),
     (UnknownMember, 404),
     (MembershipError, 409),
@@ -80,6 +87,7 @@ _ERROR_FIELDS: dict[type[Exception], dict[str, bool]] = {
     LogError: {"later": True},
     Overloaded: {"later": True},
     NoHandler: {"no_handler": True},
+    UnknownGroup: {"no_group": True},
 }
 """Extra response fields for transient errors (restart, overload, full disk), after which the client may retry."""
 _BOOLEANS = ConfigParser.BOOLEAN_STATES

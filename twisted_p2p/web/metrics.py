@@ -18,6 +18,7 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.packageversion import installed_version
 from twisted_p2p.nodes.pull.jobmonitor import EVENTS
 from twisted_p2p.system import machine
+from twisted_p2p.web.monitor.groups import GROUP_STATES
 from twisted_p2p.web.monitor.vitals import LAG_BUCKETS
 from twisted_p2p.web.monitor.warnings import WARNING_DELAYS, HealthMonitor
 
@@ -78,6 +79,7 @@ def render_metrics(findings: HealthMonitor) -> bytes:
     metrics = (
         *_network_metrics(findings),
         *_member_list_metrics(findings),
+        *_group_metrics(findings),
         *_message_metrics(findings),
         *_job_metrics(findings),
         *_log_metrics(findings),
@@ -120,6 +122,18 @@ def _member_list_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     yield gauge("p2p_open_invitations", "Number of invitations on the member list that are valid.", summary.invitations)
     not_enforcing = len(findings.member_list.not_enforcing())
     yield gauge("p2p_members_not_enforcing", "Number of live members that do not enforce the list.", not_enforcing)
+
+
+def _group_metrics(findings: HealthMonitor) -> Iterator[Metric]:
+    """Yield only totals. These metrics need no token, so they must not reveal the names of groups."""
+    groups, node = findings.list_groups(), findings.vitals.node
+    states = Counter(each["state"] for each in groups)
+    samples = by_label("state", {state: states[state] for state in GROUP_STATES})
+    yield Metric("p2p_groups", "gauge", "Number of this peer's groups, by state.", samples)
+    unreachable = len({peer for each in groups for peer in each["unreachable"]})
+    yield gauge("p2p_group_unreachable_peers", "Number of peers that advertise a group but are split off.", unreachable)
+    trunks = len(Node.group_registry(node).pool.trunks) if node.running and Node.open_groups(node) else 0
+    yield gauge("p2p_trunks", "Number of peers with a connection that carries groups.", trunks)
 
 
 def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:

@@ -29,6 +29,15 @@ _COMMON_ERRORS = {
     431: "The URL and the headers are too large.",
     503: "The peer is overloaded or shutting down, or its disk is full.",
 }
+_SERVERS = [
+    {"url": "/", "description": "The main network."},
+    {
+        "url": "/api/groups/{group}",
+        "description": "One of the peer's groups. Status 404 means that the peer is not in it, and 409 that it has not "
+        "joined it yet.",
+        "variables": {"group": {"default": "video"}},
+    },
+]
 _SECURITY_SCHEMES = {
     "bearer": {"type": "http", "scheme": "bearer"},
     "token": {"type": "apiKey", "in": "header", "name": "P2P-Token"},
@@ -43,6 +52,7 @@ def describe_api(routes: Sequence[ApiRoute[Any]]) -> _Json:
     return {
         "openapi": "3.1.0",
         "info": {"title": "twisted_p2p HTTP API", "version": installed_version(), "description": _INTRODUCTION},
+        "servers": _SERVERS,
         # The empty alternative is for the control socket, and for a loopback port without a token.
         "security": [*({name: []} for name in _SECURITY_SCHEMES), {}],
         "paths": paths,

@@ -23,6 +23,7 @@ class ErrorResponse(ResponseBody):
         ended: The peer is shutting down.
         later: The peer is overloaded or its disk is full, and the same request may succeed later.
         no_handler: The recipient has no handler for the topic or, with `any`, no peer has one.
+        no_group: The peer is not in the group that the path names.
         unknown: For an incomplete dictionary, the reason for each member whose state is unknown.
     """
 
@@ -30,6 +31,7 @@ class ErrorResponse(ResponseBody):
     ended: bool = False
     later: bool = False
     no_handler: bool = False
+    no_group: bool = False
     unknown: dict[str, str] = {}
 
 
@@ -60,11 +62,31 @@ class MemberListSize(ResponseBody):
     invitations: int
 
 
+class ListedGroup(ResponseBody):
+    """One of the peer's groups.
+
+    Attributes:
+        state: "open" if a program has not joined it yet; "failed" if the peer could not join it, and keeps trying.
+        members: The number of live members, including this peer; 0 unless it has joined.
+        unreachable: The live peers that advertise the group but are split off from it, each with the reason.
+        error: Why the latest attempt to join has failed, or "".
+    """
+
+    name: str
+    state: Literal["joining", "joined", "failed", "open", "expelled"]
+    private: bool
+    ephemeral: bool
+    members: int
+    unreachable: dict[str, str]
+    error: str
+
+
 class StatusResponse(ResponseBody, rename={"received": "in"}):
     """The state of the peer.
 
     Attributes:
         peer: Its id.
+        group: The group that this status describes, or "" for the main network.
         peers: The number of live peers, including this peer.
         behind: The number of bundles that it still has to receive.
         rejected: The number of bundles that validators have rejected.
@@ -84,6 +106,7 @@ class StatusResponse(ResponseBody, rename={"received": "in"}):
     peer: str
     nick: str
     network: str
+    group: str
     ready: bool
     address: str
     reachable: bool
@@ -102,6 +125,7 @@ class StatusResponse(ResponseBody, rename={"received": "in"}):
     relay_rate: float
     reply_streams: dict[str, int]
     member_list: MemberListSize | None
+    groups: list[ListedGroup]
     since: float
     page: str
     warnings: list[StatusWarning]

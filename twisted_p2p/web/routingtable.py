@@ -13,7 +13,7 @@ from twisted.web.server import Request
 from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web import fileroutes, folderroutes, memberroutes, metrics, responses, workerroutes
+from twisted_p2p.web import fileroutes, folderroutes, group_routes, memberroutes, metrics, responses, workerroutes
 from twisted_p2p.web.admin import AdminHandlers, InvitationRequestBody
 from twisted_p2p.web.apibase import ApiEndpoint, ApiParentResource, TopicField, path_remainder
 from twisted_p2p.web.dictionaryroutes import DictionaryHandlers
@@ -45,6 +45,11 @@ class ApiCall:
     def node(self) -> Node:
         """The node that the API controls."""
         return self.overview.node
+
+    @property
+    def group_name(self) -> str:
+        """The name in a path under `/api/groups`."""
+        return path_remainder(self.request)
 
     @property
     def admin(self) -> AdminHandlers:
@@ -83,6 +88,7 @@ _DELIVERY_ERRORS = {
     502: "The recipient has no handler, its handler has failed, or the connection was lost.",
     504: "The recipient did not respond within the timeout.",
 }
+_NO_GROUP = {404: "This peer is not in the group."}
 _EXPELLED = {409: _DELIVERY_ERRORS[409]}
 
 ROUTES: tuple[ApiRoute[ApiCall], ...] = (
@@ -109,6 +115,44 @@ ROUTES: tuple[ApiRoute[ApiCall], ...] = (
         "Get the member list, which is empty if the network has none.",
         lambda call: memberroutes.list_members(call.node),
         response=list[responses.ListedMember],
+    ),
+    ApiRoute(
+        "listGroups",
+        "GET",
+        "/api/groups",
+        "List this peer's groups.",
+        lambda call: call.overview.groups(),
+        response=list[responses.ListedGroup],
+    ),
+    ApiRoute(
+        "getGroup",
+        "GET",
+        "/api/groups/{name}",
+        "Get the state of a group. This path is also the base URL of the group's own API.",
+        lambda call: group_routes.find_group(call.overview, call.group_name),
+        response=responses.ListedGroup,
+        errors=_NO_GROUP,
+    ),
+    ApiRoute(
+        "joinGroup",
+        "PUT",
+        "/api/groups/{name}",
+        "Join or create a group, now and at every start.",
+        lambda call: group_routes.join_group(call.admin, call.group_name, call.body),
+        body=group_routes.JoinGroupBody,
+        response=responses.ListedGroup,
+        errors={409: "The join has failed, the group is of another kind, or the peer's program chooses its groups."},
+        is_owner_only=True,
+    ),
+    ApiRoute(
+        "leaveGroup",
+        "DELETE",
+        "/api/groups/{name}",
+        "Leave a group, and keep its data.",
+        lambda call: group_routes.leave_group(call.admin, call.group_name),
+        response=responses.LeaveResponse,
+        errors=_NO_GROUP | {409: "The peer archives the group."},
+        is_owner_only=True,
     ),
     ApiRoute(
         "followEvents",
@@ -481,7 +525,10 @@ def make_root(overview: NodeOverview, owner: AdminHandlers | None = None) -> Res
         handlers = {method: partial(dispatch, routes) for method, routes in methods.items()}
         has_names = all(routes[-1].placeholders for routes in methods.values()) and "GET" in methods
         parent, _, name = prefix.rpartition("/")
-        (api if parent else root).putChild(name.encode(), ApiEndpoint(handlers, has_names))
+        endpoint: Resource = ApiEndpoint(handlers, has_names)
+        if name == "groups":
+            endpoint = group_routes.GroupsResource(endpoint, overview, owner, make_root)
+        (api if parent else root).putChild(name.encode(), endpoint)
     return root
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from twisted_p2p.core.addressparsing import address_text
-from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.node import GroupNode, Node
 from twisted_p2p.nodes.usertext import count, ipv6_advice, is_local, size_text
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.monitor.warnings import HealthMonitor
@@ -20,6 +20,7 @@ CHECKS = {
     "machine": ("busy",),
     "keys": ("no-key", "key-copied", "wrong-key"),
     "members": ("list-not-enforced", "list-lost"),
+    "groups": ("group-failed", "group-split"),
 }
 """The warning codes that each check covers."""
 _AT_ONCE = ("not-joined", "list-not-enforced")
@@ -56,6 +57,9 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         yield "messages", "up to date"
         if (summary := findings.member_list.summary()) and summary.version:
             yield "members", f"list version {summary.version} admits {count(summary.members, 'member')}"
+    if groups := findings.list_groups():
+        joined = sum(each["state"] == "joined" for each in groups)
+        yield "groups", f"{joined} of {count(len(groups), 'group')} joined, and no split detected"
     ahead = vitals.clock_offset
     yield (
         "clock",
@@ -64,7 +68,9 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         else f"offset from the neighbours' clocks {abs(ahead):.2f} s",
     )
     address = address_text(*node.address)
-    if advice := ipv6_advice(Node.settings.of(node), node.address[0], ""):
+    if isinstance(node, GroupNode):
+        reach = "through the connections of the main network"
+    elif advice := ipv6_advice(Node.settings.of(node), node.address[0], ""):
         reach = f"only from this machine. {advice}"
     elif is_local(address):
         reach = "only from this machine (listening on loopback); start the peer with --lan to accept other machines"

@@ -12,15 +12,16 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.peerentry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.reachabilityformat import parse_reachability
-from twisted_p2p.core.queries import directory_of, relay_circuit_count
+from twisted_p2p.core.queries import directory_of, is_leave_acknowledged, relay_circuit_count
 from twisted_p2p.core.statussnapshot import PeerSnapshot
-from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.node import GroupNode, Node
 from twisted_p2p.nodes.peernameresolution import find_peer
 from twisted_p2p.web.monitor.directmessagefanout import DirectInbox
+from twisted_p2p.web.monitor.groups import check_groups, describe_group, describe_groups
 from twisted_p2p.web.monitor.timeseries import ChartSeries
 from twisted_p2p.web.monitor.topologymap import TopologyMap
 from twisted_p2p.web.monitor.vitals import PeerVitals
-from twisted_p2p.web.monitor.warnings import HealthMonitor
+from twisted_p2p.web.monitor.warnings import Finding, HealthMonitor
 from twisted_p2p.web.runningpeers import BODY_FACTOR, BODY_MAX
 from twisted_p2p.web.workers import HttpWorkerPool
 
@@ -44,6 +45,8 @@ class NodeOverview:
         map: The network's topology.
         figures: The time series of the last hour.
         findings: The current warnings.
+        main: For a group, the overview of its peer.
+        group_errors: Why each group that the peer should be in could not be joined.
     """
 
     node: Node
@@ -55,6 +58,8 @@ class NodeOverview:
     map: TopologyMap = attrs.field(init=False)
     figures: ChartSeries = attrs.field(init=False)
     findings: HealthMonitor = attrs.field(init=False)
+    main: NodeOverview | None = attrs.field(init=False, default=None)
+    group_errors: dict[str, str] = attrs.field(init=False, factory=dict)
     _departed: dict[str, tuple[float, str]] = attrs.field(factory=dict)
     """For each departed peer: when its departure was noticed, and whether it left or failed."""
     _since: float = attrs.field(init=False)
@@ -67,6 +72,8 @@ class NodeOverview:
         self.map = TopologyMap(self.node, self.date)
         self.figures = ChartSeries(self.node, self.map)
         self.findings = HealthMonitor(PeerVitals(self.node, self.figures, self.date, self.data_dir))
+        self.findings.extra_checks.append(self._check_groups)
+        self.findings.list_groups = self.groups
         self.node.on_change(self._on_change)
 
     def _on_change(self, changed: Changed) -> None:
@@ -92,15 +99,16 @@ class NodeOverview:
 
     def status(self) -> JsonObject:
         """Return the response to `GET /api/status`."""
-        state, node = self.findings.vitals.state, self.node
+        state, node, host = self.findings.vitals.state, self.node, self.main or self
         member_list = self.findings.member_list.summary()
         return {
             "peer": node.peer,
             "nick": self.nick(node.peer),
             "network": state.network,
+            "group": node.options.name if isinstance(node, GroupNode) else "",
             "ready": self.is_ready,
-            "address": address_text(*node.address),
-            "reachable": not state.is_hidden,
+            "address": address_text(*host.node.address),
+            "reachable": not host.findings.vitals.state.is_hidden,
             "peers": len(node.nodes_in_network),
             "neighbours": len(state.neighbours),
             "behind": state.behind,
@@ -113,6 +121,7 @@ class NodeOverview:
             "relay_rate": node.shell.core.config.relay_rate,
             "reply_streams": Node.reply_streams.of(node),
             "member_list": None if member_list is None else attrs.asdict(member_list),
+            "groups": self.groups(),
             "since": self._since,
             "page": self.page(),
             "warnings": self.findings.warnings(),
@@ -122,6 +131,24 @@ class NodeOverview:
     def is_ready(self) -> bool:
         """Whether the peer is a working member of a network. A genesis peer's own network counts."""
         return self.findings.is_serving
+
+    def describe_departure(self, left: Node | None) -> JsonObject:
+        """Return the response to a request to leave, given the node or group that has left, if it was running."""
+        others = 0 if left is None else len(left.nodes_in_network) - 1
+        heard = left is not None and is_leave_acknowledged(left.shell.core)
+        return {"peer": self.node.peer, "nick": self.nick(self.node.peer), "others": others, "heard": heard}
+
+    # --- groups
+
+    def groups(self) -> list[JsonObject]:
+        """Return the response to `GET /api/groups`."""
+        return describe_groups(self.node, self.group_errors)
+
+    def _check_groups(self) -> Iterator[Finding]:
+        if self.main is not None and isinstance(self.node, GroupNode):
+            own = describe_group(self.node, self.main.group_errors.get(self.node.options.name, ""))
+            return check_groups(self.main.node, [own])
+        return check_groups(self.node, self.groups())
 
     # --- all peers
 
@@ -144,10 +171,13 @@ class NodeOverview:
 
     def _describe_peer(self, state: PeerSnapshot, peer: str, entry: PeerEntry | None) -> JsonObject:
         neighbour, is_own = state.neighbours.get(peer), peer == self.node.peer
-        address, is_hidden = self.node.address, state.is_hidden
-        if entry is not None and not is_own:
-            address = entry.record.ip_addr, entry.record.port
-            is_hidden = parse_reachability(entry.record.more).is_hidden
+        # A group's own addresses are only encoded peer ids.
+        host = (self.main or self).node
+        located = entry if self.main is None else directory_of(host.shell.core).entries.get(peer, entry)
+        address, is_hidden = host.address, state.is_hidden
+        if located is not None and not is_own:
+            address = located.record.ip_addr, located.record.port
+            is_hidden = parse_reachability(located.record.more).is_hidden
         about, is_alive = self._about(peer), is_own or entry is None or entry.status == ALIVE
         facts: JsonObject = {
             "peer": peer,

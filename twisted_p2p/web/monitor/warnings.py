@@ -11,7 +11,7 @@ from twisted_p2p.core.addressparsing import address_text
 from twisted_p2p.core.queries import is_comparing_lists, is_expelled, observed_host
 from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.net.banlist import describe_notice
-from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.node import GroupNode, Node
 from twisted_p2p.nodes.peernameresolution import short_name
 from twisted_p2p.nodes.usertext import (
     ENFORCEMENT_ADVICE,
@@ -51,6 +51,8 @@ WARNING_DELAYS = {
     "key-copied": 0.0,
     "wrong-key": 0.0,
     "list-not-enforced": 10.0,
+    "group-failed": 0.0,
+    "group-split": 0.0,
 }
 """Every warning code, with the seconds that its condition must last before it is reported.
 
@@ -93,6 +95,8 @@ class HealthMonitor:
     """Functions that return warnings from other components of the process, such as an archive."""
     application_problem: Callable[[], str] = str
     """Returns why the application of `--app` no longer works, or ""."""
+    list_groups: Callable[[], list[dict[str, Any]]] = list
+    """Returns the items of `GET /api/groups`."""
     has_caught_up: bool = False
     """Whether the peer has been joined and caught up at least once since it started."""
 
@@ -226,6 +230,8 @@ class HealthMonitor:
                 "This peer was restored or moved, and first compares its member list with those of several members.",
                 "Start more members, or wait: it connects by itself within a minute.",
             )
+        elif not state.is_member and isinstance(self.vitals.node, GroupNode):
+            yield "not-joined", "This peer has not joined the group.", "Run p2p group list to see why."
         elif not state.is_member:
             yield (
                 "not-joined",

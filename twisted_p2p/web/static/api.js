@@ -7,6 +7,10 @@ const RESPONSE_TIMEOUT = 15_000; // ms; a suspended peer accepts requests but ne
 const TOKEN_STORAGE_KEY = "p2p-token";
 const BASE_URL = location.origin + location.pathname; // omits any credentials in the page's URL
 
+/** The group that this page shows, or "" for the main network. */
+export const GROUP = new URLSearchParams(location.search).get("group") ?? "";
+const API_PATH = GROUP ? `api/groups/${encodeURIComponent(GROUP)}/api/` : "api/";
+
 let clockOffset = 0;
 
 /** Return the peer's Unix time in seconds. The browser may run on a machine with a different clock. */
@@ -40,7 +44,7 @@ export function useToken(text) {
 async function request(path, options = {}) {
   const headers = { ...options.headers };
   if (token) headers["P2P-Token"] = token; // a reverse proxy may need Authorization for its own credentials
-  const response = await fetch(new URL(`api/${path}`, BASE_URL), { ...options, headers, cache: "no-store" });
+  const response = await fetch(new URL(API_PATH + path, BASE_URL), { ...options, headers, cache: "no-store" });
   const date = Date.parse(response.headers.get("Date")) / 1000;
   // The Date header has a resolution of one second, so ignore smaller differences.
   if (Math.abs(date + 0.5 - now()) > 1.5) clockOffset = date + 0.5 - Date.now() / 1000;

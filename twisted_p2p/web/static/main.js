@@ -1,6 +1,6 @@
 /** Entry point of the web page: polls the peer's API while the page is visible, and renders the results. */
 
-import { events, get, EventsBuffered, now, ApiError, useToken } from "./api.js";
+import { events, get, EventsBuffered, GROUP, now, ApiError, useToken } from "./api.js";
 import { Charts } from "./charts.js";
 import { Composer } from "./composer.js";
 import { MessageFilter } from "./filter.js";
@@ -10,6 +10,7 @@ import { PeerList } from "./peers.js";
 import { NetworkGraph } from "./graph.js";
 import { findProblems } from "./reasons.js";
 import { DictionaryPanel } from "./dictionaries.js";
+import { GroupPanel } from "./groups.js";
 import { MemberPanel } from "./members.js";
 import { MessagePanel } from "./messages.js";
 import { Waves } from "./waves.js";
@@ -27,10 +28,12 @@ const messagePanel = new MessagePanel(find("talk"), network, graph, filter, comp
 find("to").addEventListener("click", () => setRecipient(null));
 const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
 const memberPanel = new MemberPanel(find("members"), find("tab-members"));
+const groupPanel = new GroupPanel(find("groups"), find("tab-groups"), find("back"));
 const charts = new Charts(find("curves"));
 new GraphInput(graph, select);
 let status = null;
 let isLost = false;
+let groupError = ""; // why the peer does not serve the group of this page
 let isBuffered = false; // requests succeed, but no events arrive
 const BUFFERING_PROBLEM = {
   title: "New messages are not reaching this page",
@@ -60,7 +63,7 @@ function render() {
   const [stateClass, headline] = headlineFor(entries.length);
   document.body.className = stateClass;
   setText(find("headline"), headline);
-  const name = line(status?.network ?? "", Infinity);
+  const name = line(GROUP ? `group ${GROUP}` : (status?.network ?? ""), Infinity);
   setText(find("network"), name);
   setText(document.querySelector("title"), status ? `${headline} – ${name} – ${network.me.name}` : headline);
   const items = entries.map(({ title, text, isBad }) =>
@@ -85,12 +88,14 @@ function placeholderFor(others) {
 
 function headlineFor(count) {
   if (isLost) return ["lost", "This peer is not responding"];
+  if (groupError) return ["lost", "This group is unavailable"];
   if (!status) return ["", "Connecting …"];
   return count ? ["look", plural(count, "problem")] : ["well", "No problems"];
 }
 
 function summary() {
   if (isLost) return "It has stopped or is overloaded. This page will reconnect automatically.";
+  if (groupError) return groupError;
   if (!status) return "";
   const { here } = network;
   const far = Math.max(...here.map(peer => peer.trip ?? 0));
@@ -156,7 +161,12 @@ async function repeat(task) {
 }
 
 async function pollStatus(signal) {
-  status = await get("status", signal);
+  status = await get("status", signal).catch(error => {
+    if (GROUP && [404, 409].includes(error.status)) groupError = error.message;
+    throw error;
+  });
+  groupError = "";
+  groupPanel.update(status.groups);
   memberPanel.update(status.member_list, status.warnings.some(warning => warning.code === "expelled"));
   render();
   return 5;
@@ -249,7 +259,7 @@ function restartPolling() {
 
 // --- the tabs
 
-const tabs = [find("tab-talk"), find("tab-people"), find("tab-members"), find("tab-shared")];
+const tabs = [find("tab-talk"), find("tab-people"), find("tab-members"), find("tab-shared"), find("tab-groups")];
 
 function open(tab) {
   for (const other of tabs) {

@@ -1,0 +1,66 @@
+"""Tests groups through the `p2p` command, with real processes."""
+
+import sqlite3
+import sys
+from contextlib import closing
+
+from tests.live.processes import TIMEOUT, Peers, Process, free_port, wait_until
+from twisted_p2p import Network
+
+
+def start(peers: Peers, words: str) -> Process:
+    return peers.process(sys.executable, "-m", "twisted_p2p", *words.split())
+
+
+def p2p(peers: Peers, words: str, code: int = 0) -> str:
+    command = start(peers, words)
+    assert command.wait_end() == code, command.output
+    return command.output if code else command.stdout
+
+
+def wait_for_socket(peers: Peers, data_dir: str) -> None:
+    wait_until((peers.folder / data_dir / "control").exists, "the control socket")
+
+
+def test_archive_rejoins_a_private_group_and_serves_its_history(peers: Peers) -> None:
+    port = free_port()
+    (peers.folder / "ann.toml").write_text(f'genesis = true\nport = {port}\ndata-dir = "ann"\ngroup = ["chat"]\n')
+    start(peers, "run --config ann.toml --no-console").wait_output("Joined the group chat")
+    wait_for_socket(peers, "ann")
+    p2p(peers, "group join staff --private --data-dir ann")
+    p2p(peers, "send minutes --group staff --data-dir ann", 1)  # stored, but no other member has it
+    line = p2p(peers, "invite archive --group staff --data-dir ann").strip()
+    assert "Did you mean staff?" in p2p(peers, "send x --group Staff --data-dir ann", 1)
+
+    command = f"archive --group staff --join 127.0.0.1:{port} --data-dir archive"
+    archive = start(peers, command)
+    archive.wait_output("the group is private")
+    assert "failed" in p2p(peers, "group list --data-dir archive", 1)
+    assert "2 members" in p2p(peers, f"group join staff --invitation {line} --data-dir archive")
+    p2p(peers, "leave --data-dir archive")
+    assert archive.wait_end() == 0, archive.output
+
+    p2p(peers, "send agenda --group staff --data-dir ann", 1)
+    start(peers, command).wait_output("Joined the group staff")
+    database = peers.folder / "archive/archive-staff.sqlite"
+
+    def read_archive() -> list[str]:
+        with closing(sqlite3.connect(database, timeout=TIMEOUT)) as connection:
+            return [row[-2] for row in connection.execute("SELECT * FROM p2p_messages")]
+
+    wait_until(lambda: sorted(read_archive()) == ['"agenda"', '"minutes"'], "both messages in the archive")
+    reader = start(peers, "follow --history all --own --group staff --data-dir ann")
+    reader.wait_output("minutes")
+    assert "has left the group staff" in p2p(peers, "group leave staff --data-dir ann")
+    reader.wait_output("left the group staff")
+
+
+def test_commands_reach_the_ephemeral_group_of_a_program(peers: Peers) -> None:
+    with Network(data_dir=peers.folder / "ann", genesis=True) as ann:
+        camera = ann.group("camera", ephemeral=True)
+        camera.join_network(timeout=TIMEOUT)
+        p2p(peers, "set settings rate 30 --group camera --data-dir ann")
+        assert camera.dictionary("settings")["rate"] == "30"
+        assert "alone in the group camera" in p2p(peers, "status --group camera --data-dir ann")
+        p2p(peers, "leave --group camera --data-dir ann")
+        assert ann.groups == []

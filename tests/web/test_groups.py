@@ -1,0 +1,158 @@
+"""Tests for the groups of the HTTP API, and for rejoining them."""
+
+import shutil
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred
+
+from tests.web import test_routingtable
+from tests.web.client import connect
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.nodes.node import GroupNode
+from twisted_p2p.store.joined_groups import JOINED_GROUPS_FILE, load_joined_groups, save_joined_groups
+from twisted_p2p.web.group_keeper import RETRY_INTERVAL, GroupKeeper
+from twisted_p2p.web.routingtable import make_root
+
+
+class GroupApiTests(test_routingtable.ApiCase):
+    """Ann's peer has a keeper, as with `p2p run`."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.folder = self.overview.data_dir = Path(self.mktemp())
+        self.folder.mkdir()
+        self.addCleanup(shutil.rmtree, self.folder)
+        self.start_keeper()
+
+    def start_keeper(self, *configured: str) -> None:
+        self.owner.groups = GroupKeeper(self.overview, {name: {} for name in configured})
+        self.owner.groups.start()
+        self.network.advance(2)
+
+    def bob_joins(self, name: str, **options: Any) -> GroupNode:
+        group = self.bob.group(name, **options)
+        group.startService()
+        joined: Deferred[None] = group.join_network()
+        self.network.advance(3)
+        self.successResultOf(joined)
+        return group
+
+    def join(self, name: str, **body: Any) -> Any:
+        return self.request("PUT", f"/api/groups/{name}", body, wait=3)
+
+    def warnings(self) -> list[str]:
+        return [each["code"] for each in self.request("GET", "/api/status").json["warnings"]]
+
+    def test_a_message_sent_in_a_group_reaches_only_that_group(self) -> None:
+        in_group, in_main = list[Any](), list[Any]()
+        self.bob_joins("cam", ephemeral=True).on_message(lambda message: in_group.append(message.value))
+        self.bob.on_message(in_main.append)
+        self.assertEqual(self.join("cam", ephemeral=True).json["members"], 2)
+        self.assertEqual(self.request("POST", "/api/groups/cam/api/messages", {"value": 1}, wait=1).status, 200)
+        self.assertEqual((in_group, in_main), ([1], []))
+
+    def test_a_joined_group_is_stored_until_it_is_left(self) -> None:
+        self.join("cam", ephemeral=True)
+        self.assertEqual(load_joined_groups(self.folder), {"cam": "ephemeral"})
+        self.assertEqual(self.request("POST", "/api/groups/cam/api/leave", {}, wait=5).status, 200)
+        self.network.advance(2 * RETRY_INTERVAL)
+        self.assertEqual((load_joined_groups(self.folder), self.request("GET", "/api/groups").json), ({}, []))
+        self.assertTrue(self.ann.running)
+
+    def test_stored_and_configured_groups_are_joined_at_the_start(self) -> None:
+        save_joined_groups(self.folder, {"cam": "ephemeral"})
+        self.start_keeper("chat")
+        self.assertEqual(
+            [(each.name, each.state, each.ephemeral) for each in self.ann.groups],
+            [("cam", "joined", True), ("chat", "joined", False)],
+        )
+
+    def test_leaving_ends_the_streams_of_the_group(self) -> None:
+        self.join("chat")
+        streams = [self.connect() for _ in range(3)]
+        streams[0].send("GET", "/api/groups/chat/api/events")
+        streams[1].send("GET", "/api/groups/chat/api/dictionaries/d?watch=1")
+        streams[2].send("POST", "/api/groups/chat/api/workers", {"topics": ["t"]})
+        self.network.advance(2)
+        self.request("DELETE", "/api/groups/chat", wait=5)
+        for stream in streams:
+            self.assertTrue(stream.transport.disconnecting or stream.transport.value().endswith(b"0\r\n\r\n"))
+
+    def test_a_refused_request_to_join_leaves_nothing_behind(self) -> None:
+        self.bob_joins("staff", private=True)
+        answer = self.request("PUT", "/api/groups/staff", {}, wait=10)
+        self.assertEqual(answer.status, 409)
+        self.assertIn("private", answer.json["error"])
+        self.assertEqual((load_joined_groups(self.folder), self.ann.groups), ({}, []))
+
+    def test_an_invitation_joins_a_private_group(self) -> None:
+        line = self.bob_joins("staff", private=True).invite(name="ann")
+        self.assertEqual(self.join("staff", invitation=line).json["members"], 2)
+        self.assertEqual(load_joined_groups(self.folder), {"staff": "private"})
+
+    def test_a_failed_join_at_the_start_is_reported_and_retried(self) -> None:
+        staff = self.bob_joins("staff", private=True)
+        self.start_keeper("staff")
+        self.network.advance(5)
+        self.assertEqual(self.request("GET", "/api/groups/staff").json["state"], "failed")
+        self.assertIn("group-failed", self.warnings())
+        self.assertIn(b'p2p_groups{state="failed"} 1.0', self.request("GET", "/metrics").body)
+        self.assertNotIn(b"staff", self.request("GET", "/metrics").body)
+        self.assertEqual(self.request("POST", "/api/groups/staff/api/messages", {"value": 1}).status, 409)
+        staff.stopService()
+        self.network.advance(3 * RETRY_INTERVAL)
+        self.assertEqual(self.request("GET", "/api/groups/staff").json["state"], "joined")
+        self.assertEqual(self.warnings(), [])
+
+    def test_doctor_names_an_advertiser_that_is_split_off(self) -> None:
+        self.join("chat")
+        self.ann.group("chat").joiner.unreachable = {self.bob.peer: "is unreachable"}
+        for path in ("/api/doctor", "/api/groups/chat/api/doctor"):
+            failed = [each["text"] for each in self.request("GET", path).json if not each["ok"]]
+            self.assertEqual(failed, ["The group chat is split: bob advertises it, but is unreachable."])
+
+    def test_a_private_group_that_has_lost_its_data_is_not_created_again(self) -> None:
+        save_joined_groups(self.folder, {"staff": "private"})
+        self.start_keeper("staff")
+        self.assertIn("lost the data", self.request("GET", "/api/groups/staff").json["error"])
+        self.assertEqual(self.join("staff").status, 409)
+        self.assertEqual(self.ann.groups[0].state, "open")
+
+    def test_an_outdated_record_does_not_open_a_stored_group_as_ephemeral(self) -> None:
+        (self.folder / "groups" / "staff").mkdir(parents=True)
+        save_joined_groups(self.folder, {"staff": "ephemeral"})
+        self.start_keeper()
+        self.assertEqual(self.ann.groups, [])
+        self.assertIn("group-failed", self.warnings())
+
+    def test_a_damaged_record_is_refused(self) -> None:
+        (self.folder / JOINED_GROUPS_FILE).write_text('{"staff": "priv')
+        self.assertRaises(DataDirError, GroupKeeper, self.overview, {})
+
+    def test_private_is_refused_for_a_group_that_is_open_as_public(self) -> None:
+        self.join("chat")
+        self.assertEqual(self.join("chat", private=True).status, 409)
+
+    def test_a_mistyped_name_gets_a_suggestion(self) -> None:
+        self.join("video")
+        for path in ("/api/groups/VIDEO", "/api/groups/vidoe/api/status"):
+            answer = self.request("GET", path)
+            self.assertEqual((answer.status, answer.json["no_group"]), (404, True))
+            self.assertIn("Did you mean video?", answer.json["error"])
+
+    def test_a_client_of_the_web_port_has_no_owner_routes_in_a_group(self) -> None:
+        self.join("chat")
+        for method, path, status in (
+            ("GET", "/api/groups/chat/api/status", 200),
+            ("GET", "/api/groups/chat/api/files", 404),
+            ("POST", "/api/groups/chat/api/leave", 404),
+            ("DELETE", "/api/groups/chat", 405),
+        ):
+            connection = connect(make_root(self.overview))
+            connection.send(method, path)
+            self.assertEqual(connection.answer.status, status, path)
+
+    def test_a_program_chooses_its_own_groups(self) -> None:
+        self.owner.groups = None
+        self.assertEqual(self.join("chat").status, 409)

@@ -1,0 +1,102 @@
+"""Implements `p2p group`, and `--group` for the other subcommands."""
+
+from __future__ import annotations
+
+import contextlib
+from argparse import Namespace
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+from urllib.parse import quote
+
+from twisted_p2p.cli.admincommands import report_departure
+from twisted_p2p.cli.controlsocketclient import ControlClient, GroupMissing, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.stdio import CommandLineError, Screen
+from twisted_p2p.nodes.usertext import count, sanitise_text
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
+
+_JOIN_TIMEOUT = _LEAVE_TIMEOUT = 30.0
+
+
+def _path_of(name: str) -> str:
+    return f"/api/groups/{quote(name, safe='', errors='replace')}"
+
+
+def _request(peer: ControlClient, method: str, name: str, value: Any = None, server_timeout: float = 0.0) -> Any:
+    try:
+        return peer.request(method, _path_of(name), value, server_timeout)
+    except GroupMissing as error:
+        raise RequestRejected(str(error)) from None
+
+
+def select_group(peer: ControlClient, name: str) -> ControlClient:
+    """Direct all further requests of a client to a group. Raises RequestRejected if the peer is not in it."""
+    with contextlib.suppress(PeerUnavailable):  # the command reports this itself, or waits
+        _request(peer, "GET", name)
+    peer.group, peer.prefix = name, _path_of(name)
+    return peer
+
+
+def group(peer: ControlClient, screen: Screen, options: Namespace) -> int:
+    """Run `p2p group`. Return 0 on success."""
+    if options.action != "join" and (options.private or options.ephemeral or options.invitation or options.timeout):
+        raise CommandLineError("--private, --ephemeral, --invitation and --timeout are options of p2p group join.")
+    if options.action == "list":
+        if options.name is not None:
+            raise CommandLineError("p2p group list takes no NAME. For one group, run p2p status --group NAME.")
+        return _list(peer, screen, options)
+    if options.name is None:
+        raise CommandLineError(f"Give the name of the group: p2p group {options.action} NAME")
+    if options.action == "join":
+        return _join(peer, screen, options)
+    options.group = options.name
+    return report_departure(_request(peer, "DELETE", options.name, None, _LEAVE_TIMEOUT), screen, options)
+
+
+def _join(peer: ControlClient, screen: Screen, options: Namespace) -> int:
+    timeout = options.timeout or _JOIN_TIMEOUT
+    body = {"private": options.private, "ephemeral": options.ephemeral, "timeout": timeout}
+    if options.invitation is not None:
+        body["invitation"] = _read_invitation(options.invitation)
+    answer = _request(peer, "PUT", options.name, body, timeout + _LEAVE_TIMEOUT)
+    if options.json:
+        screen.print_json([answer])
+    else:
+        members = count(answer["members"], "member")
+        screen.print([f"Joined the {_kind_of(answer)} group {answer['name']}: {members}, including this peer."])
+    return EXIT_SUCCESS
+
+
+def _read_invitation(text: str) -> str:
+    from twisted_p2p.errors import BadAddress
+    from twisted_p2p.run.invitationinput import read_join  # imported lazily: it needs the core
+
+    try:
+        return read_join(text)
+    except BadAddress as error:
+        raise CommandLineError(str(error).replace("p2p:, or an address as HOST:PORT.", '"p2p:".')) from None
+
+
+def _kind_of(group: Mapping[str, Any]) -> str:
+    return "private" if group["private"] else "ephemeral" if group["ephemeral"] else "public"
+
+
+def _list(peer: ControlClient, screen: Screen, options: Namespace) -> int:
+    groups = peer.request("GET", "/api/groups")
+    if options.json:
+        screen.print_json(groups)
+    elif groups:
+        screen.print(map(sanitise_text, _group_lines(groups)))
+    else:
+        screen.print_error("This peer is in no group. Join one with p2p group join NAME.")
+    return EXIT_SUCCESS if all(each["state"] == "joined" for each in groups) else EXIT_FAILURE
+
+
+def _group_lines(groups: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    width = max(len("NAME"), *(len(each["name"]) for each in groups))
+    yield f"{'NAME':<{width}}  KIND       STATE     MEMBERS"
+    for each in groups:
+        yield f"{each['name']:<{width}}  {_kind_of(each):<9}  {each['state']:<8}  {each['members']}"
+        if each["error"]:
+            yield f"  {each['error']}"
+        for member, why in each["unreachable"].items():
+            yield f"  Peer {member[:8]} advertises the group, but {why}."

@@ -1,0 +1,171 @@
+"""Keeps a peer of `p2p run` in the groups of its options and of `p2p group join`, across failures and restarts."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import Logger
+
+from twisted_p2p.core.invitation import read_invitation
+from twisted_p2p.core.queries import roster_of
+from twisted_p2p.errors import DataDirError, JoinError, MembershipError, P2PError
+from twisted_p2p.nodes.node import GroupNode, Node
+from twisted_p2p.store.joined_groups import GroupKind, load_joined_groups, save_joined_groups
+from twisted_p2p.web.monitor.groups import group_nodes, overview_of_group
+from twisted_p2p.web.monitor.overview import NodeOverview
+
+RETRY_INTERVAL = 15.0
+JOIN_TIMEOUT = 30.0
+
+_log = Logger(namespace="p2p")
+
+
+def _kind_of(group: GroupNode) -> GroupKind:
+    return "private" if group.info.private else "ephemeral" if group.info.ephemeral else "public"
+
+
+class GroupKeeper:
+    """Joins the wanted groups at the start, and retries those that fail. Creating it raises DataDirError.
+
+    Args:
+        configured: The groups of `--group`, each with further arguments for `Node.group`.
+
+    Attributes:
+        errors: For each wanted group that is not joined, why the latest attempt has failed.
+        archived: The groups that this process archives, and therefore must not leave.
+    """
+
+    def __init__(self, overview: NodeOverview, configured: Mapping[str, Mapping[str, Any]]) -> None:
+        self._overview, self._node, self._configured = overview, overview.node, dict(configured)
+        self._stored = {} if overview.data_dir is None else load_joined_groups(overview.data_dir)
+        self.errors = overview.group_errors
+        self.archived: set[str] = set()
+        self._attempts: dict[str, Deferred[None]] = {}
+        self._requests: set[str] = set()
+        """The groups for which a call of `join` is pending."""
+        self._timer: Any = None
+
+    def start(self) -> None:
+        """Open and join the wanted groups. The node must be running."""
+        self._update()
+
+    def stop(self) -> None:
+        """Stop joining. The node leaves its groups when it stops."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        for attempt in [*self._attempts.values()]:
+            attempt.cancel()
+
+    def _schedule(self) -> None:
+        if self._timer is None and self._node.running and (self._configured or self._stored):
+            self._timer = self._node.shell.clock.callLater(RETRY_INTERVAL, self._update)
+
+    def _update(self) -> None:
+        self._timer = None
+        for name in [*{**self._configured, **self._stored}]:
+            if name not in self._attempts and name not in self._requests and self._node.running:
+                attempt = self._attempts[name] = Deferred.fromCoroutine(self._rejoin(name))
+                attempt.addErrback(lambda failure: failure.trap(CancelledError))
+                attempt.addErrback(lambda failure: _log.failure("Failed to join a group.", failure))
+                attempt.addBoth(self._end_attempt, name)
+        self._schedule()
+
+    def _end_attempt(self, _: object, name: str) -> None:
+        del self._attempts[name]
+
+    async def _rejoin(self, name: str) -> None:
+        try:
+            group = group_nodes(self._node).get(name)
+            if group is None or not (group.joiner.is_wanted and group.joiner.is_member):
+                group = self._open(name, self._stored.get(name, "public"))
+                self._check_member_list(group)
+                await group.join_network(timeout=JOIN_TIMEOUT)
+                _log.info("Joined the group {name}. Add --group {name} to p2p send and other commands.", name=name)
+            if name in self._stored:
+                self._store(name, _kind_of(group))  # the first invitation by name makes a group private
+            self.errors.pop(name, None)
+        except (P2PError, ValueError) as error:
+            if self._node.running and self.errors.get(name) != str(error):
+                self.errors[name] = str(error)
+                _log.warn("Group {name}: {error} The peer keeps trying.", name=name, error=error)
+
+    def _open(self, name: str, kind: GroupKind) -> GroupNode:
+        from twisted_p2p.nodes.groups.options import group_directory  # imported lazily: many peers have no group
+
+        if (group := group_nodes(self._node).get(name)) is None:
+            data_dir = self._overview.data_dir
+            if kind == "ephemeral" and data_dir and os.path.exists(folder := group_directory(data_dir, name)):
+                # An ephemeral group would ignore a member list in that folder, and admit any peer.
+                raise MembershipError(
+                    f"The group {name} has stored data, so it cannot be ephemeral. Leave it and join it without "
+                    f"--ephemeral, or delete {Path(folder).relative_to(data_dir)} in the data directory."
+                )
+            arguments = self._configured.get(name, {})
+            group = Node.group(self._node, name, private=kind == "private", ephemeral=kind == "ephemeral", **arguments)
+        group.startService()
+        overview_of_group(self._overview, group)
+        try:
+            group.reopen_dictionaries()
+        except DataDirError as error:
+            _log.error("{error}", error=error)
+        return group
+
+    def _check_member_list(self, group: GroupNode) -> None:
+        """Raise JoinError if a private group has lost its data. Joining could create a second group of its name."""
+        if self._stored.get(group.options.name) == "private" and not roster_of(group.shell.core).is_enforcing:
+            raise JoinError(
+                f"This peer has lost the data of the private group {group.name}. Restore it from a backup, or run "
+                f"p2p group join {group.name} --invitation - with a new invitation."
+            )
+
+    def _store(self, name: str, kind: GroupKind | None) -> None:
+        """Record that a group was joined or, if `kind` is None, left. Raises DataDirError."""
+        stored = {each: known for each, known in {**self._stored, name: kind}.items() if known is not None}
+        if stored != self._stored and self._overview.data_dir is not None:
+            save_joined_groups(self._overview.data_dir, stored)
+        self._stored = stored
+
+    async def join(self, name: str, private: bool, ephemeral: bool, invitation: str | None, timeout: float) -> None:
+        """Join a group now and at every start. A failure changes nothing. Raises P2PError, ValueError."""
+        from twisted_p2p.nodes.groups.options import GroupOptions  # as in `_open`
+
+        private = private or (invitation is not None and bool(read_invitation(invitation).list_version))
+        GroupOptions(name, private, ephemeral).read_invitation(invitation, None)
+        if name in self._requests:
+            raise MembershipError(f"Another request is still joining the group {name}. Wait until it has finished.")
+        earlier = group_nodes(self._node).get(name)
+        known = self._stored.get(name) if earlier is None else _kind_of(earlier)
+        kind: GroupKind = "private" if private else "ephemeral" if ephemeral else known or "public"
+        # An invitation gives a member list to a public group, as it does to a network.
+        if known not in (None, kind) and not (known == "public" and invitation and private):
+            raise MembershipError(f"The group {name} is {known} on this peer. Run p2p group leave {name} first.")
+        group = self._open(name, kind)
+        self._requests.add(name)
+        try:
+            if invitation is None:
+                self._check_member_list(group)
+            await group.join_network(invitation, timeout=timeout)
+            self._store(name, _kind_of(group))
+        except (P2PError, CancelledError):
+            if earlier is None:
+                await group.leave()
+            raise
+        finally:
+            self._requests.discard(name)
+        self.errors.pop(name, None)
+        self._schedule()
+
+    def forget(self, name: str) -> None:
+        """Stop joining a group. One of `--group` returns at the next start. Raises DataDirError, MembershipError."""
+        if name in self.archived:
+            raise MembershipError(f"This peer archives the group {name}. To leave it, stop the archive: p2p leave")
+        self._store(name, None)
+        self._configured.pop(name, None)
+        self.errors.pop(name, None)
+        if name in self._attempts:
+            self._attempts[name].cancel()

@@ -1,0 +1,133 @@
+"""The routes under `/api/groups`, which also serve the whole API of each group."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from difflib import get_close_matches
+from typing import Annotated
+
+import msgspec
+from twisted.web.resource import IResource, Resource
+from twisted.web.server import Request
+
+from twisted_p2p import lazy_attrs as attrs
+from twisted_p2p.errors import MembershipError
+from twisted_p2p.nodes.node import GroupNode
+from twisted_p2p.web.admin import AdminHandlers
+from twisted_p2p.web.apibase import ApiEndpoint, UnknownGroup, is_stream
+from twisted_p2p.web.group_keeper import JOIN_TIMEOUT
+from twisted_p2p.web.monitor.groups import group_nodes, overview_of_group
+from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
+
+_MAX_SHOWN_NAME = 60
+
+
+class JoinGroupBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of `PUT /api/groups/NAME`.
+
+    Attributes:
+        private: Create the group with a member list.
+        ephemeral: Store none of its messages on disk.
+        invitation: An invitation to the group.
+    """
+
+    private: bool = False
+    ephemeral: bool = False
+    invitation: str | None = None
+    timeout: Annotated[float, msgspec.Meta(gt=0, le=3_600)] = JOIN_TIMEOUT
+
+
+def find_group(overview: NodeOverview, name: str) -> JsonObject:
+    """Return the response to `GET /api/groups/NAME`. Raises UnknownGroup."""
+    groups = {each["name"]: each for each in overview.groups()}
+    if name in groups:
+        return groups[name]
+    close = get_close_matches(name[:_MAX_SHOWN_NAME].lower(), groups, 1)
+    advice = f"Did you mean {close[0]}?" if close else "Run p2p group list to see its groups, or p2p group join NAME."
+    raise UnknownGroup(f"This peer is not in a group named {name[:_MAX_SHOWN_NAME]!r}. {advice}")
+
+
+async def join_group(owner: AdminHandlers, name: str, body: JoinGroupBody) -> JsonObject:
+    """Handle `PUT /api/groups/NAME`."""
+    if owner.groups is None:
+        raise MembershipError("Only a peer of p2p run or twistd joins groups on request. A program calls group(NAME).")
+    await owner.groups.join(name, body.private, body.ephemeral, body.invitation, body.timeout)
+    return find_group(owner.overview, name)
+
+
+async def leave_group(owner: AdminHandlers, name: str) -> JsonObject:
+    """Handle `DELETE /api/groups/NAME`, and respond once the peer has left the group."""
+    overview = owner.overview
+    find_group(overview, name)
+    if owner.groups is not None:
+        owner.groups.forget(name)
+    if (group := group_nodes(overview.node).get(name)) is None:
+        return overview.describe_departure(None)
+    await group.leave()
+    return overview.describe_departure(group)
+
+
+@attrs.define(eq=False, repr=False)
+class _GroupAdmin(AdminHandlers):
+    main: AdminHandlers = attrs.field(kw_only=True)
+    name: str = attrs.field(kw_only=True)
+
+    async def leave(self) -> JsonObject:
+        return await leave_group(self.main, self.name)
+
+
+class GroupsResource(Resource):
+    """`/api/groups`. Passes a request for `/api/groups/NAME/PATH` to the root resource of that group.
+
+    Args:
+        endpoint: Serves the shorter paths.
+        make_root: Builds a root resource with the same rights as the peer's.
+    """
+
+    def __init__(
+        self,
+        endpoint: Resource,
+        overview: NodeOverview,
+        owner: AdminHandlers | None,
+        make_root: Callable[[NodeOverview, AdminHandlers | None], Resource],
+    ) -> None:
+        super().__init__()
+        self._endpoint, self._overview, self._owner, self._make_root = endpoint, overview, owner, make_root
+        self._roots: dict[GroupNode, tuple[Resource, list[Request]]] = {}
+        """For each group that has had a request: its root resource, and its unfinished requests."""
+
+    def render(self, request: Request) -> object:
+        """Serve `/api/groups` itself."""
+        return self._endpoint.render(request)
+
+    def getChild(self, path: bytes, request: Request) -> IResource:
+        """Return the resource for a path that names a group."""
+        rest = request.postpath or []
+        if not any(rest):
+            request.postpath = [path]
+            return self._endpoint
+        name = path.decode(errors="replace")
+        group = group_nodes(self._overview.node).get(name)
+        # Messages to a group that is not joined would be accepted, and might never reach a member.
+        is_harmless = request.method in (b"GET", b"HEAD") or rest == [b"api", b"leave"]
+        if group is None or not group.running or not (is_harmless or group.joiner.is_member):
+            return ApiEndpoint({request.method.decode("ascii", "replace"): lambda _: self._refuse(name)}, True)
+        if group not in self._roots:
+            overview, main = overview_of_group(self._overview, group), self._owner
+            owner = None if main is None else _GroupAdmin(overview, group.reload, group.leave, main=main, name=name)
+            self._roots[group] = self._make_root(overview, owner), []
+            group.when_stopped().addCallback(lambda _: self._close_streams(group))
+        root, unfinished = self._roots[group]
+        unfinished.append(request)
+        request.notifyFinish().addBoth(lambda _: unfinished.remove(request))
+        return root
+
+    def _close_streams(self, group: GroupNode) -> None:
+        """Disconnect the readers of a group that has stopped. The socket that serves them stays open."""
+        for request in [*filter(is_stream, self._roots.pop(group)[1])]:
+            request.loseConnection()
+
+    def _refuse(self, name: str) -> None:
+        found = find_group(self._overview, name)
+        why = found["error"] or f"Its state is {found['state']}; see p2p group list."
+        raise MembershipError(f"This peer is not a member of the group {name}. {why}")

@@ -1,0 +1,75 @@
+"""The state of a peer's groups, for its status, its warnings and its metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from twisted_p2p.nodes.node import GroupNode, Node
+from twisted_p2p.nodes.peernameresolution import short_name
+from twisted_p2p.nodes.usertext import names_text
+
+if TYPE_CHECKING:
+    from twisted_p2p.web.monitor.warnings import Finding
+
+GROUP_STATES = ("joining", "joined", "failed", "open", "expelled")
+
+
+def group_nodes(node: Node) -> dict[str, GroupNode]:
+    """Return the open groups of a peer by name."""
+    registry = Node.open_groups(node)
+    return {name: group for name, group in sorted(registry.items()) if not group.is_stopped}
+
+
+def overview_of_group(main: Any, group: GroupNode) -> Any:
+    """Return the only `NodeOverview` of a running group, given that of its peer."""
+    if group.overview is None:
+        group.overview = type(main)(group, main.date, None if group.data_dir is None else Path(group.data_dir))
+    group.overview.main = main
+    group.overview.start()
+    return group.overview
+
+
+def describe_group(group: GroupNode, error: str = "") -> dict[str, Any]:
+    """Return an item of `GET /api/groups`."""
+    info = group.info
+    return {
+        "name": info.name,
+        "state": "failed" if error and info.state in ("open", "joining") else info.state,
+        "private": info.private,
+        "ephemeral": info.ephemeral,
+        "members": info.members,
+        "unreachable": dict(info.unreachable),
+        "error": error,
+    }
+
+
+def describe_groups(node: Node, errors: Mapping[str, str]) -> list[dict[str, Any]]:
+    """Return the response to `GET /api/groups`: the open groups, and those that could not be opened."""
+    closed = {"state": "failed", "private": False, "ephemeral": False, "members": 0, "unreachable": {}}
+    found = {name: {"name": name, **closed, "error": error} for name, error in errors.items()}
+    found |= {name: describe_group(group, errors.get(name, "")) for name, group in group_nodes(node).items()}
+    return [found[name] for name in sorted(found)]
+
+
+def check_groups(node: Node, groups: list[dict[str, Any]]) -> Iterator[Finding]:
+    """Yield one warning for the groups that are not joined, and one for those that are split."""
+    if failed := [each for each in groups if each["error"] or each["state"] == "expelled"]:
+        yield (
+            "group-failed",
+            f"Group {failed[0]['name']}: {failed[0]['error'] or 'This peer was expelled.'}{_others(failed)}",
+            f"Correct the cause, or run p2p group leave {failed[0]['name']}.",
+        )
+    if split := [each for each in groups if each["unreachable"]]:
+        peer, why = next(iter(split[0]["unreachable"].items()))
+        name = short_name(peer, node.about(peer).get("nick", ""))
+        yield (
+            "group-split",
+            f"The group {split[0]['name']} is split: {name} advertises it, but {why}.{_others(split)}",
+            "Run p2p group list to see all such peers, and p2p doctor on each of them.",
+        )
+
+
+def _others(groups: list[dict[str, Any]]) -> str:
+    return f" Also affected: {names_text(each['name'] for each in groups[1:])}." if groups[1:] else ""
