@@ -54,6 +54,7 @@ class MemoryControlClient:
     """An in-memory replacement for `ControlClient`, which sends the same requests without a socket."""
 
     folder = Path("/nowhere")
+    group = ""
     last_event_id: str | None = None
     ends = 0
     """The number of event streams that end as if the peer had stopped. The next stream raises KeyboardInterrupt."""

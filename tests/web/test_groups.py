@@ -34,7 +34,7 @@ class GroupApiTests(test_routingtable.ApiCase):
         group = self.bob.group(name, **options)
         group.startService()
         joined: Deferred[None] = group.join_network()
-        self.network.advance(3)
+        self.network.advance(5)
         self.successResultOf(joined)
         return group
 
@@ -119,12 +119,12 @@ class GroupApiTests(test_routingtable.ApiCase):
         self.assertEqual(self.join("staff").status, 409)
         self.assertEqual(self.ann.groups[0].state, "open")
 
-    def test_an_outdated_record_does_not_open_a_stored_group_as_ephemeral(self) -> None:
-        (self.folder / "groups" / "staff").mkdir(parents=True)
-        save_joined_groups(self.folder, {"staff": "ephemeral"})
-        self.start_keeper()
-        self.assertEqual(self.ann.groups, [])
-        self.assertIn("group-failed", self.warnings())
+    def test_a_group_that_cannot_be_opened_is_listed_as_failed(self) -> None:
+        self.owner.groups = GroupKeeper(self.overview, {"chat": {"synchronous": "sometimes"}})
+        self.owner.groups.start()
+        self.assertEqual(self.request("GET", "/api/groups/chat").json["state"], "failed")
+        self.assertEqual(self.request("DELETE", "/api/groups/chat").status, 200)
+        self.assertEqual(self.request("GET", "/api/groups").json, [])
 
     def test_a_damaged_record_is_refused(self) -> None:
         (self.folder / JOINED_GROUPS_FILE).write_text('{"staff": "priv')

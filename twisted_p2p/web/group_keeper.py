@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -95,16 +93,7 @@ class GroupKeeper:
                 _log.warn("Group {name}: {error} The peer keeps trying.", name=name, error=error)
 
     def _open(self, name: str, kind: GroupKind) -> GroupNode:
-        from twisted_p2p.nodes.groups.options import group_directory  # imported lazily: many peers have no group
-
         if (group := group_nodes(self._node).get(name)) is None:
-            data_dir = self._overview.data_dir
-            if kind == "ephemeral" and data_dir and os.path.exists(folder := group_directory(data_dir, name)):
-                # An ephemeral group would ignore a member list in that folder, and admit any peer.
-                raise MembershipError(
-                    f"The group {name} has stored data, so it cannot be ephemeral. Leave it and join it without "
-                    f"--ephemeral, or delete {Path(folder).relative_to(data_dir)} in the data directory."
-                )
             arguments = self._configured.get(name, {})
             group = Node.group(self._node, name, private=kind == "private", ephemeral=kind == "ephemeral", **arguments)
         group.startService()
@@ -132,7 +121,7 @@ class GroupKeeper:
 
     async def join(self, name: str, private: bool, ephemeral: bool, invitation: str | None, timeout: float) -> None:
         """Join a group now and at every start. A failure changes nothing. Raises P2PError, ValueError."""
-        from twisted_p2p.nodes.groups.options import GroupOptions  # as in `_open`
+        from twisted_p2p.nodes.groups.options import GroupOptions  # imported lazily: many peers have no group
 
         private = private or (invitation is not None and bool(read_invitation(invitation).list_version))
         GroupOptions(name, private, ephemeral).read_invitation(invitation, None)
