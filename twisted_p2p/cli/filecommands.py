@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 from twisted_p2p.cli import foldercommands, formatting
 from twisted_p2p.cli.controlsocketclient import ControlClient, PeerUnavailable, RequestRejected
-from twisted_p2p.cli.stdio import CommandLineError, Screen
+from twisted_p2p.cli.stdio import CommandLineError, Screen, group_option
 from twisted_p2p.nodes.usertext import count, is_same_name, names_text, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine
@@ -73,7 +73,7 @@ def share(peer: ControlClient, screen: Screen, options: Namespace) -> int:
                 [
                     f"Sharing {sanitise_text(file_info['name'])} ({size_text(file_info['size'])}). "
                     "To download it on another peer:",
-                    f"p2p fetch {file_info['file']} {_quoted(file_info['name'])}",
+                    f"p2p fetch{group_option(options)} {file_info['file']} {_quoted(file_info['name'])}",
                 ]
             )
     if options.wait_all:

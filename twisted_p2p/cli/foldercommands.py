@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from twisted_p2p.cli.controlsocketclient import ControlClient, PeerStopped, PeerUnavailable, RequestRejected
-from twisted_p2p.cli.stdio import CommandLineError, Screen
+from twisted_p2p.cli.stdio import CommandLineError, Screen, group_option
 from twisted_p2p.nodes.folders.statustext import folder_problems, path_summary
 from twisted_p2p.nodes.usertext import count, sanitise_text, size_text
 from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
@@ -93,7 +93,7 @@ def share_folder(peer: ControlClient, screen: Screen, options: Namespace, reques
             f"Sharing {name} ({size}) as {folder['folder']}.",
             *["The peer publishes each change until you run p2p unshare."] * is_watched,
             "To download the current version on another peer:",
-            f"p2p fetch {words}",
+            f"p2p fetch{group_option(options)} {words}",
         ]
     )
     return folder

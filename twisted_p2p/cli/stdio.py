@@ -17,6 +17,12 @@ from twisted_p2p.system import machine
 from twisted_p2p.web.runningpeers import LARGEST_BODY
 
 
+def group_option(options: object) -> str:
+    """Return " --group NAME" if the command acts on a group, for a command that it suggests; otherwise ""."""
+    group = getattr(options, "group", None)
+    return f" --group {group}" if group else ""
+
+
 class CommandLineError(Exception):
     """The arguments or the data on standard input are invalid. The message gives the cause."""
 
