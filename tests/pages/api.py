@@ -80,6 +80,7 @@ LOW_LEVEL = {
         "puller",
         "use_validators",
         "group_registry",
+        "open_groups",
         "attach_callbacks",
         "call_service",
         "subscription_counts",

@@ -19,6 +19,7 @@ ADDED_TO_NODE = (
     "attach_callbacks",
     "call_service",
     "group_registry",
+    "open_groups",
     "subscription_counts",
     "is_stopped",
     "reply_streams",
