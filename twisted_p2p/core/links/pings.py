@@ -136,8 +136,11 @@ class PingMonitor:
         due = self.turn.now - self.turn.config.ping_interval / 2
         # Spare links share the pings of the others, so that a full mesh costs no more while it is idle.
         counted = max(1, sum(not watch.link.is_spare for watch in self._watches.values()))
-        for watch in idle[: ceil(counted / _IDLE_PING_INTERVALS)]:
-            if watch.seen_at < due:
+        share = ceil(counted / _IDLE_PING_INTERVALS)
+        # Peers often fail together, so one overdue PONG ends that saving.
+        is_alarmed = any(watch.is_late for watch in self._watches.values())
+        for index, watch in enumerate(idle):
+            if watch.seen_at < due and (index < share or (is_alarmed and watch.link.is_spare)):
                 self.ping(watch.link)
 
     def _check_overdue(self, watch: _PingState) -> None:

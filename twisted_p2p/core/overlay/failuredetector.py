@@ -306,12 +306,21 @@ class FailureDetector:
         if link.is_neighbour:
             self._requesters.pop(link.peer, None)
         if link.is_neighbour and reason not in _HARMLESS_ENDS:
-            if reason is Reason.PING_TIMEOUT:
+            if reason is Reason.PING_TIMEOUT and not (link.is_spare and self._is_answered()):
                 self.turn.health.degrade()
             self._suspect(link.peer, silent=reason is Reason.PING_TIMEOUT)
             entry = self.membership.entries.get(link.peer)
             if entry is not None and link.peer in self.suspicions:
                 self._probe(entry.record)
+
+    def _is_answered(self) -> bool:
+        """Return whether a neighbour has answered a ping within the ping timeout, so that we are not cut off.
+
+        A silent spare link then leaves our health alone. In a full mesh, each failed peer would otherwise lengthen the
+        timeouts of every survivor.
+        """
+        since = self.turn.now - self.turn.config.ping_timeout
+        return any(link.timing.answered_at > since for link in self.overlay.active.values())
 
     def _not_admitted(self, link: Link) -> None:
         """Handle a dial that access control rejected at either end. The peer is alive if it proved its identity."""
