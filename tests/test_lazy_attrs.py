@@ -86,6 +86,7 @@ USES: dict[str, Callable[[Any], object]] = {
     "evolve": lambda cls: state(attrs.evolve(cls(1), private="q")),
     "asdict": lambda cls: attrs.asdict(cls(1)),
     "fields": lambda cls: (attrs.has(cls), [(each.name, each.type, each.init) for each in attrs.fields(cls)]),
+    "inspect": lambda cls: attrs.inspect(cls).is_frozen,
     "signature": lambda cls: str(inspect.signature(cls)),
     "pickle": lambda cls: (data := pickle.dumps(cls(1), 0), state(pickle.loads(data))),  # noqa: S301  # our own data
     "copy": lambda cls: state(copy.deepcopy(cls(1))),

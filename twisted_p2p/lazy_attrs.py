@@ -122,6 +122,7 @@ class _Recipe:
         """Return the members that some version of attrs adds to the class."""
         names = ["__attrs_attrs__", "__getstate__", "__init__", "__match_args__", "__replace__", "__setstate__"]
         has_eq, is_frozen = self._options.get("eq", True), self._options.get("frozen", False)
+        names += ["__attrs_props__"] * hasattr(attrs, "inspect")
         names += ["__repr__"] * self._options.get("repr", True) + ["__eq__", "__ne__"] * has_eq
         names += ["__delattr__", "__setattr__"] * is_frozen + ["__hash__"] * (has_eq and is_frozen)
         return [name for name in names if name not in self._body]
@@ -190,6 +191,12 @@ class _Pending:
         recipe.generate()
         member = getattr(recipe.cls, self._name)
         return member.__get__(instance, owner) if callable(member) else member
+
+    def __getattr__(self, name: str) -> Any:
+        """Act as the member for code that reads the class's `__dict__`, as `attrs.inspect` does."""
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self.__get__(None), name)
 
 
 if TYPE_CHECKING:

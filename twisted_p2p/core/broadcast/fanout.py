@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.bundlesender import BundleSender
 from twisted_p2p.core.broadcast.catchup import CatchUp

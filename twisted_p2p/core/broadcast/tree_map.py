@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.linksendstate import LinkFlow
 from twisted_p2p.core.directory.membership import Membership

@@ -6,8 +6,7 @@ the network outgrows the view. `broadcast.fanout` uses them.
 
 from __future__ import annotations
 
-import attrs
-
+from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.reachabilityformat import FANOUT_LEVEL, level_of
 from twisted_p2p.core.overlay.activeview import Overlay
