@@ -224,14 +224,14 @@ def _wait_until_settled(world: World, checks: Sequence[Check] = AT_REST) -> list
     return left
 
 
-def shrink(plan: FaultPlan) -> FaultPlan:
+def shrink(plan: FaultPlan, play: Callable[[FaultPlan], FuzzResult] = play) -> FaultPlan:
     """Return the plan without the steps that are not needed to violate the contract."""
     for field in ("expulsion_steps", "validation_steps", "steps"):
-        plan = _shrink_steps(plan, field)
+        plan = _shrink_steps(plan, field, play)
     return plan
 
 
-def _shrink_steps(plan: FaultPlan, field: str) -> FaultPlan:
+def _shrink_steps(plan: FaultPlan, field: str, play: Callable[[FaultPlan], FuzzResult]) -> FaultPlan:
     size = max(1, len(getattr(plan, field)) // 2)
     while size:
         first = 0

@@ -58,6 +58,8 @@ class World:
             is always public.
     """
 
+    peer_class = SimPeer
+
     def __init__(
         self,
         seed: int = 0,
@@ -163,7 +165,7 @@ class World:
             # A peer detects that it is behind NAT when it meets a peer with a public address.
             network = "192.168" if home else f"30.{number >> 16 & 255}" if self.at_home else f"10.{number >> 16 & 255}"
             address = (f"{network}.{number >> 8 & 255}.{number & 255}", 5050)
-        peer = SimPeer(self, name, address, config or self.config, signer)
+        peer = self.peer_class(self, name, address, config or self.config, signer)
         self.peers.append(peer)
         if home:
             self.routers.public_ips[peer] = home

@@ -1,0 +1,345 @@
+"""Fuzz three overlapping groups, one of them private, with one fault plan per seed.
+
+    python -m tests.sim.group_fuzz --seeds 2000
+    python -m tests.sim.group_fuzz --first 7 --seeds 1 --shrink
+
+The command exits with 1 if a plan violates the contract. Standard output depends only on the arguments.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import random
+import sys
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+
+import attrs
+from twisted.logger import LogEvent, formatEvent, globalLogPublisher
+
+from tests.sim.group_hosts import GroupHost, HostWorld
+from twisted_p2p import LAN
+from twisted_p2p.core.queries import is_expelled
+from twisted_p2p.sim import fuzz
+from twisted_p2p.sim.faultplan import FaultPlan, FaultStep, PlanRunner, describe
+from twisted_p2p.sim.faults import FAULTS
+from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
+from twisted_p2p.sim.natrouters import NatPortPolicy
+from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenariohelpers import broadcast_from
+from twisted_p2p.sim.scenariorunner import MAX_VIOLATIONS_SHOWN
+from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
+
+PEERS, PLAN_DURATION = 5, 15.0
+PUBLIC, PRIVATE = ("video", "chat"), "staff"
+LEAVE_DELAY = 30.0
+"""Seconds after which no member sends to a peer that has left. Its CLOSE has arrived, or the trunk has timed out."""
+HOST_FAULTS = (
+    *("crash", "restart with the log", "restart of all with their logs", "freeze", "restore from a backup"),
+    *("power failure", "power failure of many", "reboots while a reader is away"),
+    *("partition", "cut", "cut one way", "flapping link", "unplug", "long delays", "narrow links"),
+)
+"""The faults of the main fuzzer that apply to a peer together with its groups."""
+
+
+@attrs.define(eq=False)
+class GroupRunner(PlanRunner):
+    """The state of a running plan.
+
+    Attributes:
+        staff: The peers that belong in the private group. The first is its founder.
+        expelled: Each expelled peer and the group, or "" for the network, with the time by which all members knew.
+        left: When each peer left a group that it has not joined again.
+    """
+
+    hosts: list[GroupHost] = attrs.field(factory=list)
+    staff: list[GroupHost] = attrs.field(factory=list)
+    expelled: dict[tuple[GroupHost, str], float | None] = attrs.field(factory=dict)
+    left: dict[tuple[GroupHost, str], float] = attrs.field(factory=dict)
+    _admitted: set[tuple[GroupHost, str]] = attrs.field(factory=set)
+    _pending: int = 0
+
+    def begin(self) -> None:
+        """Start the peers, and schedule their joins. Each group has three members, and shares some with the others."""
+        assert isinstance(self.world, HostWorld)
+        rng = random.Random(f"members {self.plan.seed}")
+        self.world.routers.usual = rng.choice([*NatPortPolicy])
+        self.hosts = self.world.launch(self.plan.peers)
+        self.world.run_until(lambda: all(host.member_since for host in self.hosts), 30)
+        for name in PUBLIC:
+            spread = rng.choice((0.0, 3.0, PLAN_DURATION))
+            self.happened["simultaneous creation"] += not spread
+            for host in rng.sample(self.hosts, 3):
+                self.later(rng.uniform(0, spread), partial(self.enter, host, name))
+        self.staff = rng.sample(self.hosts, 3)
+        self.enter(self.staff[0], PRIVATE)
+        self.world.run_until(lambda: PRIVATE in self.staff[0].joined, 30)
+        for host in self.staff[1:]:
+            host.invitations[PRIVATE] = self.staff[0].joined[PRIVATE].invite(name=host.name)
+            self.later(rng.uniform(0, 3), partial(self.enter, host, PRIVATE))
+
+    def later(self, seconds: float, call: Callable[[], object]) -> None:
+        def run() -> None:
+            self._pending -= 1
+            call()
+
+        self._pending += 1
+        super().later(seconds, run)
+
+    def enter(self, host: GroupHost, name: str) -> None:
+        """Make a peer join a group, now or once it is running."""
+        is_staff = name == PRIVATE and host in self.staff
+        if name != PRIVATE or is_staff:
+            self._admitted.add((host, name))
+        self.left.pop((host, name), None)
+        host.wanted[name] = is_staff
+        host.join_groups()
+
+    def leave(self, host: GroupHost, name: str) -> None:
+        if name in host.wanted:
+            host.leave_group(name)
+            self.left[host, name] = self.world.now
+
+    def members(self, name: str = "") -> list[GroupHost]:
+        """Return the peers that are entitled to a group, or to the network, and want to be in it."""
+        hosts = self.staff if name == PRIVATE else self.hosts
+        return [host for host in hosts if not self._is_expelled(host, name) and (not name or name in host.wanted)]
+
+    def _is_expelled(self, host: GroupHost, name: str) -> bool:
+        return (host, name) in self.expelled or (host, "") in self.expelled
+
+    def inject(self, step: FaultStep) -> None:
+        for host in self.hosts:
+            if len(self.world.running) < 3:
+                self.restart_peer(host)
+        self.happened[step.what] += 1
+        rng = random.Random(f"{self.plan.seed} {step.chance}")
+        (GROUP_FAULTS.get(step.what) or FAULTS[step.what])(self, rng)
+
+    def talk(self) -> None:
+        """Note which expulsions all members know of, and broadcast everywhere."""
+        for (host, name), known_at in self.expelled.items():
+            hosts = [other for other in (self.staff if name else self.hosts) if not self._is_expelled(other, name)]
+            peers = [other.groups.get(name) if name else other for other in hosts]
+            if known_at is None and all(peer is not None and peer.roster.is_removed(host.peer) for peer in peers):
+                self.expelled[host, name] = self.world.now
+        broadcast_from(self.world.running)
+
+    def finish(self) -> list[str]:
+        """Wait until the faults have ended, restart the crashed peers, and return the violations."""
+        while self._pending:
+            self.world.run_until(lambda: not self._pending, 5)
+            self.talk()
+        for host in self.hosts:
+            self.restart_peer(host)
+        if not (found := self._settle()):
+            self.talk()
+            self.world.run(1)
+            found = self._settle()
+        return [*self._leaks(), *self._late_starts(), *found, *(error for host in self.hosts for error in host.errors)]
+
+    # --- checks
+
+    def _parts(self) -> list[tuple[World, Sequence[SimPeer]]]:
+        groups = [
+            (world, [host.groups[name] for host in self.members(name) if name in host.groups])
+            for name, world in self.world.groups.items()
+        ]
+        return [(self.world, self.members()), *groups]
+
+    def _settle(self) -> list[str]:
+        end = self.world.now + fuzz.SETTLE_LIMIT
+        while self.world.now < end and (
+            self._splits() or not all(is_at_rest(*part, AT_REST) for part in self._parts())
+        ):
+            self.world.run(1)
+        return [
+            *self._splits(),
+            *(f"{part[0].network}: {each}" for part in self._parts() for each in violations(*part)),
+        ]
+
+    def _splits(self) -> list[str]:
+        """Check that each group is whole, and that a peer which knows of its expulsion is in no group."""
+        found = [
+            f"expulsion: {host} still has groups" for host in self.hosts if is_expelled(host.core) and host.node.groups
+        ]
+        for name in (*PUBLIC, PRIVATE):
+            members = self.members(name)
+            for host in members:
+                info = host.joined[name].info if name in host.joined else None
+                if info is None:
+                    found.append(f"split: {host} has not joined {name}")
+                elif (info.state, info.members, info.unreachable) != ("joined", len(members), {}):
+                    found.append(f"split: {name} has {len(members)} members, but {host} reports {info}")
+        return found
+
+    def _leaks(self) -> list[str]:
+        """Check what has arrived on each peer's connections, whether or not the peer has delivered it."""
+        found = []
+        outsiders = {host.name for host in self.hosts if host not in self.staff}
+        for host in self.hosts:
+            for (name, sender), sent in host.arrivals.items():
+                known = [self.expelled.get((host, scope)) for scope in (name, "")]
+                if name == PRIVATE and (sender in outsiders) != (host.name in outsiders):
+                    found.append(f"leak: a message of {sender} has crossed the boundary of {name} to {host}")
+                elif name != PRIVATE and (host, name) not in self._admitted:
+                    found.append(f"leak: the non-member {host} has received a message of {name}")
+                elif any(at is not None and at <= sent for at in known) and not self._is_outcast(sender, name):
+                    found.append(f"leak: the expelled {host} has received a later message of {sender} in {name}")
+                elif sent > self.left.get((host, name), sent) + LEAVE_DELAY:
+                    found.append(f"leak: {host} has received a message of {name} after leaving it")
+        return found
+
+    def _is_outcast(self, sender: str, name: str) -> bool:
+        """Return whether a sender is itself expelled or uninvited, and so need not know of expulsions."""
+        [host] = (host for host in self.hosts if host.name == sender)
+        return self._is_expelled(host, name) or (name == PRIVATE and host not in self.staff)
+
+    def _late_starts(self) -> list[str]:
+        """Check that the delivery checks count from the return of `join_network`, even after a restart."""
+        return [
+            f"validity: {host} has restarted as a newcomer to {name}"
+            for name in (*PUBLIC, PRIVATE)
+            for host in self.members(name)
+            if name in host.first_joined and (host.groups[name].member_since or 0.0) > host.first_joined[name]
+        ]
+
+
+def _join_a_group(play: GroupRunner, rng: random.Random) -> None:
+    play.enter(rng.choice(play.hosts), rng.choice(PUBLIC))
+
+
+def _leave_a_group(play: GroupRunner, rng: random.Random, returns: bool = False) -> None:
+    """Leave a group. An invited peer needs the founder, so the founder always returns."""
+    name = rng.choice((*PUBLIC, PRIVATE))
+    if members := [host for host in play.members(name) if not host.frozen]:
+        host = rng.choice(members)
+        play.leave(host, name)
+        if returns or name == PRIVATE:
+            play.later(rng.choice((0.0, 0.3, 3.0, 15.0)), partial(play.enter, host, name))
+
+
+def _intrude(play: GroupRunner, rng: random.Random) -> None:
+    """Join the private group without an invitation. If no member is visible, this creates a public namesake."""
+    host = rng.choice([host for host in play.hosts if host not in play.staff])
+    play.enter(host, PRIVATE)
+    play.later(rng.uniform(1, 15), partial(play.leave, host, PRIVATE))
+
+
+def _expel_from_the_group(play: GroupRunner, rng: random.Random) -> None:
+    founder, host = play.staff[0], rng.choice(play.staff[1:])
+    group = founder.joined.get(PRIVATE)
+    if group and not (founder.frozen or group.is_stopped) and (host, PRIVATE) not in play.expelled:
+        group.expel(host.name)
+        play.expelled[host, PRIVATE] = None
+        play.happened["peers expelled from the group"] += 1
+
+
+def _expel_from_the_network(play: GroupRunner, rng: random.Random) -> None:
+    """Create the network's member list, and expel one peer. The private group keeps its founder."""
+    founder, host = play.hosts[0], rng.choice([host for host in play.hosts[1:] if host is not play.staff[0]])
+    knows_all = all(other.peer in founder.core.membership.entries for other in play.hosts[1:])
+    if founder.running and not founder.frozen and knows_all and play.members() == play.hosts:
+        founder.node.invite(name="spare")
+        founder.node.expel(host.peer)
+        play.expelled[host, ""] = None
+        play.happened["peers expelled from the network"] += 1
+
+
+GROUP_FAULTS: dict[str, Callable[[GroupRunner, random.Random], None]] = {
+    "join a group": _join_a_group,
+    "leave a group": _leave_a_group,
+    "leave and rejoin": partial(_leave_a_group, returns=True),
+    "intrude": _intrude,
+    "expel from the group": _expel_from_the_group,
+    "expel from the network": _expel_from_the_network,
+}
+
+
+def generate_plan(seed: int) -> FaultPlan:
+    """Return a plan with the limits and the network of the main fuzzer's plan for `seed`, and with its own steps."""
+    base, rng = fuzz.generate_plan(seed, PEERS), random.Random(f"groups {seed}")
+    steps = [
+        FaultStep(round(rng.uniform(0, PLAN_DURATION), 2), rng.choice(names), rng.getrandbits(32))
+        for names in rng.choices((HOST_FAULTS, [*GROUP_FAULTS]), (3, 2), k=rng.randint(3, 8))
+    ]
+    config = attrs.evolve(base.config, departed_keep=LAN.departed_keep)
+    steps.sort(key=lambda step: step.at)
+    return FaultPlan(seed, PEERS, config, base.latency, base.bandwidth, base.loss, tuple(steps), base.at_home)
+
+
+def play(plan: FaultPlan) -> fuzz.FuzzResult:
+    """Run a plan, and check the main network and each group once they have settled."""
+    network = {name: getattr(plan, name) for name in ("config", "latency", "bandwidth", "loss", "at_home")}
+    world, failures = HostWorld(plan.seed, network="p2p", **network), list[str]()
+
+    def note_failure(event: LogEvent) -> None:
+        if "log_failure" in event:
+            failures.append(f"exception: {formatEvent(event)} {event['log_failure'].getTraceback()}")
+
+    runner = GroupRunner(world, plan)
+    globalLogPublisher.addObserver(note_failure)
+    try:
+        runner.begin()
+        begin = world.now
+        for step in plan.steps:
+            world.run(max(0.0, begin + step.at - world.now))
+            runner.talk()
+            runner.inject(step)
+        found = runner.finish()
+    finally:
+        globalLogPublisher.removeObserver(note_failure)
+    runner.happened.update(
+        {
+            "failed joins": sum(host.failed_joins for host in runner.hosts),
+            "group messages seen in transit": sum(len(host.arrivals) for host in runner.hosts),
+            "gaps in groups": sum(len(member.gaps) for group in world.groups.values() for member in group.peers),
+            "peers behind NAT": len(world.routers.public_ips),
+            "relayed trunks at the end": sum(
+                trunk.is_relayed for host in runner.hosts for trunk in host.trunks.values()
+            ),
+            "messages after an expulsion": sum(at is not None for at in runner.expelled.values()),
+        }
+    )
+    return fuzz.FuzzResult(plan, [*failures, *found], runner.happened, world.events)
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run the command line, and return the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.sim.group_fuzz", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
+    parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
+    parser.add_argument("--shrink", action="store_true", help="remove the steps that a violation does not need")
+    options = parser.parse_args(argv)
+    occurred, bad = Counter[str](), 0
+    for seed in range(options.first, options.first + options.seeds):
+        try:
+            result = play(generate_plan(seed))
+        except Exception:
+            print(f"seed {seed} has raised an exception", flush=True)
+            raise
+        occurred.update({what: int(times > 0) for what, times in result.happened.items()})
+        if result.violations:
+            bad += 1
+            if options.shrink:
+                result = play(fuzz.shrink(result.plan, play))
+            lines = [f"  VIOLATED {violation}" for violation in result.violations[:MAX_VIOLATIONS_SHOWN]]
+            lines.append(f"  to reproduce: {parser.prog} --first {seed} --seeds 1 --shrink")
+            print(f"seed {seed}", describe(result.plan), *lines, sep="\n", flush=True)
+        if (seed - options.first) % 50 == 49:
+            print(f"  seeds {options.first} to {seed}: {bad} violate the contract", file=sys.stderr)
+    print(
+        f"{options.seeds} seeds starting at {options.first}: {bad} violate the contract. Seeds per fault and outcome:"
+    )
+    for what, number in sorted(occurred.items()):
+        print(f"  {number:6} {what}")
+    return int(bool(bad))
+
+
+if __name__ == "__main__":
+    gc.set_threshold(GARBAGE_THRESHOLD)
+    sys.exit(main())

@@ -1,0 +1,185 @@
+"""Simulated peers that run a `Node` with groups, and pass each fault of their process or disk on to those groups."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any
+
+import attrs
+from twisted.python.failure import Failure
+
+from twisted_p2p import JoinError, Node, NotAMember, NotRunning
+from twisted_p2p.core.interfaces import COPIED_KEY
+from twisted_p2p.core.queries import is_expelled
+from twisted_p2p.nodes.node import GroupNode
+from twisted_p2p.sim.nodeshell import SimProcess
+from twisted_p2p.sim.peer import DiskSnapshot, SimPeer
+from twisted_p2p.sim.scenariohelpers import broadcast_from
+from twisted_p2p.sim.world import World
+from twisted_p2p.store.log.memorylog import MemoryLog
+
+RETRY_INTERVAL = 2.0
+_GROUP_MESSAGE = re.compile(rb'"time":([\d.]+),"values":\["(\w+)/(\w+)/')
+"""Matches the time, the sender and the group of a message from `broadcast_from`."""
+
+
+@attrs.frozen
+class HostSnapshot(DiskSnapshot):
+    """A copy of a data directory, with those of its groups."""
+
+    groups: dict[str, DiskSnapshot]
+
+
+class GroupHost(SimPeer):
+    """A peer whose application joins the groups in `wanted` at every start, and retries until it has succeeded.
+
+    Attributes:
+        wanted: The names of the groups, each with the `private` argument.
+        invitations: The invitations that have not yet led to a join, by group.
+        joined: The groups whose `join_network` has returned in this process.
+        first_joined: When `join_network` first returned for each group since the disk last lost data.
+        arrivals: For each group and sender, the send time of the newest message that has reached this peer on any
+            connection, other than as a relay.
+        errors: The failures of `join_network` that no fault explains.
+    """
+
+    node: Node
+    _process: SimProcess | None = None
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self.wanted: dict[str, bool] = {}
+        self.invitations: dict[str, str] = {}
+        self.joined: dict[str, GroupNode] = {}
+        self.first_joined: dict[str, float] = {}
+        self.arrivals: dict[tuple[str, str], float] = {}
+        self.errors: list[str] = []
+        self.failed_joins = 0
+        self._joining: set[str] = set()
+
+    # --- the application
+
+    def launch(self, **settings: Any) -> None:
+        """Start a process with these arguments of `Node`."""
+        process = self._process = SimProcess(self)
+        self._settings, self._joining = settings, set()
+        self.node = Node(process.clock, config=self.config, shell=lambda clock, settings: process, **settings)
+        self.node.startService()
+        self._retry_joins(process)
+
+    def _retry_joins(self, process: SimProcess) -> None:
+        process.clock.callLater(RETRY_INTERVAL, self._retry_joins, process)
+        self.join_groups()
+
+    def join_groups(self) -> None:
+        """Call `join_network` for each wanted group that is neither joined nor being joined."""
+        if not self.running or self.frozen or is_expelled(self.core):
+            return
+        for name, is_private in self.wanted.items():
+            group = Node.group_registry(self.node).nodes.get(name)
+            if name not in self.joined and name not in self._joining and not (group and group.is_stopped):
+                group = group or self.node.group(name, private=is_private)
+                group.startService()
+                self._joining.add(name)
+                group.join_network(self.invitations.get(name)).addBoth(self._on_join_ended, name, group)
+
+    def _on_join_ended(self, result: Failure | None, name: str, group: GroupNode) -> None:
+        self._joining.discard(name)
+        if result is None:
+            self.joined[name] = group
+            self.invitations.pop(name, None)
+            self.first_joined.setdefault(name, self.world.now)
+        elif result.check(JoinError, NotAMember, NotRunning):
+            self.failed_joins += 1
+        else:
+            self.errors.append(result.getTraceback())
+
+    def leave_group(self, name: str) -> None:
+        """Leave a group, or stop joining it."""
+        del self.wanted[name]
+        self.joined.pop(name, None)
+        if self.running and (group := Node.group_registry(self.node).nodes.get(name)):
+            group.stopService()
+
+    def broadcast(self, encoded: Sequence[bytes]) -> None:
+        """Broadcast in the main network, and as many messages in each group."""
+        super().broadcast(encoded)
+        members = [self.groups[name] for name, group in self.joined.items() if group.info.state == "joined"]
+        broadcast_from(members, at_once=len(encoded))
+
+    def receive(self, link: int, lines: list[bytes]) -> None:
+        if link not in self.circuits:
+            for sent, sender, group in _GROUP_MESSAGE.findall(b"".join(lines)):
+                key = group.decode(), sender.decode()
+                self.arrivals[key] = max(float(sent), self.arrivals.get(key, 0.0))
+        super().receive(link, lines)
+
+    # --- faults
+
+    def kill(self) -> None:
+        if self._process is not None:
+            self._process.clock.is_killed = True
+        self.joined = {}
+        super().kill()
+        for member in self.groups.values():
+            member.kill()
+
+    def restart(self) -> None:
+        if not self.running and self._process is not None:
+            self._process.end()
+            self.load()
+            self.launch(**self._settings)
+
+    def freeze(self) -> None:
+        super().freeze()
+        for member in self.groups.values():
+            member.freeze()
+
+    def thaw(self) -> None:
+        super().thaw()
+        for member in self.groups.values():
+            member.thaw()
+
+    def write_back(self) -> None:
+        super().write_back()
+        for member in self.groups.values():
+            member.write_back()
+
+    def lose_power(self) -> None:
+        super().lose_power()
+        self.first_joined = {}
+        for member in self.groups.values():
+            member.lose_power()
+
+    def snapshot(self) -> DiskSnapshot:
+        groups = {name: member.snapshot() for name, member in self.groups.items()}
+        return HostSnapshot(**attrs.asdict(super().snapshot(), recurse=False), groups=groups)
+
+    def restore(self, snapshot: DiskSnapshot) -> None:
+        """Restore a backup. A group that was first opened after the backup loses its log."""
+        super().restore(snapshot)
+        if isinstance(snapshot, HostSnapshot):
+            self.first_joined = {}
+            for name, member in self.groups.items():
+                if name in snapshot.groups:
+                    snapshot.groups[name].log.saved.values[COPIED_KEY] = 1
+                empty = DiskSnapshot(snapshot.at, MemoryLog(member.config), [], [], Counter())
+                member.restore(snapshot.groups.get(name, empty))
+
+
+class HostWorld(World):
+    """A world of `GroupHost` peers."""
+
+    peer_class = GroupHost
+
+    def launch(self, count: int) -> list[GroupHost]:
+        """Start a network whose peers all know its founder, which is the first."""
+        hosts: list[Any] = [self.add() for _ in range(count)]
+        hosts[0].launch(genesis=True)
+        invitation = hosts[0].invitation(0, is_founder=True)
+        for host in hosts[1:]:
+            host.adopt(invitation)
+            host.launch(join=[hosts[0].address])
+        return hosts
