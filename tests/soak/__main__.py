@@ -18,7 +18,7 @@ import psutil
 from tests.live.processes import python_environment
 from tests.soak.checker import check_directory
 from tests.soak.history import NEMESIS, RunDirectory, select
-from tests.soak.options import BROKEN, PASSED, SKIPPED, VIOLATED, parse_options
+from tests.soak.options import BROKEN, GROUPS, PASSED, SKIPPED, VIOLATED, parse_options
 
 PROGRAMS = {
     "unshare": "util-linux",
@@ -72,7 +72,7 @@ def print_verdict(directory: RunDirectory) -> int:
     nemesis = directory.history(NEMESIS).read_new()
     print("Faults:", format_counts(Counter(record["kind"] for record in select(nemesis, "fault"))))
     print("Operations:", format_counts(report.counts))
-    for op in ("read", "ask", "folder", "archive"):
+    for op in ("read", "ask", "folder", "archive", *GROUPS):
         if times := [record["seconds"][op] for record in select(nemesis, "recovery") if op in record["seconds"]]:
             print(f"Recovery of {op}: median {statistics.median(times):.1f} s, worst {max(times):.1f} s")
     print("Messages marked as late after a power failure or restore of their sender:", report.counts["late"])

@@ -19,13 +19,13 @@ from typing import Any
 import attrs
 
 from tests.soak.history import History, RunDirectory, select
-from tests.soak.options import ARCHIVE, FOUNDER, PUBLISHER, RETENTION
+from tests.soak.options import ARCHIVE, FOUNDER, PRIVATE_GROUP, PUBLISHER, RETENTION, group_topic, groups_of
 from twisted_p2p import LAN, FolderIncomplete, Gap, Network, P2PError, PeerAway
 
 PORT = 5050
 TICK = 0.5
 """Seconds between the watchdog's checks."""
-WRITE_TIMEOUT, REQUEST_TIMEOUT, WAIT_TIMEOUT, FETCH_TIMEOUT = 30.0, 3.0, 15.0, 20.0
+WRITE_TIMEOUT, REQUEST_TIMEOUT, WAIT_TIMEOUT, FETCH_TIMEOUT, JOIN_TIMEOUT = 30.0, 3.0, 15.0, 20.0, 30.0
 KEYS_PER_WRITER = 300
 
 
@@ -54,16 +54,96 @@ class Watchdog:
                 self._history.record("hang", what=what)
 
 
-class Application:
-    """Runs each workload in a thread of its own. Its write counter and its cursor are restored from the history."""
+class Messaging:
+    """Broadcasts and reads in one network. The write counter and the cursor are restored from the history."""
 
-    def __init__(self, directory: RunDirectory, name: str, disk: Path, grace: float) -> None:
-        self.directory, self.name, self.disk = directory, name, disk
+    peer: Network
+
+    def __init__(self, directory: RunDirectory, name: str, watchdog: Watchdog, topic: str) -> None:
+        self.directory, self.name, self.watchdog, self._topic = directory, name, watchdog, topic
         self.history = directory.history(name)
-        self.watchdog = Watchdog(self.history, grace)
         past = self.history.read_new()
         self._numbers = itertools.count(1 + max((record["n"] for record in select(past, "try")), default=0))
         self._cursor = next((record["cursor"] for record in reversed(past) if "cursor" in record), 0)
+
+    def _record_fork(self, fork: Any) -> None:
+        self.history.record("fork", origin=fork.origin, seq=fork.seq, own=fork.origin == self.peer.peer)
+
+    def _write(self, kind: str, send: Callable[[int], Any], **fields: Any) -> None:
+        """Record a numbered attempt, make it, and record an acknowledgement once the local log has committed it."""
+        number = next(self._numbers)
+        self.history.record("try", kind=kind, n=number, **fields)
+        with self.watchdog.watch(kind, WRITE_TIMEOUT):
+            message_id = send(number)
+        with self.watchdog.watch("who_has", 0):
+            self.peer.who_has(message_id, timeout=0)
+        self.history.record("ack", n=number)
+
+    def broadcast(self) -> None:
+        """Broadcast a message, or sometimes a burst."""
+        for _ in range(10 if random.random() < 0.02 else 1):
+            self._write("broadcast", self._send_message)
+
+    def _send_message(self, number: int) -> Any:
+        padding = "x" * (40_000 if random.random() < 0.01 else 100)
+        return self.peer.broadcast({"from": self.name, "n": number, "pad": padding}, topic=self._topic)
+
+    def read_log(self) -> None:
+        for item in self.log_items():
+            if isinstance(item, Gap):
+                gap = {"origin": item.origin, "epoch": item.epoch, "first": item.first, "last": item.last}
+                self.history.record("gap", **gap, cursor=item.cursor)
+            else:
+                self.history.record(
+                    "read",
+                    sender=item.value["from"],
+                    n=item.value["n"],
+                    late=item.late,
+                    began=item.time,
+                    epoch=item.epoch,
+                    seq=item.seq,
+                    cursor=item.cursor,
+                )
+            self._cursor = item.cursor
+
+    def log_items(self) -> Iterator[Any]:
+        return self.peer.messages(after=self._cursor)
+
+
+class GroupMessaging(Messaging):
+    """The workload in one group of `main`."""
+
+    def __init__(self, main: Messaging, group: str) -> None:
+        super().__init__(main.directory.group(group), main.name, main.watchdog, group_topic(group))
+        self._main, self._group, self._has_joined = main, group, False
+
+    def join_or_broadcast(self) -> None:
+        """Broadcast once this process has joined the group."""
+        if self._has_joined:
+            self.broadcast()
+            return
+        group = self._main.peer.group(self._group, private=self._group == PRIVATE_GROUP)
+        if group is not getattr(self, "peer", None):
+            self.peer = group
+            group.on_fork(self._record_fork)
+        invitation = self.directory.invitation(self.name)
+        with self.watchdog.watch("join_network", JOIN_TIMEOUT):
+            group.join_network(invitation.read_text() if invitation.exists() else None, timeout=JOIN_TIMEOUT)
+        self.history.record("joined")
+        invitation.unlink(missing_ok=True)
+        self._has_joined = True
+
+    def read_log(self) -> None:
+        if self._has_joined:
+            super().read_log()
+
+
+class Application(Messaging):
+    """Runs each workload in a thread of its own."""
+
+    def __init__(self, directory: RunDirectory, name: str, disk: Path, grace: float) -> None:
+        super().__init__(directory, name, Watchdog(directory.history(name), grace), "soak")
+        self.disk = disk
         self._turns = itertools.count()
         self._folder_version = 0
         self.peer = Network(
@@ -80,6 +160,9 @@ class Application:
         quiet = self.directory.quiet.exists
         writers = [self._repeat(self.broadcast, 0.4, until=quiet), self._repeat(self.edit_table, 1, until=quiet)]
         self._repeat(self.read_log, 1)
+        for group in (GroupMessaging(self, name) for name in groups_of(self.name)):
+            writers.append(self._repeat(group.join_or_broadcast, 0.8, until=quiet))
+            self._repeat(group.read_log, 1)
         self._repeat(self.ask, 0.5)
         self._repeat(self.ask_stream, 4)
         self._repeat(self.wait_for_members, 20)
@@ -100,7 +183,7 @@ class Application:
         peer.on_direct(self._echo, topic="echo")
         peer.on_direct(lambda request: stream_items(request.value), topic="count")
         peer.on_direct(lambda request: self.name, topic="ping")
-        peer.on_fork(lambda fork: record("fork", origin=fork.origin, seq=fork.seq, own=fork.origin == peer.peer))
+        peer.on_fork(self._record_fork)
         peer.on_change(
             lambda change: record(
                 "change", kind=change.kind.value, peer=change.peer[:8], reason=change.reason, ip=change.ip_addr
@@ -142,47 +225,7 @@ class Application:
         thread.start()
         return thread
 
-    # --- broadcasts and the dictionary
-
-    def _write(self, kind: str, send: Callable[[int], Any], **fields: Any) -> None:
-        """Record a numbered attempt, make it, and record an acknowledgement once the local log has committed it."""
-        number = next(self._numbers)
-        self.history.record("try", kind=kind, n=number, **fields)
-        with self.watchdog.watch(kind, WRITE_TIMEOUT):
-            message_id = send(number)
-        with self.watchdog.watch("who_has", 0):
-            self.peer.who_has(message_id, timeout=0)
-        self.history.record("ack", n=number)
-
-    def broadcast(self) -> None:
-        """Broadcast a message, or sometimes a burst."""
-        for _ in range(10 if random.random() < 0.02 else 1):
-            self._write("broadcast", self._send_message)
-
-    def _send_message(self, number: int) -> Any:
-        padding = "x" * (40_000 if random.random() < 0.01 else 100)
-        return self.peer.broadcast({"from": self.name, "n": number, "pad": padding}, topic="soak")
-
-    def read_log(self) -> None:
-        for item in self.log_items():
-            if isinstance(item, Gap):
-                gap = {"origin": item.origin, "epoch": item.epoch, "first": item.first, "last": item.last}
-                self.history.record("gap", **gap, cursor=item.cursor)
-            else:
-                self.history.record(
-                    "read",
-                    sender=item.value["from"],
-                    n=item.value["n"],
-                    late=item.late,
-                    began=item.time,
-                    epoch=item.epoch,
-                    seq=item.seq,
-                    cursor=item.cursor,
-                )
-            self._cursor = item.cursor
-
-    def log_items(self) -> Iterator[Any]:
-        return self.peer.messages(after=self._cursor)
+    # --- the dictionary
 
     def edit_table(self) -> None:
         """Set or delete a key. Three quarters of the keys have this peer as their only writer."""

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 
 from tests.soak.history import NEMESIS, Record, RunDirectory, select
-from tests.soak.options import ARCHIVE, FOUNDER
+from tests.soak.options import ARCHIVE, FOUNDER, GROUPS, groups_of
 
 Write = tuple[str, int]
 """A broadcast or a dictionary write: its sender's name, and its number, which increases across all restarts."""
@@ -44,11 +44,13 @@ class Snapshot:
         archived: The messages in the archive.
         archive_gaps: The rows of the archive's table of gaps.
         folder_differences: For each follower, the paths at which its copy differs from the source.
+        group_holders: For each group, the peers whose data directory contains any of its messages.
     """
 
     archived: Sequence[Sequence[Any]]
     archive_gaps: Sequence[Any]
     folder_differences: Mapping[str, Sequence[str]]
+    group_holders: Mapping[str, Sequence[str]] = attrs.Factory(dict)
 
 
 @attrs.define
@@ -67,7 +69,14 @@ def check_directory(directory: RunDirectory) -> Report:
     """Check the files of a run."""
     snapshot = Snapshot(**json.loads(directory.snapshot.read_text()))
     logs = {path.name: path.read_text(errors="replace") for path in sorted(directory.logs.glob("*.std*"))}
-    return Checker(directory.read_histories(), snapshot, logs).check()
+    histories = directory.read_histories()
+    report = Checker(histories, snapshot, logs).check()
+    for group in GROUPS:
+        in_group = {**directory.group(group).read_histories(), NEMESIS: histories[NEMESIS]}
+        part = Checker(in_group, snapshot, {}).check_group(group)
+        report.violations += (attrs.evolve(each, name=f"{each.name} in {group}") for each in part.violations)
+        report.counts += part.counts
+    return report
 
 
 class Checker:
@@ -89,6 +98,7 @@ class Checker:
         self._snapshot, self._logs = snapshot, logs
         self._report = Report()
         self._replaced = {record["name"] for record in select(self._nemesis, "replaced")}
+        self._admissions = [record for record in self._nemesis if record["op"] in ("expelled", "readmitted")]
         self._rollbacks: dict[str, list[Record]] = defaultdict(list)
         for record in select(self._nemesis, "rollback"):
             self._rollbacks[record["name"]].append(record)
@@ -123,6 +133,18 @@ class Checker:
             self._report.counts[op] = len(self._select_all(op))
         return self._report
 
+    def check_group(self, group: str) -> Report:
+        """Check the histories of a group, and that exactly its members store its messages."""
+        for name, history in self._histories.items():
+            self._check_integrity(name, history)
+            self._check_order(name, history)
+            self._check_completeness(name, history)
+        members = {name for name in self._histories.keys() - self._replaced if group in groups_of(name)}
+        for name in sorted(members.symmetric_difference(self._snapshot.group_holders.get(group, ()))):
+            self._add("nothing stored" if name in members else "stored by a non-member", name, [group])
+        self._report.counts[group] = len(self._select_all("read"))
+        return self._report
+
     def _select_all(self, op: str) -> list[tuple[str, Record]]:
         return [(name, record) for name, history in self._histories.items() for record in select(history, op)]
 
@@ -143,6 +165,11 @@ class Checker:
     def _life(self, name: str, when: float) -> int:
         """Return the number of rollbacks of a peer before a time."""
         return bisect.bisect_left(self._rollbacks[name], when, key=lambda record: record["t"])
+
+    def _expelled_since(self, name: str, when: float) -> float:
+        """Return the time of the expulsion that is in force for a peer at `when`, or infinity if there is none."""
+        changes = [record for record in self._admissions if record["name"] == name and record["t"] < when]
+        return float(changes[-1]["t"]) if changes and changes[-1]["op"] == "expelled" else math.inf
 
     def _sent_at(self, write: Write) -> float:
         return float(self._attempts[write]["t"])
@@ -176,6 +203,16 @@ class Checker:
                 message
                 for message in messages & self._attempts.keys()
                 if message[0] in self._replaced and self._sent_at(message) > expelled[message[0]]
+            ],
+        )
+        self._add(
+            "read while expelled",
+            name,
+            [
+                message
+                for record in select(history, "read")
+                if (message := (record["sender"], record["n"])) in self._attempts
+                and self._expelled_since(name, record["t"]) < self._sent_at(message)
             ],
         )
         # A peer notices its own rollback as a fork of its own stream.

@@ -19,8 +19,18 @@ import attrs
 from tests.live.natlab import PORT, NatLab
 from tests.live.processes import TIMEOUT, Process, wait_until
 from tests.soak.disk import Disk, run
-from tests.soak.history import NEMESIS, RunDirectory
-from tests.soak.options import ARCHIVE, FOUNDER, HOSTS, NAT_HOSTS, PLANTED_HOST, PUBLIC_HOSTS, RETENTION
+from tests.soak.history import NEMESIS, RunDirectory, select
+from tests.soak.options import (
+    ARCHIVE,
+    FOUNDER,
+    GROUPS,
+    HOSTS,
+    NAT_HOSTS,
+    PLANTED_HOST,
+    PRIVATE_GROUP,
+    PUBLIC_HOSTS,
+    RETENTION,
+)
 
 P2P = (sys.executable, "-m", "twisted_p2p")
 STOP_TIMEOUT = 45.0
@@ -67,6 +77,8 @@ class Cluster:
             self._add(host, lab.lans[home][0].command, lab.on_router(home), lab.router(home))
         lab.make_symmetric(len(NAT_HOSTS) - 1)
         directory.logs.mkdir()
+        for group in GROUPS:
+            directory.group(group).root.mkdir()
         self._archive_config = directory.root / "archive.toml"
         self._archive_config.write_text(f"[protocol]\nretention_age = {RETENTION}\n")
 
@@ -83,10 +95,11 @@ class Cluster:
         self._history.record(op, **fields)
         print(time.strftime("%T"), op, *fields.values(), flush=True)
 
-    def run_at_founder(self, *arguments: str) -> str:
-        """Run a `p2p` command that controls the founder, and return its output."""
+    def run_at_founder(self, *arguments: str, group: str = "") -> str:
+        """Run a `p2p` command that controls the founder or one of its groups, and return its output."""
         founder = self.machines[FOUNDER]
-        return run(*founder.command, *P2P, *arguments, "--data-dir", founder.data).strip()
+        data = founder.data / "groups" / group if group else founder.data
+        return run(*founder.command, *P2P, *arguments, "--data-dir", data).strip()
 
     def query_archive(self, statement: str, *parameters: object) -> list[Any]:
         """Return the rows of a query, or none while the archive is starting."""
@@ -102,23 +115,20 @@ class Cluster:
     def start_all(self) -> None:
         """Start the founder, and then invite and start the other peers."""
         self.start(self.machines[FOUNDER])
-        wait_until(self._does_founder_respond, f"the start of {FOUNDER}", 2 * TIMEOUT)
+        history = self.directory.group(PRIVATE_GROUP).history(FOUNDER)
+        wait_until(lambda: select(history.read_new(), "joined"), f"the start of {FOUNDER}", 2 * TIMEOUT)
         for host in HOSTS:
             if host != FOUNDER:
                 self.start(self.machines[host], invite=True)
-
-    def _does_founder_respond(self) -> bool:
-        try:
-            self.run_at_founder("status")
-        except subprocess.CalledProcessError:
-            return False
-        return True
 
     def start(self, machine: Machine, invite: bool = False) -> None:
         """Start a machine's peer. Without a new invitation, it resumes from its data directory."""
         invitation = self.directory.invitation(machine.name)
         if invite:
             invitation.write_text(self.run_at_founder("invite", machine.name, "--yes"))
+            if machine.host in GROUPS[PRIVATE_GROUP]:
+                line = self.run_at_founder("invite", machine.name, "--yes", group=PRIVATE_GROUP)
+                self.directory.group(PRIVATE_GROUP).invitation(machine.name).write_text(line)
         program = self._archive_program(machine, invite) if machine.host == ARCHIVE else self._program(machine)
         command = [*machine.command, "sh", "-c", _WITH_BOOT_ID, machine.disk.boot_id, *program]
         log_name = f"{machine.name}-{next(self._starts)}"

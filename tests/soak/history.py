@@ -59,6 +59,10 @@ class RunDirectory:
     def read_histories(self) -> dict[str, list[Record]]:
         return {path.stem: History(path).read_new() for path in sorted(self.root.glob("*.jsonl"))}
 
+    def group(self, name: str) -> RunDirectory:
+        """Return the directory for the histories and invitations of a group."""
+        return RunDirectory(self.root / name)
+
     def invitation(self, name: str) -> Path:
         """Return the file that holds a peer's invitation until the peer has joined."""
         return self.root / f"{name}.invitation"

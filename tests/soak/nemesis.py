@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.soak.cluster import Cluster, Machine
 from tests.soak.disk import run, unsynced_seconds
-from tests.soak.options import HOSTS, RETENTION, Round, choose_round
+from tests.soak.options import HOSTS, PRIVATE_GROUP, RETENTION, Round, choose_round
 from tests.soak.recovery import RecoveryMonitor
 
 Heal = Callable[[], None]
@@ -160,6 +160,7 @@ class Nemesis:
 
     def _expel(self, machine: Machine, replace: bool = False) -> Heal:
         """Expel a peer, which keeps running. Healing invites it again, or replaces it with a new peer."""
+        self._cluster.run_at_founder("expel", machine.name, group=PRIVATE_GROUP)
         self._cluster.run_at_founder("expel", machine.name)
         time.sleep(SPREAD_TIME)
         self._cluster.record("expelled", name=machine.name)

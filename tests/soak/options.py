@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import random
+import string
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
@@ -17,6 +18,10 @@ NAT_HOSTS = ("cat", "dan")
 HOSTS = (*PUBLIC_HOSTS, *NAT_HOSTS)
 PLANTED_HOST = "cat"
 
+PRIVATE_GROUP = "staff"
+GROUPS = {"feed": (PUBLISHER, NEWCOMER, *NAT_HOSTS), PRIVATE_GROUP: (FOUNDER, NEWCOMER, "cat")}
+"""The hosts in each group. FOUNDER also founds the private one."""
+
 RETENTION = 900.0
 """Seconds for which logs retain messages. It is short, so that a long run reaches a steady state."""
 
@@ -28,6 +33,16 @@ STOPPING_FAULTS = ("restore", "restart", "kill", "power", *MEMBERSHIP_FAULTS)
 
 Round = list[tuple[str, str]]
 """Overlapping faults, each as its kind and its host."""
+
+
+def groups_of(name: str) -> list[str]:
+    """Return the groups of a peer. The name of a replacement is that of its host, followed by a number."""
+    return [group for group, hosts in GROUPS.items() if name.rstrip(string.digits) in hosts]
+
+
+def group_topic(group: str) -> str:
+    """Return the topic of a group's messages, by which they can also be found on a disk."""
+    return f"soak-in-{group}"
 
 
 def can_add(faults: Round, kind: str, host: str) -> bool:

@@ -8,14 +8,14 @@ from collections import defaultdict
 
 from tests.soak.cluster import Cluster
 from tests.soak.history import History
-from tests.soak.options import ARCHIVE, PUBLISHER
+from tests.soak.options import ARCHIVE, GROUPS, PUBLISHER, groups_of
 
 RECOVERY_TIMEOUT = 150.0
 FOLDER_WAIT = 10.0
 """Seconds to wait for the folder once all else works. After one slow scan, its publisher may pause for five minutes."""
 
 Route = tuple[str, str, str]
-"""An operation, the peer that observes it, and the other peer."""
+"""An operation or a group, the peer that observes it, and the other peer."""
 
 
 class RecoveryMonitor:
@@ -23,7 +23,7 @@ class RecoveryMonitor:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._histories: dict[str, History] = {}
+        self._histories: dict[tuple[str, str], History] = {}
         self._newest: dict[Route, float] = defaultdict(float)
 
     def wait(self) -> dict[str, float]:
@@ -56,17 +56,26 @@ class RecoveryMonitor:
         names = [machine.name for machine in self._cluster.applications]
         return [
             *((op, *pair) for op in ("read", "ask") for pair in itertools.permutations(names, 2)),
+            *(
+                (group, *pair)
+                for group in GROUPS
+                for pair in itertools.permutations([name for name in names if group in groups_of(name)], 2)
+            ),
             *(("folder", name, PUBLISHER) for name in names if name != PUBLISHER),
             *(("archive", ARCHIVE, name) for name in names),
         ]
 
     def _update(self, since: float) -> None:
         for machine in self._cluster.applications:
-            history = self._histories.setdefault(machine.name, self._cluster.directory.history(machine.name))
-            for record in history.read_new():
-                if "began" in record:
-                    route = record["op"], machine.name, record.get("sender") or record.get("to") or PUBLISHER
-                    self._newest[route] = max(self._newest[route], record["began"])
+            for group in ("", *groups_of(machine.name)):
+                self._read_history(machine.name, group)
         statement = "SELECT json_extract(value, '$.from'), max(time) FROM p2p_messages WHERE time > ? GROUP BY 1"
         for sender, newest in self._cluster.query_archive(statement, since):
             self._newest["archive", ARCHIVE, sender] = newest
+
+    def _read_history(self, name: str, group: str) -> None:
+        directory = self._cluster.directory.group(group) if group else self._cluster.directory
+        for record in self._histories.setdefault((name, group), directory.history(name)).read_new():
+            if "began" in record:
+                route = group or record["op"], name, record.get("sender") or record.get("to") or PUBLISHER
+                self._newest[route] = max(self._newest[route], record["began"])

@@ -26,12 +26,14 @@ from tests.soak.nemesis import Nemesis
 from tests.soak.options import (
     ARCHIVE,
     BROKEN,
+    GROUPS,
     NAT_HOSTS,
     PASSED,
     PLANTED_HOST,
     PUBLIC_HOSTS,
     PUBLISHER,
     SKIPPED,
+    group_topic,
     parse_options,
 )
 from tests.soak.recovery import RecoveryMonitor
@@ -111,7 +113,13 @@ def take_snapshot(cluster: Cluster, plant: bool) -> Snapshot:
         for machine in cluster.applications
         if machine.host != PUBLISHER
     }
-    return Snapshot(archived, cluster.query_archive("SELECT * FROM p2p_gaps"), differences)
+    holders: dict[str, list[str]] = {group: [] for group in GROUPS}
+    for machine in cluster.machines.values():
+        files = read_tree(machine.data).values()
+        for group, names in holders.items():
+            if any(group_topic(group).encode() in content for content in files):
+                names.append(machine.name)
+    return Snapshot(archived, cluster.query_archive("SELECT * FROM p2p_gaps"), differences, holders)
 
 
 def read_tree(root: Path) -> dict[str, bytes]:
@@ -120,8 +128,9 @@ def read_tree(root: Path) -> dict[str, bytes]:
     for folder, subfolders, names in os.walk(root):
         subfolders[:] = [name for name in subfolders if name != ".p2p-sync"]
         for path in (Path(folder, name) for name in names if ".conflict-" not in name):
-            with contextlib.suppress(FileNotFoundError):  # a fetch has just deleted it
-                files[str(path.relative_to(root))] = path.read_bytes()
+            with contextlib.suppress(FileNotFoundError):  # it has just been deleted
+                if not path.is_socket():
+                    files[str(path.relative_to(root))] = path.read_bytes()
     return files
 
 
