@@ -21,6 +21,7 @@ from tests.fuzz.members import fuzz_members
 from tests.fuzz.options import fuzz_options
 from tests.fuzz.pieces import fuzz_pieces
 from tests.fuzz.structured import fuzz_frames, fuzz_messages
+from tests.fuzz.trunk import fuzz_trunk
 
 CORPUS = Path(__file__).with_name("corpus")
 
@@ -59,6 +60,7 @@ TARGETS = {
         Target("core", fuzz_core, 1024),
         Target("members", fuzz_members, 512),
         Target("pieces", fuzz_pieces, 512),
+        Target("trunk", fuzz_trunk, 256),
         Target("folder", fuzz_folder, 512),
         Target("archive", fuzz_archive, 512),
         Target("dictionary", fuzz_dictionary, 512),

@@ -19,6 +19,7 @@ from tests.fuzz.watch import FuzzRunner
 from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.core.trunks.trunk import Channel
 from twisted_p2p.core.wire import codec
 from twisted_p2p.nodes import messagecodec
 
@@ -31,6 +32,7 @@ RUNS = {
     "messages": sized(50, 300),
     "core": sized(10, 300),
     "pieces": sized(30, 150),
+    "trunk": sized(100, 1000),
     "archive": sized(200, 1000),
     "dictionary": sized(60, 300),
 }
@@ -87,6 +89,10 @@ class CorpusTests(SynchronousTestCase):
     def test_pieces(self) -> None:
         """A piece link matches responses to requests for any input, with linear copying."""
         self.run_target("pieces")
+
+    def test_trunk(self) -> None:
+        """A trunk's channels receive the same data for any read boundaries, and all its state is released."""
+        self.run_target("trunk")
 
     def test_folder(self) -> None:
         """No manifest changes anything outside the target, or destroys a local file."""
@@ -160,6 +166,11 @@ class TargetSensitivityTests(SynchronousTestCase):
         self.patch(Roster, "admits", lambda self, peer: True)
         error = self.assertRaises(AssertionError, targets.fuzz_members, bytes(8))
         self.assertIn("an expelled peer is admitted", str(error))
+
+    def test_trunk_target_detects_held_bytes_that_are_never_released(self) -> None:
+        self.patch(Channel, "_take_held", lambda self: bytes(self._held))
+        error = self.assertRaises(AssertionError, targets.fuzz_trunk, (CORPUS / "trunk" / "channels").read_bytes())
+        self.assertIn("held bytes", str(error))
 
     def test_output_check_detects_each_kind_of_control_character(self) -> None:
         for text in ("\x1b[2J\n", "\x07\n", "\x7f\n", "\u009b\n", "\u202e\n", "\u2066\n", "\u2028\n", "\r\n", "\n\n"):

@@ -310,3 +310,35 @@ class FolderTests(CheckerTestCase):
         self.record("cat", "folder", conflicts=["a"])
         self.folders = {"cat": ["b"]}
         self.assert_violations(("folder differs", "cat", "b"), ("conflict copy", "cat", "a"))
+
+
+class GroupTests(CheckerTestCase):
+    """ann and cat are the members of the group staff."""
+
+    def setUp(self):
+        super().setUp()
+        del self.histories["bob"]
+        self.holders = ["ann", "cat"]
+        self.send("ann", 1)
+        self.read("cat", "ann", 1)
+
+    def check(self):
+        return Checker(self.histories, Snapshot([], [], {}, {"staff": self.holders}), {}).check_group("staff")
+
+    def test_messages_of_a_group_are_checked(self):
+        self.assert_violations()
+        self.send("ann", 2)
+        self.read("cat", "ann", 1)
+        self.assert_violations(("duplicate", "cat", ("ann", 1)), ("lost", "cat", ("ann", 2)))
+
+    def test_exactly_the_members_store_its_messages(self):
+        self.holders = ["ann", "bob"]
+        self.assert_violations(("stored by a non-member", "bob", "staff"), ("nothing stored", "cat", "staff"))
+
+    def test_expelled_member_reads_later_messages_only_once_it_is_readmitted(self):
+        self.record(NEMESIS, "expelled", name="cat")
+        self.send("ann", 2, 3)
+        self.read("cat", "ann", 2)
+        self.record(NEMESIS, "readmitted", name="cat")
+        self.read("cat", "ann", 3)
+        self.assert_violations(("read while expelled", "cat", ("ann", 2)))

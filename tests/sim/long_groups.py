@@ -1,0 +1,170 @@
+"""Scenarios for groups and their trunks, and a sample of the group fuzzer's plans."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import Callable
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.scale import sized
+from tests.sim import group_fuzz
+from tests.sim.group_fuzz import GROUP_FAULTS, HOST_FAULTS, generate_plan, play
+from tests.sim.group_hosts import GroupHost, HostWorld
+from twisted_p2p import LAN
+from twisted_p2p.core.memberlist.roster import Roster
+from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.queries import relay_circuit_count
+from twisted_p2p.core.trunks.pool import UPGRADE_INTERVAL
+from twisted_p2p.core.trunks.trunk import Channel
+from twisted_p2p.sim.corechecks import members_known
+from twisted_p2p.sim.faultplan import FaultPlan, FaultStep
+from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.natrouters import NatPortPolicy
+from twisted_p2p.sim.scenariohelpers import broadcast_from
+
+MERGE_LIMIT = 15.0
+REGRESSION_SEEDS = (60,)
+
+
+class TrunkScenarioTests(SynchronousTestCase):
+    def build(self, peers: int, seed: int = 0, nat: NatPortPolicy | None = None) -> list[GroupHost]:
+        """Build a settled network. With `nat`, all peers except the first are behind such routers."""
+        self.world = HostWorld(seed, network="p2p", at_home=float(nat is not None))
+        self.world.routers.usual = nat or NatPortPolicy.KEEPS
+        hosts = self.world.launch(peers)
+        self.assertEqual(settles(self.world, 60), [])
+        return hosts
+
+    def join(self, hosts: list[GroupHost], *names: str) -> None:
+        for host in hosts:
+            host.wanted |= dict.fromkeys(names, False)
+            host.join_groups()
+        self.wait(lambda: all(name in host.joined for host in hosts for name in names))
+
+    def wait(self, condition: Callable[[], object], limit: float = 60.0) -> None:
+        self.assertTrue(self.world.run_until(condition, limit))
+
+    def assert_delivery(self, limit: float = 60.0) -> None:
+        """Broadcast everywhere, and check that the contract holds in every group within `limit` seconds."""
+        broadcast_from(self.world.running)
+        end = self.world.now + limit
+        for group in self.world.groups.values():
+            self.assertEqual(settles(group, end - self.world.now), [])
+            self.assertTrue(all(member.received for member in group.running))
+
+    def test_groups_created_separately_merge_within_15_s_of_the_main_network(self) -> None:
+        for seed in range(sized(3, 12)):
+            hosts = self.build(6, seed)
+            self.world.partition(hosts[:3], hosts[3:])
+            self.world.run(40)
+            self.join(hosts[1:5], "video", "chat")
+            self.world.run((5, 30, 150)[seed % 3])
+            self.assertEqual([host.joined["video"].info.members for host in hosts[1:5]], [2] * 4)
+            broadcast_from(hosts)
+            self.world.heal()
+            self.wait(lambda: not members_known(self.world, self.world.running), 120)
+            self.assert_delivery(MERGE_LIMIT)
+
+    def test_partitioned_group_merges_within_15_s_of_the_main_network(self) -> None:
+        for seed in range(sized(3, 12)):
+            hosts = self.build(6, seed)
+            self.join(hosts[1:5], "video")
+            self.assert_delivery()
+            self.world.partition(hosts[:3], hosts[3:])
+            self.world.run((10, 40, 150)[seed % 3])
+            broadcast_from(hosts)
+            self.world.heal()
+            self.wait(lambda: not members_known(self.world, self.world.running), 120)
+            self.assert_delivery(MERGE_LIMIT)
+
+    def test_groups_share_one_trunk_which_closes_after_the_last_has_left(self) -> None:
+        outsider, *members = self.build(3)
+        self.join(members, "video", "chat", "logs")
+        self.assert_delivery()
+        self.world.run(200)
+        self.assertEqual([len(host.trunks) for host in (outsider, *members)], [0, 1, 1])
+        for name in [*members[0].wanted]:
+            members[0].leave_group(name)
+        self.wait(lambda: not any(host.trunks for host in members), 120)
+
+    def test_trunks_are_hole_punched_where_the_routers_allow_it(self) -> None:
+        relay, *members = self.build(4, nat=NatPortPolicy.KEEPS)
+        self.join(members, "video")
+        self.assert_delivery()
+        self.assertEqual({trunk.is_relayed for host in members for trunk in host.trunks.values()}, {False})
+        self.assertEqual(relay.arrivals, {})
+
+    def test_relayed_group_recovers_after_its_relay_restarts(self) -> None:
+        relay, *members = self.build(4, nat=NatPortPolicy.DRAWS)
+        self.join(members, "video")
+        self.assert_delivery()
+        self.assertGreater(relay_circuit_count(relay.core), 0)
+        relay.kill()
+        self.world.run(10)
+        broadcast_from(members)
+        relay.restart()
+        self.assert_delivery()
+        self.assertEqual(relay.arrivals, {})
+
+    def test_direct_trunk_replaces_a_relayed_one_without_loss(self) -> None:
+        _, *members = self.build(3, nat=NatPortPolicy.DRAWS)
+        self.join(members, "video")
+        self.assert_delivery()
+        self.assertEqual({trunk.is_relayed for trunk in members[0].trunks.values()}, {True})
+        self.world.routers.usual = NatPortPolicy.KEEPS
+        for _ in range(int(UPGRADE_INTERVAL)):
+            broadcast_from(members)
+            self.world.run(3)
+        self.assert_delivery()
+        self.assertEqual({trunk.is_relayed for trunk in members[0].trunks.values()}, {False})
+
+    def test_member_that_restarts_without_any_group_is_removed(self) -> None:
+        first, *others = self.build(3)
+        self.join([first, *others], "video")
+        self.assert_delivery()
+        first.kill()
+        first.leave_group("video")
+        first.restart()
+        self.assert_delivery()
+
+
+def plan_of(*faults: str) -> FaultPlan:
+    steps = tuple(FaultStep(5.0 + 2 * number, what, number) for number, what in enumerate(faults))
+    return FaultPlan(1, group_fuzz.PEERS, LAN, (0.001, 0.01), 0.0, 0.0, steps)
+
+
+class GroupFuzzTests(SynchronousTestCase):
+    def violations(self, *faults: str) -> str:
+        return "\n".join(play(plan_of(*faults)).violations)
+
+    def test_contract_holds_for_the_first_seeds_and_for_earlier_failures(self) -> None:
+        for seed in (*range(sized(4, 12)), *REGRESSION_SEEDS):
+            self.assertEqual((seed, play(generate_plan(seed)).violations), (seed, []))
+
+    def test_contract_holds_under_all_faults_in_one_plan(self) -> None:
+        result = play(plan_of(*GROUP_FAULTS, *HOST_FAULTS))
+        self.assertEqual(result.violations, [])
+        for outcome in ("peers expelled from the group", "peers expelled from the network", "failed joins"):
+            self.assertGreater(result.happened[outcome], 0, outcome)
+
+    def test_same_seed_gives_the_same_run(self) -> None:
+        self.assertEqual(attrs.astuple(play(generate_plan(3))), attrs.astuple(play(generate_plan(3))))
+
+    def test_groups_that_never_merge_are_printed_with_the_command(self) -> None:
+        self.patch(PeerCore, "meet_member", lambda *args: [])
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            self.assertEqual(group_fuzz.main(["--seeds", "2"]), 1)
+        self.assertRegex(output.getvalue(), r"VIOLATED split(.|\n)*group_fuzz --first \d --seeds 1")
+
+    def test_lost_bundles_are_detected(self) -> None:
+        write = Channel.write
+        self.patch(Channel, "write", lambda self, data: None if b" says " in data else write(self, data))
+        self.assertRegex(self.violations("cut"), "p2p-group/video: validity")
+
+    def test_leaks_to_uninvited_and_expelled_peers_are_detected(self) -> None:
+        self.patch(Roster, "admits", lambda self, peer: True)
+        self.assertIn("crossed the boundary of staff", self.violations("intrude", "cut"))
+        self.assertIn("leak: the expelled", self.violations("expel from the group", "cut"))
