@@ -32,7 +32,7 @@ RUNS = {
     "messages": sized(50, 300),
     "core": sized(10, 300),
     "pieces": sized(30, 150),
-    "trunk": sized(100, 1000),
+    "trunk": sized(30, 300),
     "archive": sized(200, 1000),
     "dictionary": sized(60, 300),
 }

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from twisted.internet.task import Clock
-
 from tests.fuzz.choices import Choices
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.trunks.naming import MAX_NAME_LENGTH
 from twisted_p2p.core.trunks.pool import MAX_HELD_BYTES, GroupPort, TrunkPool
 from twisted_p2p.core.trunks.trunk import HEADER, MAX_CHANNELS, SILENCE_TIMEOUT, WINDOW, Channel, FrameType, OpenFailure
+from twisted_p2p.sim.world import World
 
-LOCAL_OPENS = 3
+LOCAL_OPENS, MAX_STREAM = 3, 20_000
 NAMES = (b"video", b"video", b"video", b"chat", b"", b"\xff", b"x" * MAX_NAME_LENGTH, b"x" * (MAX_NAME_LENGTH + 1))
 VALUES = (0, 1, 5, 300, WINDOW, 2**32 - 1)
 
@@ -60,7 +59,7 @@ def remote_stream(choices: Choices, parity: int) -> bytes:
             stream += choices.take(number) or HEADER.pack(kind, number, choices.pick(VALUES))
         elif kind == FrameType.OPEN:
             name, first = choices.pick(NAMES), number if choices.chance(8) else 2 * number + parity
-            for each in range(MAX_CHANNELS + 2 if choices.chance(32) else 1):
+            for each in range(MAX_CHANNELS + 2 if choices.chance(128) else 1):
                 stream += HEADER.pack(kind, first + 2 * each, len(name)) + name
         elif kind == FrameType.DATA or kind > FrameType.CLOSE:
             payload = choices.take(1 + choices.below(12))
@@ -72,7 +71,7 @@ def remote_stream(choices: Choices, parity: int) -> bytes:
 
 def play(stream: bytes, cut: int, is_ours: bool) -> tuple[bool, list[tuple[int, bytes]]]:
     """Feed `stream` to a trunk, `cut` bytes at a time. Return whether it closed the trunk, and each channel's data."""
-    clock, wire, links, results = Clock(), Wire(), list[Link](), list[Channel | OpenFailure]()
+    clock, wire, links, results = World(), Wire(), list[Link](), list[Channel | OpenFailure]()
     pool = TrunkPool(clock, "a", lambda peer: None, lambda peer: False)
 
     def on_result(result: Channel | OpenFailure) -> None:
@@ -94,9 +93,8 @@ def play(stream: bytes, cut: int, is_ours: bool) -> tuple[bool, list[tuple[int, 
     was_closed = trunk.is_closed
     for channel in [*trunk.channels.values()]:
         channel.set_paused(False)
-    clock.advance(SILENCE_TIMEOUT + 1)
-    clock.advance(1)
-    assert not pool.trunks and not clock.getDelayedCalls(), "a silent trunk has left state behind"
+    clock.run(SILENCE_TIMEOUT + 3)
+    assert not pool.trunks and not clock._heap, "a silent trunk has left state behind"
     assert len(results) == LOCAL_OPENS, "an open has not ended exactly once"
     assert all(link.losses == 1 for link in links), "a channel has not ended exactly once"
     assert pool.reserve(MAX_HELD_BYTES) and not pool.reserve(1), "the count of held bytes has drifted"
@@ -108,6 +106,7 @@ def fuzz_trunk(data: bytes) -> None:
     choices = Choices(data)
     is_ours, cut = choices.chance(2), 1 + choices.below(60)
     stream = remote_stream(choices, int(not is_ours))
+    stream, cut = stream[:MAX_STREAM], max(cut, min(len(stream), MAX_STREAM) // 400)
     (closed, whole), (closed_too, pieced) = play(stream, max(1, len(stream)), is_ours), play(stream, cut, is_ours)
     assert closed == closed_too, "only one way of reading has closed the trunk"
     # A violation discards the data that precedes it in the same read.

@@ -101,6 +101,12 @@ class TrunkTests(SynchronousTestCase):
             self.assertEqual((first_end.data, first_end.is_lost), (b"onethree", True))
             self.assertEqual((second_end.data, second_end.is_lost), (b"two", False))
 
+    def test_data_that_precedes_the_open_in_one_read_is_discarded(self) -> None:
+        _, theirs = self.connect()
+        data, opening = HEADER.pack(FrameType.DATA, 1, 3), HEADER.pack(FrameType.OPEN, 1, 5) + b"video"
+        theirs.on_data(data + b"old" + opening + data + b"new")
+        self.assertEqual(self.accepted[0].data, b"new")
+
     def test_other_group_is_denied(self) -> None:
         self.connect()
         opened = list[Channel | OpenFailure]()

@@ -254,7 +254,7 @@ class Trunk:
             if at > len(data):
                 self._partial = data[start:]
                 break
-            if kind == FrameType.CLOSE:
+            if kind not in (FrameType.DATA, FrameType.CREDIT):  # the frame may open or close the channel
                 self._deliver(number, parts.pop(number, []))
             if not self._on_frame(kind, number, value, data[start + HEADER.size : at]):
                 self.close()
