@@ -14,11 +14,12 @@ from tests.sim import group_fuzz
 from tests.sim.group_fuzz import GROUP_FAULTS, HOST_FAULTS, generate_plan, play
 from tests.sim.group_hosts import GroupHost, HostWorld
 from twisted_p2p import LAN
+from twisted_p2p.core.memberlist.admissionrules import Denial, listing_denial
 from twisted_p2p.core.memberlist.roster import Roster
-from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import relay_circuit_count
 from twisted_p2p.core.trunks.pool import UPGRADE_INTERVAL
 from twisted_p2p.core.trunks.trunk import Channel
+from twisted_p2p.nodes.groups import registry
 from twisted_p2p.sim.corechecks import members_known
 from twisted_p2p.sim.faultplan import FaultPlan, FaultStep
 from twisted_p2p.sim.invariants import settles
@@ -26,7 +27,7 @@ from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 
 MERGE_LIMIT = 15.0
-REGRESSION_SEEDS = (60,)
+REGRESSION_SEEDS = (60, 151)
 
 
 class TrunkScenarioTests(SynchronousTestCase):
@@ -92,6 +93,7 @@ class TrunkScenarioTests(SynchronousTestCase):
 
     def test_trunks_are_hole_punched_where_the_routers_allow_it(self) -> None:
         relay, *members = self.build(4, nat=NatPortPolicy.KEEPS)
+        self.world.run(30)  # the main network finds out that hole punching works
         self.join(members, "video")
         self.assert_delivery()
         self.assertEqual({trunk.is_relayed for host in members for trunk in host.trunks.values()}, {False})
@@ -154,10 +156,10 @@ class GroupFuzzTests(SynchronousTestCase):
         self.assertEqual(attrs.astuple(play(generate_plan(3))), attrs.astuple(play(generate_plan(3))))
 
     def test_groups_that_never_merge_are_printed_with_the_command(self) -> None:
-        self.patch(PeerCore, "meet_member", lambda *args: [])
+        self.patch(registry, "tags_in", lambda more: [])
         with contextlib.redirect_stdout(io.StringIO()) as output:
-            self.assertEqual(group_fuzz.main(["--seeds", "2"]), 1)
-        self.assertRegex(output.getvalue(), r"VIOLATED split(.|\n)*group_fuzz --first \d --seeds 1")
+            self.assertEqual(group_fuzz.main(["--first", "1", "--seeds", "1"]), 1)
+        self.assertRegex(output.getvalue(), r"VIOLATED split(.|\n)*group_fuzz --first 1 --seeds 1")
 
     def test_lost_bundles_are_detected(self) -> None:
         write = Channel.write
@@ -166,5 +168,6 @@ class GroupFuzzTests(SynchronousTestCase):
 
     def test_leaks_to_uninvited_and_expelled_peers_are_detected(self) -> None:
         self.patch(Roster, "admits", lambda self, peer: True)
+        self.patch(Roster, "is_removed", lambda self, peer: listing_denial(peer, self.entry) is Denial.EXPELLED)
         self.assertIn("crossed the boundary of staff", self.violations("intrude", "cut"))
         self.assertIn("leak: the expelled", self.violations("expel from the group", "cut"))
