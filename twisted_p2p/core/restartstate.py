@@ -271,8 +271,9 @@ class RestartState:
         if self.downtime.is_confirmed:
             self._persist_dated_state()
         else:
-            # The next run may find that this run's wall clock was wrong.
-            is_member = bool(self._persisted[-1])
+            # The next run may find that this run's wall clock was wrong, so a membership does not end yet. One may
+            # begin: the creator of a group is a member before its first link.
+            is_member = is_member or bool(self._persisted[-1])
         values = (self.spread.epoch, self.spread.unproven, int(is_member))
         if values != self._persisted:
             epoch, _, was_member = self._persisted
