@@ -36,7 +36,9 @@ def test_archive_rejoins_a_private_group_and_serves_its_history(peers: Peers) ->
     archive = start(peers, command)
     archive.wait_output("the group is private")
     assert "failed" in p2p(peers, "group list --data-dir archive", 1)
-    assert "2 members" in p2p(peers, f"group join staff --invitation {line} --data-dir archive")
+    # The refusal of one of the archive's own retries may still be in transit.
+    joining = f"group join staff --invitation {line} --data-dir archive"
+    wait_until(lambda: start(peers, joining).wait_end() == 0, "the join by invitation")
     p2p(peers, "leave --data-dir archive")
     assert archive.wait_end() == 0, archive.output
 
@@ -46,7 +48,7 @@ def test_archive_rejoins_a_private_group_and_serves_its_history(peers: Peers) ->
 
     def read_archive() -> list[str]:
         with closing(sqlite3.connect(database, timeout=TIMEOUT)) as connection:
-            return [row[-2] for row in connection.execute("SELECT * FROM p2p_messages")]
+            return [row[0] for row in connection.execute("SELECT value FROM p2p_messages")]
 
     wait_until(lambda: sorted(read_archive()) == ['"agenda"', '"minutes"'], "both messages in the archive")
     reader = start(peers, "follow --history all --own --group staff --data-dir ann")

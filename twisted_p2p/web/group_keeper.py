@@ -135,6 +135,8 @@ class GroupKeeper:
             raise MembershipError(f"The group {name} is {known} on this peer. Run p2p group leave {name} first.")
         group = self._open(name, kind)
         self._requests.add(name)
+        if name in self._attempts:
+            self._attempts[name].cancel()  # its refusal would also fail this request
         try:
             if invitation is None:
                 self._check_member_list(group)
