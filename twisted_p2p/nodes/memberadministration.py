@@ -11,7 +11,7 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.directory.metadata import read_about
 from twisted_p2p.core.directory.reachabilityformat import enforces_list_of
 from twisted_p2p.core.interfaces import ISigner
-from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind
+from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX, Invitation, Ticket, TicketKind
 from twisted_p2p.core.memberlist.admissionrules import listing_denial
 from twisted_p2p.core.memberlist.entrykinds import ACTIVE_KINDS, EXPELLED, LAPSED, MEMBER, MULTI_USE, SINGLE_USE
 from twisted_p2p.core.memberlist.listeditor import ListEditor, invitation_seed
@@ -85,6 +85,8 @@ class MemberAdministration:
             claims_role: This run has started the peer as the founder, whatever role is stored.
         """
         core = self._shell.core
+        if core.network.startswith(GROUP_NETWORK_PREFIX) and core.member_since is None:
+            raise MembershipError("Only a member of a group can invite. Call the group's join_network first.")
         is_founder = (claims_role or queries.is_founder(core)) and not queries.holder_of_missing_list(core)
         base: Invitation = self._shell.invitation(last_day, is_founder)
         return base if name is None else self._invite_by_name(base, name, is_multi_use)

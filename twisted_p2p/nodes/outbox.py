@@ -52,6 +52,8 @@ class Outbox:
         self._flushing: IDelayedCall | None = None
         self.published = 0
         """The number of messages that the shell has accepted."""
+        self.has_backpressure = True
+        """False in an ephemeral group, where a slow neighbour gets a gap instead of delaying the sender."""
 
     @property
     def waiting(self) -> int:
@@ -83,7 +85,7 @@ class Outbox:
         self._flushing = None
         ready: list[_QueuedBatch] = []
         size = 0
-        is_window_full = self._shell.core.unsent() > SEND_WINDOW
+        is_window_full = self.has_backpressure and self._shell.core.unsent() > SEND_WINDOW
         while self._batches and size < MAX_BYTES_PER_TURN and not is_window_full:
             batch = self._batches.popleft()
             if self._batches:  # The size of the last batch limits nothing.

@@ -5,7 +5,7 @@ from typing import Any
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p import LAN, BadAddress, Gap, JoinError, Node, NotAMember, P2PError
+from twisted_p2p import LAN, BadAddress, Gap, JoinError, MembershipError, Node, NotAMember, P2PError
 from twisted_p2p.core.overlay.relayserver import MAX_CIRCUITS_PER_PEER
 from twisted_p2p.core.queries import relay_circuit_count
 from twisted_p2p.core.trunks.naming import MAX_GROUPS, tag_of
@@ -177,6 +177,27 @@ class GroupTests(GroupTestCase):
         self.assertEqual(self.received[viewer][-1], 49)
         self.assertNotIn(30, self.received[viewer])
 
+    def test_ephemeral_group_retains_only_a_few_seconds(self) -> None:
+        sender = self.join(self.ann, ephemeral=True)
+        sender.shell.core.turn.timers.offset += 1_000  # as on a real machine, the core's time is not the reactor's
+        self.network.advance(1)
+        for frame in range(20):
+            sender.broadcast(frame)
+            self.network.advance(1)
+        log = sender.shell.core.log
+        self.assertIn(log.last - log.first + 1, range(1, 5))
+
+    def test_slow_ephemeral_member_gets_gaps_and_does_not_delay_the_sender(self) -> None:
+        sender, viewer = self.join(self.ann, ephemeral=True), self.join(self.bob, ephemeral=True)
+        self.network.world.bandwidth = 100_000
+        for frame in range(300):
+            sender.broadcast([frame, "x" * 20_000])
+            self.network.advance(0.04)
+        self.assertEqual(sender.waiting, 0)
+        self.network.advance(10)
+        self.assertEqual(self.received[viewer][-1][0], 299)
+        self.assertLess(len(self.received[viewer]), 200)
+
     def test_restarted_ephemeral_sender_is_received(self) -> None:
         viewer = self.join(self.ann, ephemeral=True)
         self.join(self.bob, ephemeral=True).broadcast("before")
@@ -305,6 +326,10 @@ class PrivateGroupTests(GroupTestCase):
         self.network.kill(self.bob)
         self.assertTrue(self.join(self.restart(self.ann), "staff").info.private)
         self.assertIn("admits only invited peers", self.join_error(self.open(self.cat, "staff")))
+
+    def test_invitation_before_the_join_does_not_create_a_second_list(self) -> None:
+        error = self.assertRaises(MembershipError, self.open(self.cat, "staff", private=True).invite, name="dan")
+        self.assertIn("join_network", str(error))
 
     def test_ephemeral_group_refuses_the_invitation(self) -> None:
         group = self.open(self.cat, "staff", ephemeral=True)

@@ -212,6 +212,12 @@ class GroupJoiner:
         untried = [peer for peer in candidates if peer not in self._seeds]
         if queries.is_expelled(self._shell.core) and not self._invited:
             raise JoinError(f"This peer was expelled from the group {self._port.name}. {_NEEDS_INVITATION}")
+        if self._is_marked and self._lacks_list:
+            raise JoinError(
+                f"This peer has lost the member list of the private group {self._port.name}. Restore the group's "
+                "directory, or join with an invitation without a name, which any member can create. To create a new "
+                f"group of this name, delete {self._marker}."
+            )
         if not candidates:
             if not self._lacks_list or self._claim(main):
                 self._create()
@@ -253,11 +259,6 @@ class GroupJoiner:
         with the lowest id goes first, and the others then find its group.
         """
         name, now = self._port.name, self._shell.clock.seconds()
-        if self._is_marked:
-            raise JoinError(
-                f"This peer has lost the member list of the private group {name}. Restore the group's directory, or "
-                f"join with an invitation. To create a new group of this name, delete {self._marker}."
-            )
         if queries.has_shared_baseline(self._shell.core):
             raise JoinError(
                 f"This peer has the data of a public group named {name}, so it cannot create a private one. "
