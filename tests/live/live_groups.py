@@ -10,9 +10,28 @@ from queue import Queue
 import pytest
 
 from tests.live.live_examples import DOCS, page_block
+from tests.live.live_nat import Internet
+from tests.live.live_nat import internet as internet  # a fixture
+from tests.live.natlab import available
+from tests.live.network import LiveNetwork
+from tests.live.processes import Host, Peers
+from tests.released import RELEASES, unpack
 from twisted_p2p import AsyncNetwork, JoinError, Message, Network, NotRunning
 
 DEADLINE = 60.0
+MEMBER_BEHIND_NAT = """
+import sys
+from twisted_p2p import Network
+
+with Network(sys.argv[1], network=sys.argv[3]) as peer:
+    peer.join_network(sys.argv[2], timeout=120)
+    video = peer.group("video")
+    video.on_message(lambda message: print(f"received {message.value.count(7)} bytes", flush=True))
+    video.join_network(timeout=120)
+    print("joined", flush=True)
+    for line in sys.stdin:
+        video.broadcast(bytes([7]) * int(line))
+"""
 
 
 def test_example_of_the_guide_prints_what_its_comment_says() -> None:
@@ -42,8 +61,10 @@ def test_private_group_delivers_persists_and_fails_closed(tmp_path: Path) -> Non
 
         member.stop()
         shutil.move(tmp_path / "bob/groups/staff", tmp_path / "backup")
-        with pytest.raises(JoinError, match="first creator"):
+        with pytest.raises(JoinError, match="lost the member list"):
             bob.group("staff", private=True).join_network(timeout=DEADLINE)
+
+        bob.group("staff").join_network(founder.invite(), timeout=DEADLINE)
 
         bob.group("staff").stop()
         founder.expel("bob")
@@ -96,3 +117,39 @@ def test_ephemeral_group_of_async_peers_writes_nothing(tmp_path: Path) -> None:
 
     asyncio.run(main())
     assert not (tmp_path / "groups").exists()
+
+
+def test_members_behind_symmetric_nat_meet_through_a_relay_without_groups(
+    internet: Internet, network: LiveNetwork, peers: Peers, tmp_path: Path
+) -> None:
+    """Hole punching cannot succeed, so the trunk is a circuit of the only public peer, which runs release 1.2.0."""
+    release = next(each for each in RELEASES if each.name == "1.2.0")
+    code, lab = unpack(release / "code.tar.xz", tmp_path / "code"), internet(1, [1, 1])
+    public = lab.public[0]
+    old = Host(public.address, (*public.command, "env", f"PYTHONPATH={code}"), public.options)
+    relay = network.start("--genesis", host=old)
+    relay.wait("ready")
+    members = []
+    for home, (host,) in enumerate(lab.lans):
+        lab.make_symmetric(home)
+        members.append(
+            peers.process(
+                *host.command, sys.executable, "-c", MEMBER_BEHIND_NAT, host.address, relay.address, network.name
+            )
+        )
+    for member in members:
+        member.wait_output("joined", 2 * DEADLINE)
+    for sender, receiver in (members, members[::-1]):
+        sender.say("200000")
+        receiver.wait_output("received 200000 bytes", 2 * DEADLINE)
+    assert not relay.find("message")
+
+
+def test_benchmark_rewrites_its_table_in_the_performance_page(tmp_path: Path) -> None:
+    if why_not := available():
+        pytest.skip(why_not)
+    page = Path(shutil.copy(DOCS / "reference/performance.md", tmp_path))
+    options = ["--cases", "member", "--rounds", "1", "--scale", "0.01", "--write", f"{page}:groups"]
+    subprocess.run([sys.executable, "-m", "tests.bench.groups", *options], cwd=DOCS.parent, check=True, timeout=600)
+    table = page.read_text().partition("<!-- groups: begin -->")[2].partition("<!-- groups: end -->")[0]
+    assert [line.partition(":")[0] for line in table.splitlines() if "ratio 1" in line] == ["| member"] * 2
