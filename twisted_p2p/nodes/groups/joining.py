@@ -36,7 +36,7 @@ REPORT_DELAY = 10.0
 CLAIM_DELAY, OUTRANKED_CLAIM_DELAY = 2.0, 6.0
 """Seconds for which a peer advertises a private group before it creates it; longer if a lower id advertises it too."""
 _WARNING_INTERVAL = 600.0
-_NEEDS_INVITATION = "Ask the group's founder for an invitation by name, and pass it to join_network."
+_NEEDS_INVITATION = "Ask the founder for an invitation by name. Pass it to join_network or p2p group join --invitation."
 _FINAL_REFUSALS = {
     Denial.NOT_A_MEMBER.value: f"admits only invited peers, because the group is private. {_NEEDS_INVITATION}",
     Denial.EXPELLED.value: f"reports that this peer was expelled from the group. {_NEEDS_INVITATION}",
