@@ -4,8 +4,10 @@ import sqlite3
 import sys
 from contextlib import closing
 
+import pytest
+
 from tests.live.processes import TIMEOUT, Peers, Process, free_port, wait_until
-from twisted_p2p import Network
+from twisted_p2p import JoinError, Network
 
 
 def start(peers: Peers, words: str) -> Process:
@@ -25,7 +27,9 @@ def wait_for_socket(peers: Peers, data_dir: str) -> None:
 def test_archive_rejoins_a_private_group_and_serves_its_history(peers: Peers) -> None:
     port = free_port()
     (peers.folder / "ann.toml").write_text(f'genesis = true\nport = {port}\ndata-dir = "ann"\ngroup = ["chat"]\n')
-    start(peers, "run --config ann.toml --no-console").wait_output("Joined the group chat")
+    ann = start(peers, "run --config ann.toml --events events")
+    ann.wait_output("Joined the group chat")
+    ann.wait_output("The console and --events use only the main network")
     wait_for_socket(peers, "ann")
     p2p(peers, "group join staff --private --data-dir ann")
     p2p(peers, "send minutes --group staff --data-dir ann", 1)  # stored, but no other member has it
@@ -55,6 +59,21 @@ def test_archive_rejoins_a_private_group_and_serves_its_history(peers: Peers) ->
     reader.wait_output("minutes")
     assert "has left the group staff" in p2p(peers, "group leave staff --data-dir ann")
     reader.wait_output("left the group staff")
+    assert "again at its next start" in p2p(peers, "group leave chat --data-dir ann")
+
+
+def test_deleting_the_marker_of_a_lost_private_group_needs_no_restart(peers: Peers) -> None:
+    with Network(data_dir=peers.folder / "ann", genesis=True) as ann:
+        marker = peers.folder / "ann/private-groups/staff"
+        marker.parent.mkdir()
+        marker.touch()
+        staff = ann.group("staff")
+        with pytest.raises(JoinError, match="To create a new group of this name, delete"):
+            staff.join_network(timeout=TIMEOUT)
+        marker.unlink()
+        staff.join_network(timeout=TIMEOUT)
+        assert ann.groups[0].private
+        assert marker.exists()
 
 
 def test_commands_reach_the_ephemeral_group_of_a_program(peers: Peers) -> None:

@@ -112,10 +112,48 @@ class GroupApiTests(test_routingtable.ApiCase):
             failed = [each["text"] for each in self.request("GET", path).json if not each["ok"]]
             self.assertEqual(failed, ["The group chat is split: bob advertises it, but is unreachable."])
 
+    def failed_checks(self, prefix: str = "") -> list[dict[str, Any]]:
+        return [each for each in self.request("GET", f"{prefix}/api/doctor").json if not each["ok"]]
+
+    def test_doctor_of_the_peer_reports_a_warning_of_a_group(self) -> None:
+        self.join("chat")
+        self.assertEqual(self.failed_checks(), [])
+        shell: Any = self.ann.group("chat").shell
+        shell.failure = OSError("The log is not writable.")
+        self.network.advance(2)
+        [check] = self.failed_checks()
+        self.assertEqual(check["text"], "Group chat: The log is not writable.")
+        self.assertIn("p2p doctor --group chat", check["do"])
+        self.assertIn(b'p2p_warning{code="group-unhealthy"} 1.0', self.request("GET", "/metrics").body)
+        shell.failure = None
+        self.network.advance(2)
+        self.assertEqual(self.failed_checks(), [])
+
+    def test_a_peer_that_was_expelled_from_a_group_is_advised_to_rejoin_the_group(self) -> None:
+        staff = self.bob_joins("staff", private=True)
+        self.join("staff", invitation=staff.invite(name="ann"))
+        staff.expel("ann")
+        self.network.advance(3)
+        for prefix in ("", "/api/groups/staff"):
+            self.assertIn("p2p group join staff --invitation -", self.failed_checks(prefix)[0]["do"])
+        self.assertEqual(self.join("staff", invitation=staff.invite(name="ann2")).json["state"], "joined")
+
+    def test_leaving_reports_whether_the_group_returns_at_the_next_start(self) -> None:
+        self.start_keeper("chat")
+        self.join("cam")
+        self.assertFalse(self.request("DELETE", "/api/groups/cam", wait=5).json["rejoins"])
+        for _ in range(2):
+            self.assertTrue(self.request("DELETE", "/api/groups/chat", wait=5).json["rejoins"])
+            self.network.advance(2 * RETRY_INTERVAL)
+            self.assertEqual(self.ann.groups, [])
+            self.join("chat")
+
     def test_a_private_group_that_has_lost_its_data_is_not_created_again(self) -> None:
         save_joined_groups(self.folder, {"staff": "private"})
         self.start_keeper("staff")
-        self.assertIn("lost the data", self.request("GET", "/api/groups/staff").json["error"])
+        lost = self.request("GET", "/api/groups/staff").json["error"]
+        self.assertIn("lost the data", lost)
+        self.assertIn("p2p invite --group staff", lost)
         self.assertEqual(self.join("staff").status, 409)
         self.assertEqual(self.ann.groups[0].state, "open")
 
@@ -125,6 +163,12 @@ class GroupApiTests(test_routingtable.ApiCase):
         self.assertEqual(self.request("GET", "/api/groups/chat").json["state"], "failed")
         self.assertEqual(self.request("DELETE", "/api/groups/chat").status, 200)
         self.assertEqual(self.request("GET", "/api/groups").json, [])
+
+    def test_a_private_group_that_cannot_be_opened_is_not_listed_as_public(self) -> None:
+        save_joined_groups(self.folder, {"staff": "private"})
+        self.owner.groups = GroupKeeper(self.overview, {"staff": {"synchronous": "sometimes"}})
+        self.owner.groups.start()
+        self.assertTrue(self.request("GET", "/api/groups/staff").json["private"])
 
     def test_a_damaged_record_is_refused(self) -> None:
         (self.folder / JOINED_GROUPS_FILE).write_text('{"staff": "priv')

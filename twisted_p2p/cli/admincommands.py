@@ -234,6 +234,8 @@ def report_departure(answer: Mapping[str, Any], screen: Screen, options: Namespa
         screen.print([f"{left}. {rest}"])
     else:
         screen.print_error(f"{left}, but its last messages may not have reached any other peer.")
+    if answer.get("rejoins") and not options.json:
+        screen.print([f"The peer joins {group} again at its next start, unless you remove it from the option --group."])
     return EXIT_SUCCESS if answer["heard"] or not answer["others"] else EXIT_FAILURE
 
 

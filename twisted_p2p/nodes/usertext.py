@@ -201,6 +201,16 @@ ENFORCEMENT_ADVICE = (
 """What to do about members that do not enforce the member list."""
 
 
+def rejoin_advice(name: str, has_lost_list: bool = False) -> str:
+    """Return how a peer returns to a private group after an expulsion, or after the loss of its member list."""
+    source = (
+        f"Create an invitation on another member with a plain p2p invite --group {name}"
+        if has_lost_list
+        else "To return, ask the founder for a new invitation"
+    )
+    return f"{source}, and paste it into p2p group join {name} --invitation - (in Python: join_network(invitation))."
+
+
 def explain_expulsion(reason: str, reporter: str) -> str:
     """Return a sentence that explains an EXPELLED event with this reason. `reporter` names the peer that sent it."""
     cause = _EXPULSION_CAUSES.get(reason, "the founder expelled it")

@@ -166,6 +166,7 @@ class PeerProcess(Service):
         self._joined = self.node.when_ready() if self._skips_discovery else self.node.join_network()
         self._joined.addCallbacks(self._on_ready, lambda _: None)
         if self.groups is not None:
+            self._warn_of_ignored_groups()
             self.groups.start()
         if self._console is not None:
             self._console.start()
@@ -173,6 +174,18 @@ class PeerProcess(Service):
             self._control.start(folder_name(self._options["network"], self.node.port))
         self._signals.install()
         self.reactor.callWhenRunning(self._on_reactor_running)
+
+    def _warn_of_ignored_groups(self) -> None:
+        """Tell the user of `--group` that typed lines reach every peer, and that the group's messages are not shown."""
+        uses = ["The console"] * (self._console is not None) + ["--events"] * (self._events is not None)
+        if uses and self._options["group"] and not self._options.role:
+            _log.warn(
+                "{uses} only the main network, not the group {name}.{typing} For the group, run p2p send --group "
+                "{name} and p2p follow --group {name}.",
+                uses=" and ".join(uses) + (" use" if uses[1:] else " uses"),
+                name=next(iter(self._options["group"])),
+                typing="" if self._console is None else " Every peer receives the lines that you type.",
+            )
 
     def _save_options(self) -> None:
         """Store a member's options for its next start. The peer has started with them, so they are usable."""

@@ -12,6 +12,7 @@ from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.queries import roster_of
 from twisted_p2p.errors import DataDirError, JoinError, MembershipError, P2PError
 from twisted_p2p.nodes.node import GroupNode, Node
+from twisted_p2p.nodes.usertext import rejoin_advice
 from twisted_p2p.store.joined_groups import GroupKind, load_joined_groups, save_joined_groups
 from twisted_p2p.web.monitor.groups import group_nodes, overview_of_group
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -34,13 +35,15 @@ class GroupKeeper:
 
     Attributes:
         errors: For each wanted group that is not joined, why the latest attempt has failed.
+        configured_names: The groups of `--group`, which return at the next start even if they were left.
         archived: The groups that this process archives, and therefore must not leave.
     """
 
     def __init__(self, overview: NodeOverview, configured: Mapping[str, Mapping[str, Any]]) -> None:
         self._overview, self._node, self._configured = overview, overview.node, dict(configured)
         self._stored = {} if overview.data_dir is None else load_joined_groups(overview.data_dir)
-        self.errors = overview.group_errors
+        self.errors, overview.group_kinds = overview.group_errors, self._stored
+        self.configured_names = frozenset(configured)
         self.archived: set[str] = set()
         self._attempts: dict[str, Deferred[None]] = {}
         self._requests: set[str] = set()
@@ -108,8 +111,8 @@ class GroupKeeper:
         """Raise JoinError if a private group has lost its data. Joining could create a second group of its name."""
         if self._stored.get(group.options.name) == "private" and not roster_of(group.shell.core).is_enforcing:
             raise JoinError(
-                f"This peer has lost the data of the private group {group.name}. Restore it from a backup, or run "
-                f"p2p group join {group.name} --invitation - with a new invitation."
+                f"This peer has lost the data of the private group {group.name}. Restore it from a backup, or join "
+                f"again. {rejoin_advice(group.options.name, has_lost_list=True)}"
             )
 
     def _store(self, name: str, kind: GroupKind | None) -> None:
@@ -117,7 +120,7 @@ class GroupKeeper:
         stored = {each: known for each, known in {**self._stored, name: kind}.items() if known is not None}
         if stored != self._stored and self._overview.data_dir is not None:
             save_joined_groups(self._overview.data_dir, stored)
-        self._stored = stored
+        self._stored = self._overview.group_kinds = stored
 
     async def join(self, name: str, private: bool, ephemeral: bool, invitation: str | None, timeout: float) -> None:
         """Join a group now and at every start. A failure changes nothing. Raises P2PError, ValueError."""

@@ -61,10 +61,10 @@ async def leave_group(owner: AdminHandlers, name: str) -> JsonObject:
     find_group(overview, name)
     if owner.groups is not None:
         owner.groups.forget(name)
-    if (group := group_nodes(overview.node).get(name)) is None:
-        return overview.describe_departure(None)
-    await group.leave()
-    return overview.describe_departure(group)
+    if (group := group_nodes(overview.node).get(name)) is not None:
+        await group.leave()
+    rejoins = owner.groups is not None and name in owner.groups.configured_names
+    return overview.describe_departure(group) | {"rejoins": rejoins}
 
 
 @attrs.define(eq=False, repr=False)

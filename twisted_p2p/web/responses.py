@@ -567,12 +567,14 @@ class LeaveResponse(ResponseBody):
     Attributes:
         others: The number of other peers.
         heard: Whether another peer has all of this peer's messages.
+        rejoins: Only for a group: whether the peer's options name it, so that it returns at the next start.
     """
 
     peer: str
     nick: str
     others: int
     heard: bool
+    rejoins: bool = False
 
 
 class Liveness(ResponseBody):

@@ -130,6 +130,7 @@ class GroupJoiner:
         """Join the group, with an invitation that the shell has adopted, if any."""
         call: Deferred[None] = Deferred(self._give_up)
         self._calls.append(call)
+        self._is_marked = self._marker is not None and os.path.exists(self._marker)  # the user may have deleted it
         self.is_wanted, self._denied, self._should_mark = True, {}, not self._is_marked
         if invitation is not None:
             self._invited = [peer_at(host) for host, _ in invitation.addresses]

@@ -20,7 +20,7 @@ CHECKS = {
     "machine": ("busy",),
     "keys": ("no-key", "key-copied", "wrong-key"),
     "members": ("list-not-enforced", "list-lost"),
-    "groups": ("group-failed", "group-split"),
+    "groups": ("group-failed", "group-split", "group-unhealthy"),
 }
 """The warning codes that each check covers."""
 _AT_ONCE = ("not-joined", "list-not-enforced")

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 from twisted_p2p.nodes.node import GroupNode, Node
 from twisted_p2p.nodes.peernameresolution import short_name
-from twisted_p2p.nodes.usertext import names_text
+from twisted_p2p.nodes.usertext import names_text, rejoin_advice
 
 if TYPE_CHECKING:
     from twisted_p2p.web.monitor.warnings import Finding
 
 GROUP_STATES = ("joining", "joined", "failed", "open", "expelled")
+_NOT_PASSED_ON = ("not-joined", "alone", "expelled", "busy", "clock", "disk-full", "group-failed", "group-split")
+"""The warnings of a group that its peer reports under another code, or detects itself."""
 
 
 def group_nodes(node: Node) -> dict[str, GroupNode]:
@@ -45,10 +47,12 @@ def describe_group(group: GroupNode, error: str = "") -> dict[str, Any]:
     }
 
 
-def describe_groups(node: Node, errors: Mapping[str, str]) -> list[dict[str, Any]]:
+def describe_groups(node: Node, errors: Mapping[str, str], kinds: Mapping[str, str]) -> list[dict[str, Any]]:
     """Return the response to `GET /api/groups`: the open groups, and those that could not be opened."""
-    closed = {"state": "failed", "private": False, "ephemeral": False, "members": 0, "unreachable": {}}
-    found = {name: {"name": name, **closed, "error": error} for name, error in errors.items()}
+    found: dict[str, dict[str, Any]] = {}
+    for name, error in errors.items():
+        flags = {kind: kinds.get(name) == kind for kind in ("private", "ephemeral")}
+        found[name] = {"name": name, "state": "failed", **flags, "members": 0, "unreachable": {}, "error": error}
     found |= {name: describe_group(group, errors.get(name, "")) for name, group in group_nodes(node).items()}
     return [found[name] for name in sorted(found)]
 
@@ -56,10 +60,12 @@ def describe_groups(node: Node, errors: Mapping[str, str]) -> list[dict[str, Any
 def check_groups(node: Node, groups: list[dict[str, Any]]) -> Iterator[Finding]:
     """Yield one warning for the groups that are not joined, and one for those that are split."""
     if failed := [each for each in groups if each["error"] or each["state"] == "expelled"]:
+        name = failed[0]["name"]
+        remedy = rejoin_advice(name) if failed[0]["state"] == "expelled" else "Correct the cause."
         yield (
             "group-failed",
-            f"Group {failed[0]['name']}: {failed[0]['error'] or 'This peer was expelled.'}{_others(failed)}",
-            f"Correct the cause, or run p2p group leave {failed[0]['name']}.",
+            f"Group {name}: {failed[0]['error'] or 'This peer was expelled.'}{_others(failed)}",
+            f"{remedy} To give up the group, run p2p group leave {name}.",
         )
     if split := [each for each in groups if each["unreachable"]]:
         peer, why = next(iter(split[0]["unreachable"].items()))
@@ -69,6 +75,18 @@ def check_groups(node: Node, groups: list[dict[str, Any]]) -> Iterator[Finding]:
             f"The group {split[0]['name']} is split: {name} advertises it, but {why}.{_others(split)}",
             "Run p2p group list to see all such peers, and p2p doctor on each of them.",
         )
+
+
+def check_group_health(node: Node) -> Iterator[Finding]:
+    """Yield one warning for the groups that have warnings of their own, such as a gap or a log failure."""
+    unhealthy = []
+    for name, group in group_nodes(node).items():
+        warnings = [] if group.overview is None else group.overview.findings.warnings()
+        if texts := [each["text"] for each in warnings if each["code"] not in _NOT_PASSED_ON]:
+            unhealthy.append({"name": name, "text": texts[0]})
+    if unhealthy:
+        name, text = unhealthy[0]["name"], unhealthy[0]["text"]
+        yield "group-unhealthy", f"Group {name}: {text}{_others(unhealthy)}", f"Run p2p doctor --group {name}."
 
 
 def _others(groups: list[dict[str, Any]]) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +17,7 @@ from twisted_p2p.core.statussnapshot import PeerSnapshot
 from twisted_p2p.nodes.node import GroupNode, Node
 from twisted_p2p.nodes.peernameresolution import find_peer
 from twisted_p2p.web.monitor.directmessagefanout import DirectInbox
-from twisted_p2p.web.monitor.groups import check_groups, describe_group, describe_groups
+from twisted_p2p.web.monitor.groups import check_group_health, check_groups, describe_group, describe_groups
 from twisted_p2p.web.monitor.timeseries import ChartSeries
 from twisted_p2p.web.monitor.topologymap import TopologyMap
 from twisted_p2p.web.monitor.vitals import PeerVitals
@@ -47,6 +47,7 @@ class NodeOverview:
         findings: The current warnings.
         main: For a group, the overview of its peer.
         group_errors: Why each group that the peer should be in could not be joined.
+        group_kinds: The kind of each group of `p2p group join`.
     """
 
     node: Node
@@ -60,6 +61,7 @@ class NodeOverview:
     findings: HealthMonitor = attrs.field(init=False)
     main: NodeOverview | None = attrs.field(init=False, default=None)
     group_errors: dict[str, str] = attrs.field(init=False, factory=dict)
+    group_kinds: Mapping[str, str] = attrs.field(init=False, factory=dict)
     _departed: dict[str, tuple[float, str]] = attrs.field(factory=dict)
     """For each departed peer: when its departure was noticed, and whether it left or failed."""
     _since: float = attrs.field(init=False)
@@ -142,13 +144,15 @@ class NodeOverview:
 
     def groups(self) -> list[JsonObject]:
         """Return the response to `GET /api/groups`."""
-        return describe_groups(self.node, self.group_errors)
+        return describe_groups(self.node, self.group_errors, self.group_kinds)
 
     def _check_groups(self) -> Iterator[Finding]:
         if self.main is not None and isinstance(self.node, GroupNode):
             own = describe_group(self.node, self.main.group_errors.get(self.node.options.name, ""))
-            return check_groups(self.main.node, [own])
-        return check_groups(self.node, self.groups())
+            yield from check_groups(self.main.node, [own])
+        else:
+            yield from check_groups(self.node, self.groups())
+            yield from check_group_health(self.node)
 
     # --- all peers
 

@@ -22,6 +22,7 @@ from twisted_p2p.nodes.usertext import (
     ipv6_advice,
     is_local,
     names_text,
+    rejoin_advice,
     sanitise_text,
     size_text,
     span_text,
@@ -53,6 +54,7 @@ WARNING_DELAYS = {
     "list-not-enforced": 10.0,
     "group-failed": 0.0,
     "group-split": 0.0,
+    "group-unhealthy": 0.0,
 }
 """Every warning code, with the seconds that its condition must last before it is reported.
 
@@ -192,12 +194,13 @@ class HealthMonitor:
     def _check_connectivity(self, state: PeerSnapshot) -> Iterator[Finding]:
         if Node.is_stopped.of(self.vitals.node):
             return
+        group = self.vitals.node.options.name if isinstance(self.vitals.node, GroupNode) else ""
         if expulsion := self.member_list.expulsion():
             # The other warnings would be its symptoms, with advice about firewalls and addresses.
-            yield "expelled", expulsion, EXPULSION_ADVICE
+            yield "expelled", expulsion, rejoin_advice(group) if group else EXPULSION_ADVICE
             return
         if loss := self.member_list.loss():
-            yield "list-lost", loss, LOST_LIST_ADVICE
+            yield "list-lost", loss, rejoin_advice(group, has_lost_list=True) if group else LOST_LIST_ADVICE
         yield from self._check_bans(state)
         yield from self._check_network(state)
         yield from self._check_jobs()

@@ -17,6 +17,7 @@ const CAUSES = {
   "list-lost": ["without its member list", "It has lost the list, so members refuse it. Run p2p status there."],
   "group-failed": ["unable to join a group", "Run p2p group list there to see the cause."],
   "group-split": ["unable to reach a member of a group", "Run p2p group list there to see the cause."],
+  "group-unhealthy": ["reporting a problem in a group", "Run p2p doctor there to see the cause."],
   gap: ["permanently missing messages", "The peer was offline for longer than other peers retain messages."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "no-key": ["running without a network key", "The network had a key. Restart the peer with --network-key-file."],
