@@ -11,11 +11,12 @@ from twisted.python.failure import Failure
 from twisted_p2p import lazy_attrs as attrs
 from twisted_p2p.core import queries
 from twisted_p2p.core.directory.metadata import read_about
+from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.errors import NotAMember, PeerAway, PeerLost
 from twisted_p2p.nodes.peernameresolution import short_name
-from twisted_p2p.nodes.usertext import EXPULSION_ADVICE, explain_expulsion
+from twisted_p2p.nodes.usertext import EXPULSION_ADVICE, LOST_LIST_ADVICE, explain_expulsion, rejoin_advice
 
 T = TypeVar("T")
 
@@ -36,8 +37,15 @@ def check_not_expelled(core: PeerCore) -> None:
         raise _error_for(core)
 
 
+def readmission_advice(core: PeerCore, has_lost_list: bool = False) -> str:
+    """Return how this peer returns to its network or group after an expulsion, or after the loss of its list."""
+    if core.network.startswith(GROUP_NETWORK_PREFIX):
+        return rejoin_advice(core.network.removeprefix(GROUP_NETWORK_PREFIX), has_lost_list)
+    return LOST_LIST_ADVICE if has_lost_list else EXPULSION_ADVICE
+
+
 def _error_for(core: PeerCore) -> NotAMember:
-    return NotAMember(f"{describe_expulsion(core)} {EXPULSION_ADVICE}")
+    return NotAMember(f"{describe_expulsion(core)} {readmission_advice(core)}")
 
 
 @attrs.define(eq=False, repr=False)

@@ -19,8 +19,9 @@ from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.shellinterface import IPeerShell
 from twisted_p2p.core.wire import MEMBER_NAME_MAX, ListEntry
 from twisted_p2p.errors import MembershipError, UnknownMember
+from twisted_p2p.nodes.expulsionguard import readmission_advice
 from twisted_p2p.nodes.membertypes import Expulsion, Member, name_key, read_member_name
-from twisted_p2p.nodes.usertext import LOST_LIST_ADVICE, sanitise_text
+from twisted_p2p.nodes.usertext import sanitise_text
 
 _MIN_ID_PREFIX, _SHORT_ID = 6, 8
 _NOT_FOUNDER = (
@@ -33,9 +34,7 @@ _NO_FOUNDER = (
 )
 _HAS_LIST = (
     "This network already has a member list, which the peer {peer} enforces but this peer lacks. Only the founder can "
-    "change that list. "
-    + LOST_LIST_ADVICE
-    + " If that peer does not belong to this network, put it on the deny list (--deny)."
+    "change that list. {advice} If that peer does not belong to this network, put it on the deny list (--deny)."
 )
 _NOT_RECEIVED = (
     "This peer has not received the member list yet. Try again once it has joined. If no other member has the list, "
@@ -106,7 +105,8 @@ class MemberAdministration:
 
     def _refuse_second_list(self) -> None:
         if holder := queries.holder_of_missing_list(self._shell.core):
-            raise MembershipError(_HAS_LIST.format(peer=holder))
+            advice = readmission_advice(self._shell.core, has_lost_list=True)
+            raise MembershipError(_HAS_LIST.format(peer=holder, advice=advice))
 
     def _invite_by_name(self, base: Invitation, name: str, is_multi_use: bool) -> Invitation:
         """Put an invitation on the list, creating the list if necessary, and return `base` with its ticket."""

@@ -322,6 +322,20 @@ class PrivateGroupTests(GroupTestCase):
         self.network.result(self.member.join_network(self.founder.invite(name="bob")))
         self.assertEqual(self.member.info.state, "joined")
 
+    def test_expelled_member_is_advised_to_join_the_group(self) -> None:
+        self.founder.expel("bob")
+        self.network.advance(5)
+        error = self.assertRaises(NotAMember, self.network.result, self.member.ask(self.ann.id, 1))
+        self.assertIn("p2p group join staff --invitation -", str(error))
+
+    def test_member_without_the_list_is_advised_to_join_the_group(self) -> None:
+        """A member of a public group that has joined by name does not know the founder, and so enforces no list."""
+        creator, member = self.join(self.ann), self.join(self.bob)
+        creator.invite(name="cat")
+        self.network.advance(5)
+        error = self.assertRaises(MembershipError, member.invite, name="dan")
+        self.assertIn("p2p group join video --invitation -", str(error))
+
     def test_restarted_founder_stays_private_without_the_flag(self) -> None:
         self.network.kill(self.bob)
         self.assertTrue(self.join(self.restart(self.ann), "staff").info.private)
