@@ -1,6 +1,8 @@
-"""Tests that a group's creator remains a member through restarts."""
+"""Tests that a peer remains a member of a group through restarts."""
 
 from tests.nodes.groups.test_groups import GroupTestCase
+from twisted_p2p import Node
+from twisted_p2p.nodes.node import GroupNode
 
 
 class CreatorTests(GroupTestCase):
@@ -19,3 +21,59 @@ class CreatorTests(GroupTestCase):
         group = self.join(ann)
         self.network.settle()
         self.assertEqual(self.received[group], ["missed"])
+
+
+class NamesakeTests(GroupTestCase):
+    """Another peer creates a group of the same name while all members of a private group are away."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.founder = self.join(self.ann, private=True)
+        self.member = self.join(self.bob, line=self.founder.invite(name="bob"))
+
+    def leave(self, *groups: GroupNode) -> None:
+        for group in groups:
+            self.network.result(group.stopService())
+        self.network.advance(5)
+
+    def assert_members_resume(self, rival: GroupNode, *nodes: Node) -> None:
+        first, second = (self.join(node) for node in nodes)
+        first.broadcast("secret")
+        self.network.advance(15)
+        self.assertEqual((self.received[second], self.received[rival]), (["secret"], []))
+        for group in (first, second):
+            self.assertEqual((group.info.state, [*group.info.unreachable]), ("joined", [rival.id]))
+
+    def test_members_resume_after_leaving(self) -> None:
+        self.leave(self.member, self.founder)
+        self.assert_members_resume(self.join(self.cat, private=True), self.bob, self.ann)
+
+    def test_members_resume_beside_a_public_group(self) -> None:
+        self.leave(self.member, self.founder)
+        self.assert_members_resume(self.join(self.cat), self.ann, self.bob)
+
+    def test_restarted_members_resume_and_report_an_expelled_creator(self) -> None:
+        self.leave(self.join(self.cat, line=self.founder.invite(name="cat")))
+        self.founder.expel("cat")
+        self.network.advance(5)
+        self.leave(self.member, self.founder)
+        del self.network._peers[self.cat].groups["video"]  # cat deletes its data of the group
+        rival = self.join(self.cat, private=True)
+        nodes = [self.restart(node) for node in (self.ann, self.bob)]
+        self.network.advance(10)
+        self.assert_members_resume(rival, *nodes)
+
+    def test_member_that_was_expelled_while_away_is_refused(self) -> None:
+        self.leave(self.member)
+        self.founder.expel("bob")
+        self.assertIn("expelled", self.join_error(self.open(self.bob)))
+
+    def test_resumed_member_accepts_a_proven_expulsion(self) -> None:
+        self.leave(self.member)
+        self.founder.expel("bob")
+        self.leave(self.founder)
+        self.join(self.cat, private=True)
+        member = self.join(self.bob)
+        self.join(self.ann)
+        self.network.advance(15)
+        self.assertEqual(member.info.state, "expelled")

@@ -1,6 +1,7 @@
 """Joins or creates a group, and merges it with the parts that were created separately.
 
 A group is created only while no live peer advertises it. Otherwise the join succeeds or fails, and never splits it.
+The exception is a member of a private group, which resumes it even if no advertiser admits it.
 """
 
 from __future__ import annotations
@@ -207,6 +208,11 @@ class GroupJoiner:
     def _has_joined(self) -> bool:
         return self.is_member and (self._shell.core.has_company or not self._invited)
 
+    def _can_resume(self) -> bool:
+        """Return whether this peer has been in the group, and holds a member list that has not removed it."""
+        core, roster = self._shell.core, queries.roster_of(self._shell.core)
+        return bool(roster.lists) and queries.has_shared_baseline(core) and not roster.is_removed(self._shell.peer)
+
     def _continue_join(self, advertisers: list[str], main: PeerCore) -> None:
         candidates = [*dict.fromkeys([*self._invited, *advertisers])]
         reasons = [self._seeds[peer] for peer in candidates if peer in self._seeds]
@@ -222,6 +228,8 @@ class GroupJoiner:
         if not candidates:
             if not self._lacks_list or self._claim(main):
                 self._create()
+        elif not (untried or self._invited) and all(reasons) and self._can_resume():
+            self._create()  # any peer can advertise the name, so only a proven expulsion may keep a member out
         elif _EXISTS in reasons or (not untried and all(why in _FINAL_REFUSALS.values() for why in reasons)):
             self._seeds = dict(sorted(self._seeds.items(), key=lambda seed: not seed[1]))
             raise JoinError(f"Cannot join the group {self._port.name}. {self._explain()}")
@@ -314,8 +322,8 @@ class GroupJoiner:
     def _reconcile(self, advertisers: list[str], main: queries.DirectoryView) -> None:
         """Dial an advertiser that is not a member, to merge, or a member that has gone, so that the group notices."""
         core, now = self._shell.core, self._shell.clock.seconds()
-        group, roster = queries.directory_of(core), queries.roster_of(core)
-        strangers = [peer for peer in advertisers if not (group.is_alive(peer) or roster.is_removed(peer))]
+        group = queries.directory_of(core)
+        strangers = [peer for peer in advertisers if not group.is_alive(peer)]
         gone = [record.peer for record in group.others() if record.peer not in self._advertised]
         # The tag of a new member is still in transit.
         first_dial = {peer: now + FIRST_BACKOFF * main.is_alive(peer) for peer in gone} | dict.fromkeys(strangers, now)
