@@ -15,6 +15,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Any, NamedTuple
@@ -111,8 +112,10 @@ def alternate(rounds: int, *runs: Callable[[], Sequence[float]]) -> list[list[fl
 
 
 def capacity(options: argparse.Namespace) -> Iterator[Result]:
-    """Four pairs of peers. Each peer sends its partner 50 messages of 1 kB per second."""
-    count = max(1, round(300 * options.scale))
+    """Four pairs of peers. Each peer sends its partner messages of 1 kB, at two rates.
+
+    With topics, the higher rate saturates two cores, which caps the baseline's CPU time per message.
+    """
     with start_peers(8) as peers:
         pairs = {f"pair{number}": peers[2 * number : 2 * number + 2] for number in range(4)}
         members = [(name, peer) for name, pair in pairs.items() for peer in pair]
@@ -122,16 +125,18 @@ def capacity(options: argparse.Namespace) -> Iterator[Result]:
             for network in (name, "main"):
                 peer.call("listen", network=network, topic=name)
 
-        def run(network: str) -> list[float]:
-            before = sum(peer.cpu() for peer in peers)
+        def run(network: str, rate: int) -> list[float]:
+            count, before = max(1, round(6 * rate * options.scale)), sum(peer.cpu() for peer in peers)
             for name, peer in members:
-                peer.call("publish", network=network or name, topic=name, count=count, size=1_000, rate=50)
+                peer.call("publish", network=network or name, topic=name, count=count, size=1_000, rate=rate)
             for name, peer in members:
                 peer.collect(name, count)
             return [(sum(peer.cpu() for peer in peers) - before) / len(peers) / (count * len(peers)) * 1e6]
 
-        (groups,), (topics,) = alternate(options.rounds, lambda: run(""), lambda: run("main"))
-    yield Result("capacity: µs of a peer's CPU per message in the network", groups, topics, "four topics", "ratio 0.4")
+        for rate in (10, 50):
+            (groups,), (topics,) = alternate(options.rounds, partial(run, "", rate), partial(run, "main", rate))
+            figure = f"capacity at {rate} messages/s: µs of a peer's CPU per message in the network"
+            yield Result(figure, groups, topics, "four topics", "ratio 0.4")
 
 
 def non_member(options: argparse.Namespace) -> Iterator[Result]:
