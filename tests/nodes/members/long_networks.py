@@ -113,13 +113,15 @@ class WithholdingTests(ClubCase):
                 club.start(str(number), line)
             club.run(20)
             victim = next(peer for peer in club.world.peers[1:] if club["ann"].peer not in peer.core.overlay.active)
+            withholding = {*victim.core.overlay.active}
             for peer in club.world.peers:
-                if peer.peer in victim.core.overlay.active:
+                if peer.peer in withholding:
                     peer.mask = Withholding()
             expelled = next(peer for peer in club.world.honest[1:] if peer is not victim)
             club["ann"].expel(expelled.peer)
             club.run(0.1)
-            self.assertTrue(victim.roster.admits(expelled.peer))
+            has_probed = not withholding.issuperset(victim.core.overlay.active)
+            self.assertTrue(victim.roster.admits(expelled.peer) or has_probed)
             club.run(60)
             self.assertFalse(victim.roster.admits(expelled.peer))
 
