@@ -127,8 +127,15 @@ class MemberDirectoryTests(SynchronousTestCase):
 
     def test_every_way_to_resume_keeps_every_option(self) -> None:
         words = EVERY_OPTION.split()
-        untested = {*Options().known.names} - {word[2:].partition("=")[0] for word in words}
+        untested = {*Options().known.names} - {word[2:].partition("=")[0] for word in [*words, "--group"]}
         self.assertEqual(untested, {"config", "data-dir", "ephemeral", "join", "trust-lan", "begin", "help", "version"})
+        self.assert_resumes_with(words)
+
+    def test_every_way_to_resume_keeps_the_groups(self) -> None:
+        """`--group` excludes `--max-known`, so it cannot be among the other options."""
+        self.assert_resumes_with(["--group", "video", "--group", "chat"])
+
+    def assert_resumes_with(self, words: list[str]) -> None:
         expected = settings(parsed("--join", line(1), *words))
         folder = self.join(line(1), *words)
         self.addCleanup(os.chdir, os.getcwd())
