@@ -33,6 +33,7 @@ def without_class_generation() -> AbstractContextManager[object]:
 
 def retained_by(action: Callable[[], object]) -> int:
     """Return the bytes that `action` has allocated and not freed, including its result."""
+    gc.collect()  # finalisers of earlier tests' garbage would allocate during the measurement
     tracemalloc.start()
     try:
         with without_class_generation():
@@ -50,7 +51,8 @@ class EncodedValueTests(SynchronousTestCase):
 
     def assert_compact(self, encode: Callable[[], object]) -> None:
         _first = encode()  # A first call also fills caches, and may enlarge the table of interned strings.
-        self.assertApproximates(retained_by(encode), SIZE, SIZE // 10)
+        # A table of the interpreter may grow during any one call, whereas retained space shows in each.
+        self.assertApproximates(min(retained_by(encode) for _ in range(3)), SIZE, SIZE // 10)
 
     def test_value_of_a_message_request_or_local_dictionary_write(self) -> None:
         encoder = MessageEncoder(2 * SIZE, SIZE)

@@ -354,11 +354,13 @@ class SyncTests(DataDirCase):
         """The names are those of the storage page, so a new kind of file is not forgotten."""
         page = (ROOT / "docs" / "internals" / "storage.md").read_text(encoding="utf-8")
         table = page.partition("| file | content |")[2].partition("\n\n")[0]
-        names = {*re.findall(r"^\| `([^`]+)`", table, re.MULTILINE)} - {"lock", "control", "folders/"}
+        names = {*re.findall(r"^\| `([^`]+)`", table, re.MULTILINE)} - {"lock", "control", "folders/", "groups/"}
         self.assertIn("founder.key", names)
         DataDir.open(self.path).close()
         (self.path / "folders").mkdir()
-        files = [self.path / name for name in (*names, "folders/one", "files.sqlite-wal", "archive.sqlite")]
+        (self.path / "private-groups").mkdir()
+        names |= {"folders/one", "private-groups/one", "files.sqlite-wal", "archive.sqlite", "archive-one.sqlite"}
+        files = [self.path / name for name in names]
         for file in (*files, self.path / "application.sqlite"):
             file.touch()
         inodes, folders = set[int](), list[Path]()
@@ -366,4 +368,4 @@ class SyncTests(DataDirCase):
         self.patch(disk, "sync_folder", folders.append)
         self.opened()
         self.assertEqual(inodes, {file.stat().st_ino for file in files})
-        self.assertEqual({folder.name for folder in folders}, {"folders", "data", "deep"})
+        self.assertEqual({folder.name for folder in folders}, {"folders", "private-groups", "data", "deep"})
