@@ -11,6 +11,7 @@ from zope.interface.verify import verifyObject
 
 from twisted_p2p.core.actions import Dial, Hangup, Reason, WriteLines
 from twisted_p2p.core.shellinterface import IPeerShell
+from twisted_p2p.sim.cpubacklog import CHUNK
 from twisted_p2p.sim.hostile import MAX_QUEUED, make_hostile
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer
 from twisted_p2p.sim.scenariohelpers import broadcast_from
@@ -323,6 +324,15 @@ class StreamTests(NetworkCase):
         self.world.run(3)
         self.assertEqual(self.lines(self.two), [b"x" * 1000, b"y"])
         self.assertEqual(self.seen(self.two)[-1], ("down", Reason.CLOSED))
+
+    def test_large_write_is_read_soon_after_reader_speeds_up(self) -> None:
+        self.two.read_rate = CHUNK
+        self.write(b"x" * 10 * CHUNK)
+        self.world.run(1.5)
+        self.assertEqual(self.lines(self.two), [])
+        self.two.read_rate = 0.0
+        self.world.run(1)
+        self.assertEqual(len(self.lines(self.two)), 1)
 
     def test_close_delivers_earlier_writes_and_then_eof(self) -> None:
         self.write(b"last words")

@@ -72,5 +72,12 @@ class ReadBacklog:
                 go()
             self._read(connections[1:])
 
+        self._charge(size, hand_over)
+
+    def _charge(self, size: int, then: Callable[[], None]) -> None:
+        """Call `then` after reading `size` bytes. Each chunk of a larger write is read at the rate of its own time."""
         rate = self.peer.read_rate
-        self.peer.world.callLater(size / rate if rate else 0.0, hand_over)
+        if rate and size > CHUNK:
+            self.peer.world.callLater(CHUNK / rate, lambda: self._charge(size - CHUNK, then))
+        else:
+            self.peer.world.callLater(size / rate if rate else 0.0, then)
