@@ -27,7 +27,7 @@ from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.scenariohelpers import broadcast_from
 
 MERGE_LIMIT = 15.0
-REGRESSION_SEEDS = (60, 151)
+REGRESSION_SEEDS = (60, 151, 547)
 
 
 class TrunkScenarioTests(SynchronousTestCase):

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
@@ -19,6 +20,8 @@ A link has timers for its pings and for closing it once it is unused.
 """
 MAX_PENALTY = 5.0
 """Penalty points tolerated against an honest peer, which may have been paused in the middle of a handshake."""
+MAX_GROUP_PENALTY = 9.0
+"""The same in a group, where two handshakes can time out: a trunk that is cut one way still opens channels."""
 
 
 def positions_equal(world: World, members: Sequence[SimPeer]) -> list[str]:
@@ -174,6 +177,7 @@ def queues_drained(world: World, members: Sequence[SimPeer]) -> list[str]:
 def no_honest_peer_penalised(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that no honest peer has penalised or banned another honest peer, whatever faults occurred."""
     found: list[str] = []
+    limit = MAX_GROUP_PENALTY if world.network.startswith(GROUP_NETWORK_PREFIX) else MAX_PENALTY
     honest = {subject: peer for peer in world.all_honest for subject in (peer.peer, peer.address[0])}
     for peer in world.peers:
         if peer.mask is not None:
@@ -186,6 +190,6 @@ def no_honest_peer_penalised(world: World, members: Sequence[SimPeer]) -> list[s
         found += [
             f"blame: {peer} holds {points:.0f} points against {honest[subject]}, {subject[:15]}"
             for subject, points in blamed.items()
-            if points > MAX_PENALTY
+            if points > limit
         ]
     return found
