@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import BEFORE_1
@@ -16,6 +17,7 @@ from twisted_p2p.core.actions import HandOver, Kind
 from twisted_p2p.core.overlay.holepunchedlinks import DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS
 from twisted_p2p.core.overlay.relayserver import PUNCH_TIMEOUT
 from twisted_p2p.core.overlay.scheduledholepunch import SLOT_SECONDS
+from twisted_p2p.core.restartstate import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.wire import Frame, Punch
 from twisted_p2p.sim.natrouters import NatPortPolicy
 from twisted_p2p.sim.natscenarios import broadcast_and_check, build
@@ -121,6 +123,23 @@ class DirectLinkTests(RelayCase):
         peers = [world.genesis(), *(world.newcomer() for _ in range(5))]
         world.run(60)
         self.assertEqual([peer.core.direct_links._timer for peer in peers], [None] * 6)
+
+    def test_bundle_that_only_its_nated_origin_retains_is_fetched_over_a_new_direct_link(self) -> None:
+        self.begin(NatPortPolicy.KEEPS, peers=10)
+        for peer in self.world.peers:
+            if peer is not self.ann:
+                peer.log.config = attrs.evolve(peer.log.config, retention_bytes=1)
+        self.bob.kill()
+        broadcast_from([self.ann])
+        self.world.run(HOUSEKEEPING_INTERVAL)
+        self.world.cut(self.ann, self.bob)
+        self.bob.restart()
+        self.world.run(30)
+        self.assertGreaterEqual(min(self.direct), DIRECT_LINKS_TARGET, "no peer needs another direct link")
+        self.assertEqual(self.bob.received, [])
+        self.world.heal()
+        self.world.run_until(lambda: self.bob.received, 120)
+        self.assertEqual(([bundle.origin for bundle in self.bob.received], self.bob.gaps), ([self.ann.peer], []))
 
     def test_broadcasts_reach_all_peers_after_the_only_relay_fails(self) -> None:
         self.begin(NatPortPolicy.CHOOSES, peers=7)

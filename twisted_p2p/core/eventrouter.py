@@ -277,6 +277,10 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_unavailable(self, origin: str) -> None:
         self._core.detection.on_bundles_unavailable(origin)
+        self._core.direct_links.seek(origin)
+
+    def on_gap_unconfirmed(self, origin: str) -> None:
+        self._core.direct_links.seek(origin)
 
     def on_partition(self, link: Link) -> None:
         self._core.overlay.bridge(link)

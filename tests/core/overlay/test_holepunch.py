@@ -217,6 +217,18 @@ class HolePunchTests(PunchingCase):
         """Request a neighbour link to Bob."""
         self.stage.core.punching.connect(self.bob.peer, LinkPurpose.NEIGHBOUR)
 
+    def test_search_for_missing_bundles_starts_one_punch_per_timeout(self) -> None:
+        def seek() -> None:
+            self.stage.perform(core._run_turn(self.stage.now, lambda: core.direct_links.seek(self.bob.peer)))
+
+        core = self.stage.core
+        seek()
+        line, sent = self.dial_from(4321)
+        self.assertEqual(sent, Punch(sent.n, self.bob.peer, neighbour=True))
+        line.send(Punch(sent.n, self.bob.peer))
+        seek()
+        self.assertEqual(self.stage.take_dials(), [])
+
     def test_repeated_addresses_from_relay_cause_one_dial(self) -> None:
         line, n = self.begin()
         line.send(*(Punch(n, self.bob.peer, host=self.bob.router, port=port) for port in range(1, 50)))

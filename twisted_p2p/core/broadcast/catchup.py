@@ -495,6 +495,8 @@ class CatchUp:
                 self._penalise_floor(asked)
             if stream == self.push.own:
                 self.push.on_own_stream_disputed()
+            else:
+                self.events.on_gap_unconfirmed(stream[0])
             self._give_up(stream)
 
     def has_ended(self, stream: Stream, majority_lacks: bool) -> bool:

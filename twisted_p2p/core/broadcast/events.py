@@ -71,6 +71,9 @@ class BundleEvents(Protocol):
     def on_unavailable(self, origin: str) -> None:
         """Handle missing bundles of `origin` that no neighbour holds."""
 
+    def on_gap_unconfirmed(self, origin: str) -> None:
+        """Handle a search that has timed out. Only `origin` can now supply its bundles or confirm the gap."""
+
     def on_partition(self, link: Link) -> None:
         """Handle a suspected partition: a non-neighbour has data that no neighbour supplies."""
 

@@ -12,6 +12,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.linkstate import LinkPurpose
 from twisted_p2p.core.overlay.activeview import Overlay
 from twisted_p2p.core.overlay.holepunch import HolePuncher
+from twisted_p2p.core.overlay.relayserver import PUNCH_TIMEOUT
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turncontext import TurnContext
 
@@ -43,6 +44,8 @@ class DirectLinks:
     """The number of consecutive searches that found no candidate."""
     _failed_peers: dict[str, None] = attrs.field(factory=dict)
     """The peers with which an attempt has failed. All other peers are tried first."""
+    _next_seek: float = float("-inf")
+    """When `seek` may start another attempt."""
 
     @property
     def link_count(self) -> int:
@@ -57,6 +60,16 @@ class DirectLinks:
         """Schedule a search if direct links are missing. Call this on becoming unreachable or losing a neighbour."""
         if self._timer is None and self._is_needed:
             self._search_in(_SEARCH_DELAY)
+
+    def seek(self, origin: str) -> None:
+        """Link to an origin behind another NAT whose bundles no neighbour has, because a probe cannot reach it."""
+        entry = self.membership.entries.get(origin)
+        if entry is None or self.turn.now < self._next_seek or not self.wants(origin):
+            return
+        are_hidden = self.membership.reachability.is_hidden and self.membership.live_peers.is_hidden(entry.record)
+        if are_hidden and self.punching.may_punch(entry.record) and self.punching.can_reach(origin):
+            self._next_seek = self.turn.now + PUNCH_TIMEOUT
+            self.punching.connect(origin, LinkPurpose.NEIGHBOUR)
 
     @property
     def _is_needed(self) -> bool:
