@@ -419,7 +419,8 @@ async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: Nod
     }
     config = attrs.evolve(TEST, **long_timeouts)
     genesis = nodes.genesis(config=config)
-    members = [genesis, *[nodes.start(genesis, config=config) for _ in range(9)]]
+    # Those that stay must be too many for a full mesh, in which no peer needs a probe.
+    members = [genesis, *[nodes.start(genesis, config=config) for _ in range(11)]]
     ids = {each.node.peer for each in members}
     for each in members:
         await until(lambda each=each: each.known_peers | {each.node.peer} == ids, "all know each other")
