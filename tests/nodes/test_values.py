@@ -195,7 +195,7 @@ def model(fields: dict[str, Any], **config: Any) -> Any:
     return pydantic.create_model("Model", __config__=pydantic.ConfigDict(**config), **definitions)
 
 
-@skipUnless(find_spec("pydantic"), "needs pydantic")
+@skipUnless(find_spec("pydantic"), "pydantic is not installed; it is part of the dev extra.")
 class PydanticTests(ValueTestCase):
     def test_bytes_are_standard_base64_at_any_depth_and_the_class_is_unchanged(self) -> None:
         inner = model({"raw": bytes})
