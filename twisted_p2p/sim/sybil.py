@@ -87,22 +87,16 @@ class SybilPeer:
         self._handshakes[number] = _SybilHandshake(f"{self.swarm.rng.getrandbits(128):032x}")
         return [] if dial is None else [self._write(number, self._hello(number))]
 
-    def link_down(self, number: int, reason: Reason, now: float) -> Actions:
-        """Discard the state of a closed connection, whatever the reason."""
-        self._handshakes.pop(number, None)
-        return []
+    def on_link_down(self, link: int) -> None:
+        """Discard the state of a closed connection."""
+        self._handshakes.pop(link, None)
 
     def dial_failed(self, dial: int, now: float) -> Actions:
         """Do nothing, because the next dial is already scheduled."""
         return []
 
-    def congested(self, number: int, now: float) -> Actions:
+    def set_congested(self, link: int, is_congested: bool) -> None:
         """Ignore backpressure."""
-        return []
-
-    def drained(self, number: int, now: float) -> Actions:
-        """Do nothing, because no frames are ever held back."""
-        return []
 
     def receive(self, link: int, lines: list[bytes]) -> None:
         """Handle lines that have arrived on a link, as `SimPeer.receive` does."""
