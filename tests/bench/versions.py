@@ -1,14 +1,14 @@
-"""Compare two versions in one run: catch-up, start-up, bulk rate, idle CPU and large messages.
+"""Compare two versions in one run: catch-up, start-up, bulk rate, single messages, idle CPU and large messages.
 
-    python -m tests.bench.versions [--before 1.2.0] [--after .] [--rounds 5] [--cases catch-up start bulk idle big]
+    python -m tests.bench.versions [--before 1.2.0] [--after .] [--rounds 5] [--cases catch-up start bulk ...]
 
 A version is a release in tests/released, a checkout or a commit. Each round runs both versions, in alternating order.
 Figures are medians, and ratios are the median and the range of the rounds' ratios.
 
 catch-up: a peer returns and lacks `--behind` single messages, while another peer broadcasts 20 messages per second.
 Times start when the peer is ready. start: the CPU time of a `Network` until it has joined, also as a multiple of that
-of a Twisted program with one TLS connection. bulk, idle and big: the scenarios `one`, `idle` and `big` of `python -m
-tests.bench`. Linux only.
+of a Twisted program with one TLS connection. bulk, single, turns, idle and big: the scenarios `one`, `latency`,
+`turns`, `idle` and `big` of `python -m tests.bench`. Linux only.
 """
 
 from __future__ import annotations
@@ -111,6 +111,8 @@ CASES = {
     "catch-up": catch_up,
     "start": start,
     "bulk": scenario("one", {"a_second": "bulk: deliveries per second", "cpu_us": "bulk: CPU µs per delivery"}),
+    "single": scenario("latency", {"cpu_us": "single messages: CPU µs per delivery"}),
+    "turns": scenario("turns", {"cpu_us": "single messages from all peers: CPU µs per delivery"}),
     "idle": scenario("idle", {"core_percent": "idle: % of a core"}),
     "big": scenario("big", {"a_second": "64 KiB: deliveries per second", "cpu_us": "64 KiB: CPU µs per delivery"}),
 }

@@ -15,12 +15,12 @@ from twisted_p2p.core.broadcast.anti_entropy import GossipAntiEntropy
 from twisted_p2p.core.broadcast.backlog import Backlog
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.events import BundleEvents
-from twisted_p2p.core.broadcast.fanout import OriginFanout, TreeMap
 from twisted_p2p.core.broadcast.forwarding import EagerPush
 from twisted_p2p.core.broadcast.grafts import GraftServer, Promises
 from twisted_p2p.core.broadcast.order import SenderOrder
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.receipts import Receipts
+from twisted_p2p.core.broadcast.routes import Routes
 from twisted_p2p.core.broadcast.scatter_gather import Polls
 from twisted_p2p.core.broadcast.sender import BundleSender
 from twisted_p2p.core.broadcast.state_transfer import Baseline
@@ -157,8 +157,7 @@ class CoreComponents:
         self.catchup = CatchUp(turn, membership, links, positions, push, self.promises, events)
         self.serving = GraftServer(turn, links, positions, push)
         self.tree = BroadcastTree(turn, links, push, self.catchup)
-        self.tree_map = TreeMap(turn, self.peer, membership, links, self.sender.flows)
-        self.fanout = OriginFanout(turn, membership, links, self.sender, self.catchup, self.tree, self.tree_map)
+        self.routing = Routes(turn, membership, links, self.sender, self.catchup)
         self.baseline = Baseline(turn, membership, links, positions, push, backlog, wanted=history, events=events)
         self.antientropy = GossipAntiEntropy(
             turn, membership, links, positions, push, self.catchup, self.baseline, backlog, events

@@ -176,7 +176,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_neighbour_down(self, link: Link, reason: Reason) -> None:
         core = self._core
-        core.fanout.on_link_lost(link)
+        core.routing.on_link_lost(link)
         if reason is not Reason.REPLACED:
             core.tree.on_link_lost(link)
             core.reach.on_neighbour_down(link)
@@ -235,19 +235,28 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         self._core.backlog.on_published(stream, seq)
         self._core.receipts.on_published(stream, seq, batches)
 
-    def on_pushing_own(self, stream: Stream, seq: int, size: int) -> Container[str]:
-        return self._core.fanout.cover(stream, seq, size)
+    def may_route(self, size: int) -> bool:
+        return self._core.routing.admit(size)
+
+    def on_forwarding(self, source: Link | None, stream: Stream, seq: int, is_routed: bool) -> Container[int] | None:
+        core = self._core
+        if not is_routed:
+            core.tree.on_accepted(source, stream, seq)
+            return None
+        core.tree.on_bypassed()
+        return core.routing.on_routed(source, stream, seq)
+
+    def is_routed(self, stream: Stream) -> bool:
+        return self._core.routing.is_routed(stream)
 
     def on_announced(self, stream: Stream, position: int) -> None:
-        self._core.fanout.on_announced(stream, position)
+        self._core.routing.on_announced(stream, position)
 
-    def on_requested(self, link: Link, stream: Stream, seq: int) -> None:
+    def on_requested(self, link: Link, stream: Stream) -> None:
         self._core.backlog.on_requested(self._core.sender.flows[link.id], stream)
-        self._core.fanout.on_requested(link, stream, seq)
 
     def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
         core = self._core
-        core.tree.on_accepted(link, stream, seq)
         if core.catchup.wants or core.promises.expected:
             core.eager_push.order.on_progress(stream[0])
             core.catchup.on_progress(link, stream, seq + 1)
@@ -260,8 +269,10 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         self._core.eager_push.order.on_progress(stream[0])
         self._core.catchup.on_progress(link, stream, seq + 1)
 
-    def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
+    def on_out_of_order(self, link: Link, stream: Stream, seq: int, is_routed: bool) -> None:
         self._core.catchup.on_out_of_order(link, stream, seq)
+        if is_routed:
+            self._core.routing.on_out_of_order(link, stream, seq)
 
     def must_wait(self, link: Link, frame: wire.Broadcast) -> bool:
         return self._core.catchup.must_wait(link, frame)
@@ -273,6 +284,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         self._core.promises.mark_kept(flow.link, stream)
         self._core.promises.on_any_bundle(flow.link)
         self._core.tree.on_duplicate(flow, stream, seq)
+        self._core.routing.on_duplicate(flow.link, stream, seq)
         needless = self._core.catchup.graft_timeout.on_duplicate(flow.link, stream, seq)
         if needless is not None:
             self._core.tree.undo_graft(needless)
@@ -282,6 +294,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
 
     def on_stream_forgotten(self, stream: Stream) -> None:
         self._core.catchup.forget(stream)
+        self._core.routing.forget(stream)
 
     def on_unavailable(self, origin: str) -> None:
         self._core.detection.on_bundles_unavailable(origin)
@@ -294,7 +307,10 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
         self._core.overlay.bridge(link)
         self._core.detection.raise_probe_rate()
 
-    def on_synchronised(self) -> None:
+    def on_synchronised(self, flow: LinkFlow) -> None:
+        if flow.link.is_spare and flow.link.is_asked:
+            # Otherwise one peer could become the tree's hub, and upload every bulk transfer once for each peer.
+            self._core.tree.prune(flow)
         self._join_state.on_synchronised()
 
     def on_baseline_adopted(self) -> None:

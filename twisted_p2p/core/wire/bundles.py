@@ -25,6 +25,10 @@ MESSAGES_MAX = 16_384
 """
 PREDECESSORS_MAX = 16
 """The most earlier streams that the first bundle of a stream names."""
+BUNDLE_OVERHEAD = 300
+"""An upper bound on the bytes of a bundle beside its message batches."""
+ROUTED_MAX = 16_384
+"""The length of the longest routed bundle. A longer one takes the shared tree, even if its origin has flagged it."""
 _PREDECESSORS_PREFIX = b'{"after":'
 _PREDECESSORS_BYTES = 1_024
 Value = TypeVar("Value")
@@ -126,6 +130,20 @@ def _read_predecessors(seq: int, messages: msgspec.Raw) -> _Predecessors:
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return _decode_predecessors(head[: head.find(b"}") + 1])
     return _Predecessors([])
+
+
+def bundle_body(batches: bytes, is_routed: bool) -> bytes:
+    """Encode the `messages` of a bundle from its comma-separated batches.
+
+    The flag of a routed bundle is a space before the closing bracket. The header cannot change, and in this place the
+    flag is signed, is kept in every log, and means nothing to earlier releases.
+    """
+    return (b"[%b ]" if is_routed else b"[%b]") % batches
+
+
+def is_routed(line: bytes) -> bool:
+    """Return whether a bundle takes its stream's route instead of the shared tree."""
+    return line.endswith(b" ]}") and len(line) <= ROUTED_MAX
 
 
 def bundle_line(origin: str, epoch: int, seq: int, sig: str, messages: bytes) -> bytes:

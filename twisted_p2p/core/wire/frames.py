@@ -167,7 +167,7 @@ class NodeConnAddr(Struct, frozen=True, tag_field="title", tag="#NODE_CONN_ADDR"
 
     Attributes:
         urgent: HyParView's high priority, which must not be refused.
-        spare: The sender has enough neighbours, and wants the link only for fan-out.
+        spare: The sender has enough neighbours, and wants the link only for a full mesh.
     """
 
     urgent: bool = False
@@ -302,9 +302,13 @@ class Positions(Struct, frozen=True, tag_field="title", tag="#POSITIONS"):
 
 
 class Frontier(Struct, frozen=True, tag_field="title", tag="#FRONTIER"):
-    """Plumtree's lazy push (IHAVE): the sender's positions in the streams that have advanced."""
+    """Plumtree's lazy push (IHAVE): the sender's positions in the streams that have advanced.
+
+    `routed` means that the latest bundle of each of these streams was routed.
+    """
 
     streams: Annotated[list[Position], Meta(max_length=4000)]
+    routed: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class Graft(Struct, frozen=True, tag_field="title", tag="#GRAFT"):
@@ -330,32 +334,38 @@ class Floor(Struct, frozen=True, tag_field="title", tag="#FLOOR"):
     next: Count
 
 
-# --- fan-out in small networks
+# --- routes
 
-FANOUT_MAX = 32
-"""The most other peers in a network that uses fan-out, whatever the size of the active view."""
-FanoutPeers = Annotated[list[PeerId], Meta(max_length=FANOUT_MAX)]
+
+class Follow(Struct, frozen=True, tag_field="title", tag="#FOLLOW"):
+    """Asks the receiver to push a stream's routed bundles, from `position` onwards."""
+
+    origin: PeerId
+    epoch: Number
+    position: Seq
+
+
+class Unfollow(Struct, frozen=True, tag_field="title", tag="#UNFOLLOW"):
+    """Ends the sender's FOLLOW."""
+
+    origin: PeerId
+    epoch: Number
+
+
+class Seek(Struct, frozen=True, tag_field="title", tag="#SEEK"):
+    """Asks for one routed bundle of each stream, at these positions, because the sender has lost its path."""
+
+    streams: Annotated[list[Position], Meta(max_length=4000)]
+
+
+class Mark(Struct, frozen=True, tag_field="title", tag="#MARK"):
+    """Shapes the shared tree in place of a bundle. `n` is random, and the lowest of concurrent marks prevails."""
+
+    n: Number
 
 
 class TreeLinks(Struct, frozen=True, tag_field="title", tag="#TREE_LINKS"):
-    """The peers to which the sender has eager and lazy links."""
-
-    eager: FanoutPeers
-    lazy: FanoutPeers
-
-
-class Fanout(Struct, frozen=True, tag_field="title", tag="#FANOUT"):
-    """The peers to which the sender itself pushes its stream `epoch`, from bundle `seq` on."""
-
-    epoch: Number
-    seq: Seq
-    peers: FanoutPeers
-
-
-class Missed(Struct, frozen=True, tag_field="title", tag="#MISSED"):
-    """Notifies an origin that `peer`, which its FANOUT lists, has requested its bundles from the sender."""
-
-    peer: PeerId
+    """Release 1.3.0 offers its fan-out with this frame, and uses that only with peers that send the frame too."""
 
 
 # --- direct messages and requests
@@ -533,8 +543,10 @@ Frame = (
     | Prune
     | Floor
     | TreeLinks
-    | Fanout
-    | Missed
+    | Follow
+    | Unfollow
+    | Seek
+    | Mark
     | Ask
     | Answer
     | Cancel

@@ -1,0 +1,251 @@
+"""Routes: a tree for each stream, along which small bundles take the quickest paths from their origin.
+
+The origin flags a bundle as *routed*. A peer pushes such a bundle to the neighbours that *follow* its stream, and
+*offers* it to the others by pushing this one bundle. The link on which an offer arrives first becomes the stream's
+*parent*, and the peer follows it. Finding a route therefore floods one bundle, however many are in transit.
+
+Routes only save time. Announcements, GRAFTs and anti-entropy deliver whatever a route misses.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Iterator
+
+import attrs
+
+from twisted_p2p.core import wire
+from twisted_p2p.core.broadcast.catchup import CatchUp
+from twisted_p2p.core.broadcast.send_state import LinkFlow
+from twisted_p2p.core.broadcast.sender import BundleSender
+from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.links.link_manager import LinkManager
+from twisted_p2p.core.links.link_state import Link
+from twisted_p2p.core.turn_context import TurnContext
+
+REFRESH_BUNDLES, REFRESH_INTERVAL = 64, 30.0
+"""Offers are repeated at a multiple of this seq, and at most once in these seconds, so that quicker paths are found.
+Counting bundles bounds the share of duplicates, even for a rare sender.
+"""
+_ORIGIN_GRACE = 0.02
+"""The seconds by which the origin's own copy may be late, and its link still become the parent. On a fast network, a
+scheduling delay would otherwise choose a route of two hops.
+"""
+_NEVER = float("-inf")
+
+
+@attrs.define(eq=False, repr=False)
+class _Route:
+    """The local peer's place in the tree of one stream."""
+
+    refreshed_at: float
+    parent: Link | None = None
+    chosen_at: float = _NEVER
+    left_at: dict[int, float] = attrs.field(factory=dict)
+    """When we stopped following each recent parent. Its bundles that are still in transit are no offers."""
+    is_seeking: bool = False
+    """Whether we have asked for offers since the last routed bundle."""
+    first: int = 0
+    end: int = 0
+    """The latest consecutive routed bundles are those from seq `first` to before `end`."""
+    seen_at: float = _NEVER
+
+
+@attrs.define(eq=False, repr=False)
+class Routes:
+    """Chooses the parent of each stream, and serves the neighbours that choose us."""
+
+    turn: TurnContext
+    membership: Membership
+    links: LinkManager
+    sender: BundleSender
+    catchup: CatchUp
+    _routes: dict[Stream, _Route] = attrs.field(factory=dict)
+    """Only known streams have a route, so `max_streams` limits this table."""
+    _awaited: dict[Stream, None] = attrs.field(factory=dict)
+    """The wanted streams for which an early request is scheduled."""
+    _paid_at: float = _NEVER
+    """When the rate limit will have recovered from our own bundles so far."""
+    _resume_at: float = _NEVER
+    """Until this time our own bundles take the shared tree."""
+
+    # --- as an origin
+
+    def admit(self, size: int) -> bool:
+        """Return whether our next bundle, of `size` bytes, is routed, and charge it to the rate limit.
+
+        After an excess, the shared tree gets time to drain, so that later bundles do not overtake the ones in it.
+        """
+        config, now = self.turn.config, self.turn.now
+        if not (self.membership.has_routes and self.sender.flows):
+            return False
+        cost = config.fanout_interval * size * len(self.sender.flows) / config.fanout_burst
+        self._paid_at = max(self._paid_at, now) + cost
+        if size > wire.ROUTED_MAX or self._paid_at > now + config.fanout_interval:
+            self._paid_at = now + config.fanout_interval
+            self._resume_at = max(self._resume_at, now + config.prune_interval + cost)
+        self.turn.counts["fanned_out"] += now >= self._resume_at
+        return now >= self._resume_at
+
+    # --- choosing a parent
+
+    def on_routed(self, source: Link | None, stream: Stream, seq: int) -> Container[int]:
+        """Handle a new routed bundle before it is forwarded. Return the ids of the links that need no announcement."""
+        now, route = self.turn.now, self._routes.get(stream)
+        if route is None:
+            route = self._routes[stream] = _Route(now)
+        if seq != route.end:
+            route.first = seq
+        route.end, route.seen_at, route.is_seeking = seq + 1, now, False
+        if seq % REFRESH_BUNDLES == 0 and now >= route.refreshed_at + REFRESH_INTERVAL:
+            route.refreshed_at = now
+            for flow in self.sender.flows.values():
+                if flow.link is not route.parent:
+                    flow.renew_offer(stream)
+        if not self.turn.config.fanout_burst:
+            self._release_lazy_followers(stream, seq)
+        if source is None:
+            return ()
+        settled = now - self.turn.config.prune_interval
+        if source is not route.parent:
+            if route.left_at.get(source.id, _NEVER) <= settled or self.catchup.has_asked(stream):
+                self._follow(source, stream, route, seq + 1)
+        elif route.chosen_at <= settled and self.catchup.has_asked(stream):
+            # We had to request this bundle from the parent, which may have ignored our FOLLOW.
+            self._follow(source, stream, route, seq + 1)
+        return self._outside_ring(source) if source.peer == stream[0] else ()
+
+    def _outside_ring(self, origin: Link) -> Container[int]:
+        """In a full mesh, return the links other than those to the two peers that are next to us in the order of ids.
+
+        All peers get the bundle from its origin, so announcements around that ring suffice to reveal a cut link.
+        """
+        flows, peers = self.sender.flows, self.membership.live_peers
+        if not len(flows) == peers.living == peers.dialable:
+            return ()
+        own = self.membership.own.peer
+        ring = sorted((flow.link.peer < own, flow.link.peer, n) for n, flow in flows.items() if n != origin.id)
+        return [link_id for _, _, link_id in ring[1:-1]]
+
+    def on_duplicate(self, link: Link, stream: Stream, seq: int) -> None:
+        """Prefer the origin as the parent if its copy of the latest bundle is only slightly late."""
+        route = self._routes.get(stream) if link.peer == stream[0] else None
+        if route is None or route.parent is link:
+            return
+        if seq + 1 == route.end and self.turn.now < route.seen_at + _ORIGIN_GRACE:
+            self._follow(link, stream, route, seq + 1)
+
+    def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
+        """Accept an offer that has overtaken earlier bundles, if the stream needs a parent. No other may come."""
+        route = self._routes.get(stream)
+        if route is None and self.sender.positions.knows(stream):
+            route = self._routes[stream] = _Route(self.turn.now)
+        if route is not None and (route.parent is None or route.is_seeking) and route.parent is not link:
+            route.is_seeking = False
+            self._follow(link, stream, route, seq + 1)
+
+    def _follow(self, link: Link, stream: Stream, route: _Route, position: int) -> None:
+        """Make `link` the parent. The old parent gets an offer, because its own path may have failed."""
+        now, old, flows = self.turn.now, route.parent, self.sender.flows
+        route.parent, route.chosen_at = link, now
+        if old is not None and old is not link and old.id in flows:
+            route.left_at = {link_id: at for link_id, at in route.left_at.items() if link_id in flows} | {old.id: now}
+            flows[old.id].renew_offer(stream)
+            self._send(flows[old.id], wire.Unfollow(*stream))
+        flows[link.id].followed.setdefault(stream, False)  # The parent needs no offer.
+        self._send(flows[link.id], wire.Follow(*stream, position))
+
+    def _send(self, flow: LinkFlow, frame: wire.Frame) -> None:
+        if flow.has_routes:
+            self.links.send(flow.link, frame)
+
+    # --- serving neighbours
+
+    def on_follow(self, link: Link, frame: wire.Follow) -> None:
+        """Push a stream's routed bundles to a neighbour, starting with those that have passed since our offer."""
+        stream = frame.origin, frame.epoch
+        flow, route = self.sender.flows.get(link.id), self._routes.get(stream)
+        if flow is None or route is None or flow.followed.get(stream):
+            return
+        flow.followed[stream] = True
+        self.sender.resend(flow, stream, range(max(frame.position, route.first), route.end))
+        if route.parent is link:
+            self._seek([stream])  # Each of us has chosen the other.
+
+    def _release_lazy_followers(self, stream: Stream, seq: int) -> None:
+        """Make the followers on lazy links find other parents, because our settings allow only the shared tree."""
+        for flow in [*self.sender.flows.values()]:
+            if not flow.eager and flow.followed.pop(stream, False):
+                self._send(flow, wire.Seek([(*stream, seq)]))
+
+    def on_unfollow(self, link: Link, frame: wire.Unfollow) -> None:
+        """Stop pushing a stream's routed bundles to a neighbour."""
+        flow, stream = self.sender.flows.get(link.id), (frame.origin, frame.epoch)
+        if flow is not None and flow.followed.get(stream):
+            flow.followed[stream] = False
+            if not flow.eager:
+                self.sender.drop_owed(flow, stream)
+
+    def on_seek(self, link: Link, frame: wire.Seek) -> None:
+        """Offer streams again to a neighbour that has lost its path. If it is our parent, then so have we."""
+        flow, orphans = self.sender.flows.get(link.id), list[Stream]()
+        if flow is None:
+            return
+        for origin, epoch, position in frame.streams:
+            stream = origin, epoch
+            route = self._routes.get(stream)
+            if route is None:
+                continue
+            if route.parent is link:
+                orphans.append(stream)
+            flow.renew_offer(stream)
+            is_due = route.first <= position < route.end and self.sender.may_offer(flow, stream)
+            if is_due and self.sender.resend(flow, stream, range(position, position + 1)):
+                flow.followed[stream] = False
+        self._seek(orphans)
+
+    # --- repair
+
+    def on_link_lost(self, link: Link) -> None:
+        """Look for new parents in place of a closed link."""
+        orphans = [stream for stream, route in self._routes.items() if route.parent is link]
+        self._seek([stream for stream in orphans if self.membership.is_alive(stream[0]) or stream[0] == link.peer])
+        for stream in orphans:
+            self._routes[stream].parent = None
+
+    def _seek(self, streams: Iterable[Stream]) -> None:
+        """Ask all neighbours but the parent for offers, at most once between two bundles of a stream."""
+        routes = {stream: route for stream in streams if not (route := self._routes[stream]).is_seeking}
+        for route in routes.values():
+            route.is_seeking, route.left_at = True, {}
+        for flow in [*self.sender.flows.values()] if routes else ():
+            wanted = [stream for stream, route in routes.items() if route.parent is not flow.link]
+            for page in self._pages(wanted) if flow.live else ():
+                self._send(flow, wire.Seek(page))
+
+    def _pages(self, streams: list[Stream]) -> Iterator[list[wire.Position]]:
+        size = self.turn.config.page
+        for begin in range(0, len(streams), size):
+            yield [(*stream, self.sender.positions.of(stream)) for stream in streams[begin : begin + size]]
+
+    def is_routed(self, stream: Stream) -> bool:
+        """Return whether the latest bundle of a stream was routed."""
+        route = self._routes.get(stream)
+        return route is not None and route.end == self.sender.positions.of(stream)
+
+    def on_announced(self, stream: Stream, position: int) -> None:
+        """Request routed bundles early. On a working route, they arrive before a neighbour's announcement."""
+        if stream in self._awaited or stream not in self.catchup.wants:
+            return
+
+        def request() -> None:
+            del self._awaited[stream]
+            if self.sender.positions.of(stream) < position and self.catchup.request_now(stream):
+                self.turn.counts["fanout_missed"] += 1
+
+        self._awaited[stream] = None
+        self.turn.timers.after(self.catchup.graft_timeout.for_routes, request)
+
+    def forget(self, stream: Stream) -> None:
+        """Drop the route of a forgotten stream."""
+        self._routes.pop(stream, None)
