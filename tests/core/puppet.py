@@ -101,10 +101,10 @@ class Puppet:
         data = wire.claim_bytes(self.network, peer, incarnation, self.peer, ms)
         return Claim(peer, incarnation, self.peer, ms, self.signer.sign(data))
 
-    def bundle(self, seq: int, text: str = "", epoch: int | None = None) -> bytes:
+    def bundle(self, seq: int, text: str = "", epoch: int | None = None, is_routed: bool = False) -> bytes:
         """Return the wire line of a bundle of its stream."""
         epoch = self.epoch if epoch is None else epoch
-        body = b"[%b]" % message(text or f"{seq}")
+        body = wire.bundle_body(message(text or f"{seq}"), is_routed)
         sig = self.signer.sign(wire.bundle_bytes(self.network, self.peer, epoch, seq, body))
         return wire.bundle_line(self.peer, epoch, seq, sig, body)
 

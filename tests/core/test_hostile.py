@@ -89,8 +89,10 @@ class WorldCase(SynchronousTestCase):
             self.world.run(1)
         self.world.run(10)
         for peer in (self.genesis, self.bystander):
-            received = [bytes(bundle.messages) for bundle in peer.received if bundle.origin == self.origin.peer]
-            self.assertEqual(received, [b"[%b]" % text for text in said])
+            received = [
+                wire.message_batches(each.messages) for each in peer.received if each.origin == self.origin.peer
+            ]
+            self.assertEqual(received, [[text] for text in said])
             self.assertEqual([gap for gap in peer.gaps if gap.origin == self.origin.peer], [])
 
     def check_joins(self) -> None:

@@ -14,6 +14,7 @@ from tests.core.puppet import FIRST, NETWORK, OWN, message, peer_id
 from tests.fuzz.choices import Choices
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.sim.fake_signatures import cheap_signature
 
@@ -60,7 +61,8 @@ class FrameGenerator:
         choices = self.choices
         origin, epoch = self.peer(), choices.pick([7, 7, 7, 7, 8, 9, FIRST, 2**53 - 1])
         seq = self._seq((origin, epoch))
-        body = b"[%b]" % choices.pick([b"", message(f"{seq}"), message("x" * 200), b"7", b'{"id":1}', b"[[[]]]"])
+        batches = choices.pick([b"", message(f"{seq}"), message("x" * 200), b"7", b'{"id":1}', b"[[[]]]"])
+        body = wire.bundle_body(batches, is_routed=seq % 4 != 0)
         sig = cheap_signature(origin, wire.bundle_bytes(NETWORK, origin, epoch, seq, body))
         return wire.bundle_line(origin, epoch, seq, self._perhaps_bad(sig), body)
 
@@ -83,7 +85,7 @@ class FrameGenerator:
 
     def record(self, peer: str, incarnation: int = 1, host: str = "10.0.1.16", port: int = 5050) -> wire.Record:
         """Return a valid record of a live peer. All peers but one support all frame types."""
-        more = "" if peer == PEERS[0] else "p2p=2"
+        more = {PEERS[0]: "", PEERS[1]: "p2p=2"}.get(peer, f"p2p={LEVEL}")
         data = wire.record_bytes(NETWORK, peer, FIRST + incarnation, "alive", host, port, more)
         return wire.Record(peer, FIRST + incarnation, "alive", host, port, cheap_signature(peer, data), more)
 

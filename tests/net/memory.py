@@ -121,7 +121,8 @@ class Net:
     def delivered(self, service: PeerService) -> list[bytes]:
         """Return the bodies of the bundles that were delivered to a service's application."""
         told = [told for told in self.events[service] if isinstance(told, Deliver)]
-        return [bytes(bundle.messages) for deliver in told for bundle in deliver.bundles]
+        bodies = [bytes(bundle.messages) for deliver in told for bundle in deliver.bundles]
+        return [body.removesuffix(b" ]") + b"]" if body.endswith(b" ]") else body for body in bodies]  # routed or not
 
     def changes(self, service: PeerService) -> list[Changed]:
         """Return the changes that were reported to a service's application."""

@@ -31,9 +31,12 @@ _RENAMED_FIELDS = {
 
 
 @cache
-def released_package(release: Path) -> str:
-    """Unpack a release so that it can be imported next to the current code, and return its package name."""
-    name = "released_" + re.sub(r"\W", "_", release.name)
+def released_package(release: Path, copy: str = "") -> str:
+    """Unpack a release so that it can be imported next to the current code, and return its package name.
+
+    Each name in `copy` gives a separate package.
+    """
+    name = "released_" + re.sub(r"\W", "_", release.name) + copy
     folder = Path(mkdtemp(prefix=name))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     unpack(release / "code.tar.xz", folder)
@@ -46,9 +49,9 @@ def released_package(release: Path) -> str:
     return name
 
 
-def released(release: Path, module: str) -> ModuleType:
+def released(release: Path, module: str, copy: str = "") -> ModuleType:
     """Import a module of a release, such as `core.wire`."""
-    return importlib.import_module(f"{released_package(release)}.{module}")
+    return importlib.import_module(f"{released_package(release, copy)}.{module}")
 
 
 def add_released(world: World, release: Path, **options: Any) -> SimPeer:

@@ -164,10 +164,10 @@ class FuzzResult:
     events: int
 
 
-def play(plan: FaultPlan) -> FuzzResult:
+def play(plan: FaultPlan, world_class: type[World] = World) -> FuzzResult:
     """Run a plan, and check the contract once the network has settled."""
     network = {name: getattr(plan, name) for name in ("config", "latency", "bandwidth", "loss", "at_home")}
-    world = World(plan.seed, **network)
+    world = world_class(plan.seed, **network)
     playing = PlanRunner(world, plan)
     playing.begin()
     world.run(2)

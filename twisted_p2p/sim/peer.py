@@ -198,8 +198,8 @@ class SimPeer(SimPeerData):
     def __repr__(self) -> str:
         return f"<{self.name} {self.peer[:6]}>"
 
-    def _make_core(self) -> PeerCore:
-        return PeerCore(
+    def _make_core(self, core_class: type[PeerCore] = PeerCore) -> PeerCore:
+        return core_class(
             config=self.config,
             network=self.world.network,
             signer=self.signer,

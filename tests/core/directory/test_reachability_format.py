@@ -31,11 +31,11 @@ class ReachabilityTests(SynchronousTestCase):
 
     def test_encoding_matches_the_protocol_specification(self) -> None:
         more = encode_reachability(behind_nat([A, B], "203.0.113.7"))
-        self.assertEqual(more, f"p2p=6&p2p-doors={A[:16]}.{B[:16]}&p2p-at=203.0.113.7")
+        self.assertEqual(more, f"p2p=7&p2p-doors={A[:16]}.{B[:16]}&p2p-at=203.0.113.7")
 
     def test_missing_or_malformed_level_defaults_to_one(self) -> None:
         for reachability in (REACHABLE, behind_nat([A])):
-            self.assertEqual(level_of(encode_reachability(reachability) + "&nick=ann&p2p=7"), LEVEL)
+            self.assertEqual(level_of(encode_reachability(reachability) + "&nick=ann&p2p=99"), LEVEL)
         for more in ("", "nick=ann", "p2p=", "p2p=0", "p2p=-2", "p2p=2.0", "p2p=99999999", "p2p-new=2", "xp2p=2"):
             self.assertEqual(level_of(more), 1, more)
         self.assertEqual(level_of("p2p=3"), 3)

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
+from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.core_checks import eager_neighbours, tree_connected
 from twisted_p2p.sim.invariants import violations
 from twisted_p2p.sim.peer import SimPeer
@@ -12,6 +14,8 @@ from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 PEERS = sized(24, 40)
+SHARED_TREE = attrs.evolve(LAN, fanout_burst=0)
+"""Settings with which small bundles take the shared tree too."""
 
 
 class TreeCase(SynchronousTestCase):
@@ -19,7 +23,7 @@ class TreeCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         """Build a network, and wait until the views are stable."""
-        self.world = World(1)
+        self.world = World(1, SHARED_TREE)
         self.members = build(self.world, PEERS)
         self.world.run(5)
 

@@ -235,7 +235,8 @@ class Routes:
 
     def on_announced(self, stream: Stream, position: int) -> None:
         """Request routed bundles early. On a working route, they arrive before a neighbour's announcement."""
-        if stream in self._awaited or stream not in self.catchup.wants:
+        is_full = len(self._awaited) >= self.turn.config.max_wants
+        if is_full or stream in self._awaited or stream not in self.catchup.wants:
             return
 
         def request() -> None:

@@ -1,4 +1,4 @@
-"""Tests that broadcasts take one hop in a small network, and the tree wherever they cannot or should not."""
+"""Tests that small broadcasts take the quickest paths, and the shared tree wherever they cannot or should not."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import HERE
 from tests.released.peers import add_released
-from tests.sim.hops import HOP, count_hops, form_tree, hops_to_last
+from tests.sim.hops import HOP, count_hops, duplicates_per_delivery, form_tree, hops_to_last
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN, Config
@@ -23,7 +23,7 @@ WASTE = ("duplicate", "grafts", "pruned")
 """The counters that stand still while the tree is intact."""
 
 
-class FanoutCase(SynchronousTestCase):
+class RoutesCase(SynchronousTestCase):
     """The set-up and helpers of the quick and the long tests."""
 
     def start(self, peers: int = 8, seed: int = 1, config: Config = LAN) -> None:
@@ -32,12 +32,12 @@ class FanoutCase(SynchronousTestCase):
         self.members = build(self.world, peers)
         form_tree(self.world, self.members[1])
 
-    def start_mixed(self, old: int, first: int, seed: int = 1) -> None:
-        """Build a network of eight whose last `old` peers run release 1.2.0. Peer number `first` shapes the tree."""
+    def start_mixed(self, old: int, first: int, seed: int = 1, release: str = "1.2.0") -> None:
+        """Build a network of eight whose last `old` peers run `release`. Peer number `first` shapes the tree."""
         world = self.world = World(seed)
         build(world, 8 - old)
         for _ in range(old):
-            peer = add_released(world, HERE / "1.2.0")
+            peer = add_released(world, HERE / release)
             peer.start()
             peer.join([world.peers[0].address])
         self.members = world.peers
@@ -78,14 +78,16 @@ class FanoutCase(SynchronousTestCase):
         self.assertEqual(sum(len(eager_neighbours(peer)) for peer in running), 2 * (len(running) - 1))
 
 
-class OneHopTests(FanoutCase):
-    def test_burst_of_zero_disables_the_mesh_and_the_fanout(self) -> None:
+class OneHopTests(RoutesCase):
+    def test_burst_of_zero_disables_the_mesh_and_the_routes(self) -> None:
         self.start(config=attrs.evolve(LAN, fanout_burst=0))
         self.assertGreater(min(self.talk(1)), 1)
         self.assertLess(sum(len(peer.core.overlay.active) for peer in self.members), 8 * 7)
 
     def test_receivers_announce_only_around_a_ring(self) -> None:
         self.start()
+        self.talk(1)
+        self.world.run(2)
         written = self.written()
         broadcast_from(self.members[:1])
         self.world.run(1)
@@ -100,7 +102,7 @@ class OneHopTests(FanoutCase):
         self.assertTrue(any(peer.core.overlay.spare for peer in self.members))
 
 
-class FallbackTests(FanoutCase):
+class FallbackTests(RoutesCase):
     def test_bundle_that_a_dying_origin_sent_to_one_peer_reaches_all(self) -> None:
         self.start()
         sender = self.leaf()
@@ -113,41 +115,38 @@ class FallbackTests(FanoutCase):
         self.assertEqual({peer.core.positions.of(sender.stream) for peer in self.world.running}, {len(sender.sent) + 1})
 
 
-class FalseReportTests(FanoutCase):
-    """A neighbour sends fan-out frames that are not true."""
+class DuplicateTests(RoutesCase):
+    def test_first_burst_floods_only_its_first_bundle(self) -> None:
+        self.start()
+        self.world.latency = (HOP, HOP)
+        self.assertEqual(duplicates_per_delivery(self.world, self.members[4], 12, 0.001), 6 / 12)
+        self.assertEqual({len(peer.received) + len(peer.sent) for peer in self.members}, {13})
+        self.assertEqual(self.counts("fanout_missed"), [0])
+
+
+class FalseFrameTests(RoutesCase):
+    """A neighbour sends frames that are not true."""
 
     def send(self, source: SimPeer, target: SimPeer, frame: wire.Frame) -> None:
         """Write a frame on the neighbour link between two peers."""
         self.world.write(source, WriteLines(source.core.overlay.active[target.peer].id, [wire.encode(frame)]))
 
-    def test_repeated_missed_does_not_make_the_origin_flood_a_third_peer(self) -> None:
+    def test_false_announcements_do_not_take_a_peer_off_its_route(self) -> None:
         self.start(4)
-        origin, liar, named = self.members[:3]
-        self.world.latency = (0.0005, 0.0005)
-        written = self.written()
-        for _ in range(500):
-            self.send(liar, origin, wire.Missed(named.peer))
-            self.world.run(0.002)
-        self.assertLess(written["#PING"], 20)
+        origin, liar, victim = self.members[:3]
+        self.talk(1)
+        for _ in range(3):
+            self.send(liar, victim, wire.Frontier([(*origin.stream, 1_000)], routed=True))
+            self.world.run(0.5)
+            self.assertEqual(count_hops(self.world, origin)[victim], 1)
 
-    def test_origin_that_omits_a_peer_that_it_claims_to_cover_cannot_withhold_the_bundle(self) -> None:
+    def test_origin_that_omits_a_follower_cannot_withhold_the_bundle(self) -> None:
         self.start()
         origin = self.leaf()
         omitted = self.lazy_neighbour(origin)
         self.talk(1)
         omitted.mask = _DropBundles(omitted.core.overlay.active[origin.peer].id)
         self.assertLess(count_hops(self.world, origin)[omitted] * HOP, LAN.graft_timeout)
-
-    def test_invented_tree_links_cause_no_loss_and_no_wait(self) -> None:
-        self.start()
-        liar, everyone = self.leaf(), [peer.peer for peer in self.members]
-        for claimed in ([], everyone):
-            for other in self.members:
-                if other is not liar:
-                    self.send(liar, other, wire.TreeLinks(claimed, []))
-            self.world.run(0.1)
-            self.assertLessEqual(max(self.talk(1)), 4)
-        self.assert_tree_is_intact()
 
 
 @attrs.frozen

@@ -1,26 +1,32 @@
-"""Tests fan-out in many random networks."""
+"""Tests routes in many random networks."""
 
 from __future__ import annotations
 
 from functools import partial
 from statistics import median
 
+import attrs
+
 from tests.scale import sized
-from tests.sim.broadcast.test_fanout import WASTE, FanoutCase
-from tests.sim.hops import HOP, count_hops, form_tree, hops_to_last
+from tests.sim.broadcast.test_routes import WASTE, RoutesCase
+from tests.sim.hops import HOP, Delays, count_hops, duplicates_per_delivery, form_tree, hops_to_last
+from twisted_p2p.core.actions import WriteLines
+from twisted_p2p.core.broadcast.routes import REFRESH_BUNDLES, REFRESH_INTERVAL
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.core_checks import eager_neighbours
+from twisted_p2p.core.wire import BUNDLE_PREFIX
+from twisted_p2p.sim.core_checks import eager_neighbours, tree_connected
 from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build, settle
 from twisted_p2p.sim.world import World
 
 SEEDS = range(sized(3, 20))
 
 
-class ManyNetworksTests(FanoutCase):
+class ManyNetworksTests(RoutesCase):
     def test_mixed_networks_have_no_duplicates_grafts_prunes_or_waits(self) -> None:
         for seed in SEEDS:
-            self.start_mixed(old=1 + seed % 6, first=seed * 3 % 8, seed=seed)
+            self.start_mixed(1 + seed % 6, seed * 3 % 8, seed, release=("1.2.0", "1.3.0")[seed % 2])
             waste = self.counts(*WASTE)
             self.assertLessEqual(max(self.talk(3)), 7, seed)
             self.assertEqual(self.counts(*WASTE), waste, seed)
@@ -82,7 +88,114 @@ class ManyNetworksTests(FanoutCase):
             self.assertLessEqual(peer.core.turn._bursts.keys(), peer.core.links.by_id.keys())
 
 
-class FailureDetectionTests(FanoutCase):
+class LargerNetworkTests(RoutesCase):
+    def distance(self, sender: SimPeer) -> int:
+        """Return the length of the overlay's shortest path to the farthest peer."""
+        found, hops = {sender.peer}, 0
+        while len(found) < len(self.world.running):
+            found |= {other for peer in self.world.running if peer.peer in found for other in peer.core.overlay.active}
+            hops += 1
+        return hops
+
+    def test_every_sender_takes_the_shortest_paths_and_floods_only_once(self) -> None:
+        self.start(20)
+        senders = self.members[2:10]
+        shortest = [*map(self.distance, senders)]
+        self.assertEqual(hops_to_last(self.world, senders), shortest)
+        self.world.run(1)
+        duplicates = self.counts("duplicate")
+        self.assertEqual(hops_to_last(self.world, senders), shortest)
+        self.world.run(LAN.ping_timeout + REFRESH_INTERVAL)
+        self.assertEqual((hops_to_last(self.world, senders), self.counts("duplicate")), (shortest, duplicates))
+
+    def test_first_burst_of_100_bundles_has_few_duplicates(self) -> None:
+        self.start(20)
+        self.world.latency = (HOP, HOP)
+        for sender, pause in zip(self.members[2:], (0.0, 0.001, 0.01), strict=False):
+            self.assertLess(duplicates_per_delivery(self.world, sender, 100, pause), 0.2, pause)
+
+    def test_silent_failures_delay_no_message_by_a_second(self) -> None:
+        self.start(20)
+        self.world.latency = (HOP, HOP)
+        senders = self.members[:3]
+        Delays(self.world).talk(senders, 4)
+        for victim in self.members[-3:]:
+            self.world.unplug(victim)
+        delays = Delays(self.world, self.members[:-3])
+        delays.talk(senders, 10)
+        self.world.run(1)
+        self.assertLess(max(delays.to_last()), 1.0)
+        self.assertGreater(self.counts("fanout_missed")[0], 0)
+
+    def test_small_messages_alone_keep_the_shared_tree_whole_and_free_of_cycles(self) -> None:
+        for seed in SEEDS:
+            self.start(16, seed)
+            for victim in self.members[-4:]:
+                victim.kill()
+                self.world.newcomer()
+                Delays(self.world).talk(self.members[:2], 1)
+            Delays(self.world).talk(self.members[:2], 10)
+            self.assert_tree_is_intact()
+
+    def test_marks_repair_a_cut_in_the_shared_tree(self) -> None:
+        self.start(12)
+        one = next(peer for peer in self.members if len(eager_neighbours(peer)) > 1)
+        other = next(peer for peer in self.members if peer.peer in eager_neighbours(one))
+        for peer, neighbour in ((one, other), (other, one)):
+            peer.core.sender.flows[peer.core.overlay.active[neighbour.peer].id].make_lazy()
+        self.assertNotEqual(tree_connected(self.world, self.members), [])
+        Delays(self.world).talk(self.members[:1], 10)
+        self.assert_tree_is_intact()
+
+    def test_peer_with_a_burst_of_zero_forwards_only_along_the_shared_tree(self) -> None:
+        world = self.world = World(1)
+        build(world, 11)
+        frugal = world.newcomer(config=attrs.evolve(LAN, fanout_burst=0))
+        self.members = world.peers
+        world.run(5)
+        Delays(world).talk(self.members, 8, 1)
+        flows, links = frugal.core.sender.flows, set[int]()
+        write = world.write
+
+        def record(peer: SimPeer, action: WriteLines) -> None:
+            if peer is frugal and any(line.startswith(BUNDLE_PREFIX) for line in action.lines):
+                links.add(action.link)
+            write(peer, action)
+
+        self.patch(world, "write", record)
+        self.assertLessEqual(max(self.talk(1)), 11)
+        self.assertEqual(links, {link for link, flow in flows.items() if flow.eager})
+
+
+class SmallNetworkTests(RoutesCase):
+    def test_suspended_hub_of_the_shared_tree_delays_no_other_peer(self) -> None:
+        for seed in SEEDS:
+            self.start(seed=seed)
+            self.talk(1)
+            hub = max(self.members, key=lambda peer: len(eager_neighbours(peer)))
+            hub.freeze()
+            delays = Delays(self.world, [peer for peer in self.members if peer is not hub])
+            delays.talk(delays.receivers, 12, 1)
+            self.assertLess(max(delays.to_last()), 0.05, seed)
+
+    def test_link_that_turns_slow_is_avoided_after_the_next_offers(self) -> None:
+        self.start(4)
+        sender, write = self.leaf(), self.world.write
+        slow = sender.core.overlay.active[self.lazy_neighbour(sender).peer].id
+        self.assertEqual(hops_to_last(self.world, [sender]), [1])
+
+        def delay(peer: SimPeer, action: WriteLines) -> None:
+            self.world.latency = (0.2, 0.2) if peer is sender and action.link == slow else (HOP, HOP)
+            write(peer, action)
+
+        self.patch(self.world, "write", delay)
+        delays = Delays(self.world)
+        delays.talk([sender], REFRESH_BUNDLES / 2 + 2)
+        self.assertAlmostEqual(delays.to_last()[0], 0.2, 3)
+        self.assertAlmostEqual(delays.to_last()[-1], 2 * HOP, 3)
+
+
+class FailureDetectionTests(RoutesCase):
     def seconds_to_detect(self, seed: int, failures: int) -> float:
         """Unplug several of nine idle peers at once, and return when all survivors have declared them failed."""
         world = World(seed)
@@ -109,18 +222,20 @@ class FailureDetectionTests(FanoutCase):
         self.assertEqual(peer.core.membership.live_peers.living, 8)
 
 
-class OneHopTests(FanoutCase):
+class OneHopTests(RoutesCase):
     def test_every_sender_reaches_all_peers_in_one_hop_with_one_copy_each(self) -> None:
         for peers in (3, 6, 9):
             self.start(peers)
+            self.talk(1)
+            self.world.run(2)
             waste, written = self.counts(*WASTE), self.written()
             self.assertEqual(set(self.talk()), {1})
             self.assertEqual((self.counts(*WASTE), written["#BROADCAST"]), (waste, 5 * peers * (peers - 1)))
-            self.assertEqual(written["#FANOUT"] + written["#TREE_LINKS"], peers * (peers - 1))
+            self.assertEqual([written[title] for title in ("#FOLLOW", "#UNFOLLOW", "#SEEK", "#MARK")], [0] * 4)
             self.assert_tree_is_intact()
 
 
-class UplinkTests(FanoutCase):
+class UplinkTests(RoutesCase):
     def test_bulk_and_large_messages_take_the_tree_without_a_stall_at_either_switch(self) -> None:
         for count, size in ((100, 1_000), (1, 65_536)):
             self.start()
@@ -142,7 +257,7 @@ class UplinkTests(FanoutCase):
             self.assert_tree_is_intact()
 
 
-class FallbackTests(FanoutCase):
+class FallbackTests(RoutesCase):
     def test_silent_cut_delays_one_message_by_less_than_the_graft_timeout(self) -> None:
         for is_eager in (False, True):
             self.start()
@@ -170,10 +285,10 @@ class FallbackTests(FanoutCase):
             waste = self.counts(*WASTE)
             self.assertLessEqual(max(self.talk()), 4)
             self.assertEqual(self.counts(*WASTE, "unknown_title"), [*waste, 0])
-            self.assertGreater(self.counts("fanned_out")[0] + first, 0)
+            self.assertEqual(self.counts("fanned_out"), [0])
 
 
-class MeshTests(FanoutCase):
+class MeshTests(RoutesCase):
     def test_unreachable_peer_is_asked_less_and_less_often(self) -> None:
         self.start(6)
         one, other = self.members[:2]
@@ -187,13 +302,15 @@ class MeshTests(FanoutCase):
         self.assertIn(requests[1], range(1, 5))
 
 
-class LongFallbackTests(FanoutCase):
+class LongFallbackTests(RoutesCase):
     def test_peer_behind_nat_gets_one_copy_without_a_wait(self) -> None:
         world = self.world = World(1, at_home=1e-9)
         public = build(world, 7)
         hidden = world.newcomer(home="20.0.0.1")
         self.members = world.peers
         form_tree(world, public[1])
+        self.talk(1)
+        world.run(2)
         waste = self.counts(*WASTE)
         for sender in public:
             hops = count_hops(world, sender)
@@ -203,7 +320,7 @@ class LongFallbackTests(FanoutCase):
         self.assertEqual(self.counts(*WASTE), waste)
 
 
-class LongMeshTests(FanoutCase):
+class LongMeshTests(RoutesCase):
     def test_tenth_peer_finds_neighbours_at_once_and_ends_the_mesh(self) -> None:
         self.start(9)
         newcomer = self.world.newcomer()

@@ -1,0 +1,61 @@
+"""Run the fuzzer's plans in networks in which some peers have the core of release 1.3.0.
+
+About a third of the peers start with that release, and half of those are upgraded when they first restart. The phases
+with validators and member lists are left out. `P2P_FUZZ_PEERS` sets the initial number of peers (default: 8).
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import sys
+from functools import cache, partial
+from typing import Any
+
+import attrs
+
+from tests.released import HERE
+from tests.released.peers import released, released_package
+from tests.sim.seed_runner import run_seeds
+from twisted_p2p.core import actions
+from twisted_p2p.sim import fuzz
+from twisted_p2p.sim.fault_plan import FaultPlan
+from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.world import World
+
+RELEASE = HERE / "1.3.0"
+OLD_SHARE = 0.35
+
+
+@cache
+def old_core_class() -> Any:
+    """Return the release's `PeerCore`. It uses the current actions, so that the shell recognises their enums."""
+    sys.modules[f"{released_package(RELEASE, 'sharing_actions')}.core.actions"] = actions
+    return released(RELEASE, "core.peer", "sharing_actions").PeerCore
+
+
+class MixedPeer(SimPeer):
+    """A peer that may run the release."""
+
+    def _make_core(self) -> Any:
+        rng = random.Random(f"release {self.world.seed} {self.name}")
+        is_old = rng.random() < OLD_SHARE and (rng.random() < 0.5 or self.lives <= 1)
+        return super()._make_core(old_core_class()) if is_old else super()._make_core()
+
+
+class MixedWorld(World):
+    """A world of `MixedPeer`s."""
+
+    peer_class = MixedPeer
+
+
+def generate_plan(seed: int) -> FaultPlan:
+    """Return the fuzzer's plan for `seed`, without its later phases."""
+    plan = fuzz.generate_plan(seed, int(os.environ.get("P2P_FUZZ_PEERS", fuzz.PEERS)))
+    return attrs.evolve(plan, validation_steps=(), expulsion_steps=())
+
+
+play = partial(fuzz.play, world_class=MixedWorld)
+
+if __name__ == "__main__":
+    sys.exit(run_seeds("tests.sim.release_fuzz", __doc__, generate_plan, play))
