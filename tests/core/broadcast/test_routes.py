@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import EPOCH, Line, Puppet, Stage, message, peer_id, seqs_in
@@ -52,11 +51,6 @@ class FlagTests(RoutesCase):
         self.assertFalse(self.is_routed())
         old.send(wire.Disconnect(old.puppet.record(2, "left")))
         self.assertTrue(self.is_routed())
-
-    def test_nothing_is_routed_with_a_sampled_directory(self) -> None:
-        self.stage = Stage(attrs.evolve(LAN, max_known=50))
-        self.a, self.b = self.neighbour(0x10), self.neighbour(0x20)
-        self.assertFalse(self.is_routed())
 
     def test_flag_of_a_long_bundle_is_ignored(self) -> None:
         self.a.send_lines(*(self.origin.bundle(seq, "x" * wire.ROUTED_MAX, is_routed=True) for seq in (1, 2)))

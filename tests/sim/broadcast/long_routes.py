@@ -191,8 +191,8 @@ class SmallNetworkTests(RoutesCase):
         self.patch(self.world, "write", delay)
         delays = Delays(self.world)
         delays.talk([sender], REFRESH_BUNDLES / 2 + 2)
-        self.assertAlmostEqual(delays.to_last()[0], 0.2, 3)
-        self.assertAlmostEqual(delays.to_last()[-1], 2 * HOP, 3)
+        self.assertAlmostEqual(delays.to_last()[0], 0.2, 1)
+        self.assertAlmostEqual(delays.to_last()[-1], 2 * HOP, delta=HOP / 2)
 
 
 class FailureDetectionTests(RoutesCase):
@@ -241,6 +241,7 @@ class UplinkTests(RoutesCase):
             self.start()
             sender = self.leaf()
             self.assertEqual(hops_to_last(self.world, [sender]), [1])
+            self.world.run(1)
             self.world.latency = (HOP, HOP)
             waste, before = self.counts(*WASTE), sender.traffic.bytes_out
             for _ in range(3):

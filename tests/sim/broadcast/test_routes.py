@@ -84,6 +84,11 @@ class OneHopTests(RoutesCase):
         self.assertGreater(min(self.talk(1)), 1)
         self.assertLess(sum(len(peer.core.overlay.active) for peer in self.members), 8 * 7)
 
+    def test_nothing_is_routed_with_sampled_directories(self) -> None:
+        self.start(4, config=attrs.evolve(LAN, max_known=50))
+        self.talk(1)
+        self.assertEqual(self.counts("fanned_out"), [0])
+
     def test_receivers_announce_only_around_a_ring(self) -> None:
         self.start()
         self.talk(1)

@@ -168,7 +168,8 @@ class Routes:
         if flow is None or route is None or flow.followed.get(stream):
             return
         flow.followed[stream] = True
-        self.sender.resend(flow, stream, range(max(frame.position, route.first), route.end))
+        if not (flow.eager and frame.origin == self.membership.own.peer):  # An eager link has carried all of ours.
+            self.sender.resend(flow, stream, range(max(frame.position, route.first), route.end))
         if route.parent is link:
             self._seek([stream])  # Each of us has chosen the other.
 
