@@ -69,4 +69,4 @@ def test_growth_benchmark_shows_one_payload_frame_per_delivery() -> None:
     assert done.returncode == 0, done.stderr
     cells = [cell.strip() for cell in done.stdout.splitlines()[2].strip("|").split("|")]
     assert cells[:2] == ["12", "11"]
-    assert float(cells[5]) == 1.0
+    assert 1.0 <= float(cells[5]) <= 1.1  # One bundle in 64 is flooded, to find quicker paths.

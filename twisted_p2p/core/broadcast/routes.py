@@ -147,6 +147,8 @@ class Routes:
     def _follow(self, link: Link, stream: Stream, route: _Route, position: int) -> None:
         """Make `link` the parent. The old parent gets an offer, because its own path may have failed."""
         now, old, flows = self.turn.now, route.parent, self.sender.flows
+        if link.id not in flows:
+            return  # Handling the bundle has closed its link.
         route.parent, route.chosen_at = link, now
         if old is not None and old is not link and old.id in flows:
             route.left_at = {link_id: at for link_id, at in route.left_at.items() if link_id in flows} | {old.id: now}
