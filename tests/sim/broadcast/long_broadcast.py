@@ -8,6 +8,7 @@ from itertools import pairwise
 
 from tests.scale import sized
 from tests.sim.broadcast.test_broadcast import FaultCase, NetworkCase
+from tests.sim.broadcast.test_tree import SHARED_TREE
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.core_checks import tree_connected
 
@@ -119,7 +120,7 @@ class FaultTests(FaultCase):
         """40, 60 or 80 % of the peers crash, as in Plumtree, figure 6."""
         peers = sized(20, 40)
         for share in (0.4, 0.6, 0.8):
-            self.begin(peers)
+            self.begin(peers, config=SHARED_TREE)
             self.talk(1)
             for peer in self.world.rng.sample(self.members, round(share * peers)):
                 peer.kill()

@@ -106,13 +106,13 @@ class Routes:
             self._release_lazy_followers(stream, seq)
         if source is None:
             return ()
-        settled = now - self.turn.config.prune_interval
+        settled, want = now - self.turn.config.prune_interval, self.catchup.wants.get(stream)
+        is_requested = want is not None and want.source == source.id
         if source is not route.parent:
-            if route.left_at.get(source.id, _NEVER) <= settled or self.catchup.has_asked(stream):
+            if is_requested or route.left_at.get(source.id, _NEVER) <= settled:
                 self._follow(source, stream, route, seq + 1)
-        elif route.chosen_at <= settled and self.catchup.has_asked(stream):
-            # We had to request this bundle from the parent, which may have ignored our FOLLOW.
-            self._follow(source, stream, route, seq + 1)
+        elif is_requested and route.chosen_at <= settled:
+            self._follow(source, stream, route, seq + 1)  # The parent may have ignored our FOLLOW.
         return self._outside_ring(source) if source.peer == stream[0] else ()
 
     def _outside_ring(self, origin: Link) -> Container[int]:
