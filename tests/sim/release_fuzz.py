@@ -37,9 +37,11 @@ def old_core_class() -> Any:
 class MixedPeer(SimPeer):
     """A peer that may run the release."""
 
+    lives = 0  # The first core is made before the instance has this attribute.
+
     def _make_core(self) -> Any:
         rng = random.Random(f"release {self.world.seed} {self.name}")
-        is_old = rng.random() < OLD_SHARE and (rng.random() < 0.5 or self.lives <= 1)
+        is_old = rng.random() < OLD_SHARE and (rng.random() < 0.5 or not self.lives)
         return super()._make_core(old_core_class()) if is_old else super()._make_core()
 
 
