@@ -20,7 +20,7 @@ from twisted_p2p.core.broadcast.grafts import GraftServer, Promises
 from twisted_p2p.core.broadcast.order import SenderOrder
 from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.receipts import Receipts
-from twisted_p2p.core.broadcast.routes import Routes
+from twisted_p2p.core.broadcast.routes import RouteTable
 from twisted_p2p.core.broadcast.scatter_gather import Polls
 from twisted_p2p.core.broadcast.sender import BundleSender
 from twisted_p2p.core.broadcast.state_transfer import Baseline
@@ -157,7 +157,7 @@ class CoreComponents:
         self.catchup = CatchUp(turn, membership, links, positions, push, self.promises, events)
         self.serving = GraftServer(turn, links, positions, push)
         self.tree = BroadcastTree(turn, links, push, self.catchup)
-        self.routing = Routes(turn, membership, links, self.sender, self.catchup)
+        self.routing = RouteTable(turn, membership, links, self.sender, self.catchup)
         self.baseline = Baseline(turn, membership, links, positions, push, backlog, wanted=history, events=events)
         self.antientropy = GossipAntiEntropy(
             turn, membership, links, positions, push, self.catchup, self.baseline, backlog, events

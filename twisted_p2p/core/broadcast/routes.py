@@ -35,7 +35,7 @@ _NEVER = float("-inf")
 
 
 @attrs.define(eq=False, repr=False)
-class _Route:
+class _StreamRoute:
     """The local peer's place in the tree of one stream."""
 
     refreshed_at: float
@@ -52,7 +52,7 @@ class _Route:
 
 
 @attrs.define(eq=False, repr=False)
-class Routes:
+class RouteTable:
     """Chooses the parent of each stream, and serves the neighbours that choose us."""
 
     turn: TurnContext
@@ -60,7 +60,7 @@ class Routes:
     links: LinkManager
     sender: BundleSender
     catchup: CatchUp
-    _routes: dict[Stream, _Route] = attrs.field(factory=dict)
+    _routes: dict[Stream, _StreamRoute] = attrs.field(factory=dict)
     """Only known streams have a route, so `max_streams` limits this table."""
     _awaited: dict[Stream, None] = attrs.field(factory=dict)
     """The wanted streams for which an early request is scheduled."""
@@ -93,7 +93,7 @@ class Routes:
         """Handle a new routed bundle before it is forwarded. Return the ids of the links that need no announcement."""
         now, route = self.turn.now, self._routes.get(stream)
         if route is None:
-            route = self._routes[stream] = _Route(now)
+            route = self._routes[stream] = _StreamRoute(now)
         if seq != route.end:
             route.first = seq
         route.end, route.seen_at, route.is_seeking = seq + 1, now, False
@@ -139,12 +139,12 @@ class Routes:
         """Accept an offer that has overtaken earlier bundles, if the stream needs a parent. No other may come."""
         route = self._routes.get(stream)
         if route is None and self.sender.positions.knows(stream):
-            route = self._routes[stream] = _Route(self.turn.now)
+            route = self._routes[stream] = _StreamRoute(self.turn.now)
         if route is not None and (route.parent is None or route.is_seeking) and route.parent is not link:
             route.is_seeking = False
             self._follow(link, stream, route, seq + 1)
 
-    def _follow(self, link: Link, stream: Stream, route: _Route, position: int) -> None:
+    def _follow(self, link: Link, stream: Stream, route: _StreamRoute, position: int) -> None:
         """Make `link` the parent. The old parent gets an offer, because its own path may have failed."""
         now, old, flows = self.turn.now, route.parent, self.sender.flows
         if link.id not in flows:

@@ -367,6 +367,9 @@ class Mark(Struct, frozen=True, tag_field="title", tag="#MARK"):
 class TreeLinks(Struct, frozen=True, tag_field="title", tag="#TREE_LINKS"):
     """Release 1.3.0 offers its fan-out with this frame, and uses that only with peers that send the frame too."""
 
+    eager: Annotated[list[PeerId], Meta(max_length=32)]
+    lazy: Annotated[list[PeerId], Meta(max_length=32)]
+
 
 # --- direct messages and requests
 
