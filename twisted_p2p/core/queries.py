@@ -8,6 +8,7 @@ from typing import Protocol
 from twisted_p2p.core.actions import Changed
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.directory.peer_entry import FAILED, PeerEntry
+from twisted_p2p.core.directory.reachability_format import INSERTION_LEVEL, level_of
 from twisted_p2p.core.interfaces import ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link_state import Address
 from twisted_p2p.core.memberlist.roster import Roster
@@ -237,6 +238,12 @@ def is_link_open(core: PeerCore, number: int) -> bool:
     """Return whether a link has completed its handshake."""
     link = core.links.by_id.get(number)
     return link is not None and link.is_open
+
+
+def accepts_insertions(core: PeerCore, number: int) -> bool:
+    """Return whether the peer on a link accepts a line that is inserted into another."""
+    link = core.links.by_id.get(number)
+    return link is not None and link.record is not None and level_of(link.record.more) >= INSERTION_LEVEL
 
 
 def is_link_congested(core: PeerCore, number: int) -> bool:

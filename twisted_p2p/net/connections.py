@@ -19,7 +19,7 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import is_link_congested, is_link_open
+from twisted_p2p.core.queries import accepts_insertions, is_link_congested, is_link_open
 from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.dial_errors import DialErrorHistory
 from twisted_p2p.net.dialer import Dialer
@@ -133,6 +133,8 @@ class ConnectionManager:
         if action.is_trunk:
             self._hand_over_trunk(action, link)
             return
+        if link is not None:
+            link.end_scheduling()
         piece_link = self._pieces.on_handover(action, None if link is None else link.transport)
         if link is None:
             return
@@ -190,6 +192,10 @@ class ConnectionManager:
     def is_open(self, link: LinkProtocol) -> bool:
         """Return whether the remote peer has completed the handshake and proven its key."""
         return is_link_open(self._turns.core, link.number)
+
+    def accepts_insertions(self, link: LinkProtocol) -> bool:
+        """Return whether the remote peer accepts a line that is inserted into another."""
+        return accepts_insertions(self._turns.core, link.number)
 
     def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
         """Pass complete lines to the core."""

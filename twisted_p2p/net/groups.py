@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import os
-import socket
-import sys
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from typing import Any, cast
 
@@ -17,10 +15,10 @@ from twisted_p2p.core.queries import signer_of
 from twisted_p2p.core.trunks.naming import address_of
 from twisted_p2p.core.trunks.pool import CHANNEL_BINDING, GroupPort, TrunkPool
 from twisted_p2p.core.trunks.trunk import Channel, Trunk
-from twisted_p2p.net.adaptive_buffers import MIN_BUFFER_SIZE, UNSENT_BYTES
+from twisted_p2p.net.adaptive_buffers import MIN_BUFFER_SIZE
 from twisted_p2p.net.connections import ConnectionManager
 from twisted_p2p.net.link import LinkProtocol
-from twisted_p2p.net.relay_circuits import Tunnel, tcp_transport
+from twisted_p2p.net.relay_circuits import Tunnel
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.settings import Settings
@@ -32,16 +30,11 @@ class _LinkWire:
     """A connection of the main peer, as the wire of a trunk."""
 
     def __init__(self, link: LinkProtocol) -> None:
-        self._link = link
-        # Whatever waits in the kernel delays the messages of all other groups. A tunnel has no socket.
-        with suppress(AttributeError, OSError):
-            if sys.platform != "win32":
-                connection = tcp_transport(link.transport)
-                connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+        self._link, self.carrier = link, link.buffer.carrier
 
     def write(self, data: bytes) -> None:
         if not self._link.hung_up:
-            self._link.transport.write(data)
+            self._link.send(data)
 
     def abort(self) -> None:
         self._link.hang_up(abort=True)
@@ -72,6 +65,7 @@ class ChannelTransport(Tunnel):
 
     def __init__(self, channel: Channel) -> None:
         self._channel, self._producer, self.disconnecting = channel, None, False
+        self.carrier = cast(_LinkWire, channel.trunk.wire).carrier
         channel.handler = self
 
     def write(self, data: bytes) -> None:

@@ -18,8 +18,9 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twisted_p2p.core.wire import PROGRESS_BYTES, line_limit
+from twisted_p2p.core.wire import INSERTION_MARK, PROGRESS_BYTES, SMALL_LINE_BYTES, line_limit
 from twisted_p2p.net.adaptive_buffers import AdaptiveBuffer
+from twisted_p2p.net.send_scheduler import SendScheduler
 from twisted_p2p.net.tls import WholeReadProtocol, authenticated_peer, binding, loss_reason
 from twisted_p2p.net.wrong_protocol import detect_protocol
 
@@ -34,6 +35,7 @@ CLOSE_TIMEOUT = 2.0
 """Seconds that a closing connection may take to flush its writes before it is aborted."""
 MAX_DISCARDED_BYTES = 4 * 2**20
 """Bytes discarded from a closing link, so that the peer can receive the reason: a few seconds of honest traffic."""
+_MARK_START = INSERTION_MARK[:1]
 
 
 class RawLinkHandler(Protocol):
@@ -63,7 +65,13 @@ class LineSplitter:
         self.limit = limit
         self.overflowed = False
         """Whether a line has exceeded its `line_limit`, excluding its terminator. Nothing is delivered after that."""
+        self.has_insertions = False
+        """Whether the last read had an inserted line, so that its complete lines did not end the incomplete one."""
         self._tail = bytearray()
+        self._inserted: bytes | None = None
+        """The start of an inserted line that is still arriving."""
+        self._held = b""
+        """The last byte of the previous read, if it may start an `INSERTION_MARK`."""
 
     @property
     def buffered(self) -> int:
@@ -71,7 +79,27 @@ class LineSplitter:
         return len(self._tail)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Return the lines that `data` completes, without their newlines."""
+        """Return the lines that `data` completes, without their newlines. See `INSERTION_MARK`."""
+        self.has_insertions = self._inserted is not None or bool(self._held) or _MARK_START in data
+        if not self.has_insertions:
+            return self._split(data)
+        data, self._held = self._held + data, _MARK_START if data.endswith(_MARK_START) else b""
+        lines = list[bytes]()
+        for number, part in enumerate(data.removesuffix(self._held).split(INSERTION_MARK)):
+            if number:
+                self._inserted = self._inserted or b""
+            if self._inserted is not None and not self.overflowed:
+                start, newline, part = part.partition(b"\n")
+                self._inserted += start
+                if len(self._inserted) > SMALL_LINE_BYTES:
+                    self._overflow()
+                elif newline:
+                    lines.append(self._inserted)
+                    self._inserted = None
+            lines += self._split(part)
+        return lines
+
+    def _split(self, data: bytes) -> list[bytes]:
         if self.overflowed:
             return []
         if not self._tail and len(data) <= self.limit and data.find(b"\n") == len(data) - 1 >= 0:
@@ -136,6 +164,9 @@ class LinkObserver(Protocol):
     def is_open(self, link: LinkProtocol) -> bool:
         """Return whether the link has completed its handshake."""
 
+    def accepts_insertions(self, link: LinkProtocol) -> bool:
+        """Return whether the remote peer accepts a line that is inserted into another."""
+
     def on_link_made(self, link: LinkProtocol) -> None:
         """Handle a new connection."""
 
@@ -172,7 +203,8 @@ class LinkProtocol(WholeReadProtocol):
     """One connection. It makes no decisions, and reports all events to the `ConnectionManager`."""
 
     transport: ITCPTransport
-    _buffer: AdaptiveBuffer
+    buffer: AdaptiveBuffer
+    _scheduler: SendScheduler
 
     def __init__(self, connections: LinkObserver, dial: int | None) -> None:
         self.connections, self.dial = connections, dial
@@ -183,7 +215,7 @@ class LinkProtocol(WholeReadProtocol):
         self._abort_timer: IDelayedCall | None = None
         """Aborts a connection that takes too long to close."""
         self._splitter = LineSplitter(connections.config.line_max)
-        self._has_received = self._is_open = False
+        self._has_received = self._is_open = self._is_congested = False
         self._discarded = 0
         self._resume_timer: IDelayedCall | None = None
 
@@ -191,9 +223,11 @@ class LinkProtocol(WholeReadProtocol):
         """Disable Nagle's algorithm, enable TCP keepalive, and register for backpressure notifications."""
         self.transport.setTcpNoDelay(True)
         self.transport.setTcpKeepAlive(True)
-        IConsumer(self.transport).registerProducer(self, True)
         on_resized = partial(self.connections.on_buffer_resized, self)
-        self._buffer = AdaptiveBuffer.for_transport(self.transport, self.connections.clock, on_resized)
+        self.buffer = AdaptiveBuffer.for_transport(self.transport, self.connections.clock, on_resized)
+        accepts_insertions = partial(self.connections.accepts_insertions, self)
+        self._scheduler = SendScheduler(self.send, self.buffer.carrier, accepts_insertions)
+        IConsumer(self.transport).registerProducer(self, True)
         self.connections.on_link_made(self)
 
     def assign_id(self, number: int) -> None:
@@ -202,15 +236,27 @@ class LinkProtocol(WholeReadProtocol):
 
     def write(self, lines: list[bytes]) -> int:
         """Write complete lines, and return the number of bytes written."""
-        lines.append(b"")
-        data = b"\n".join(lines)
+        size = self._scheduler.write(lines)
+        if size >= LONG_LINE_BYTES:
+            self.buffer.on_write(size, len(lines))
+        return size
+
+    def send(self, data: bytes) -> None:
+        """Write bytes at once, and report congestion if the socket has no room for another slice."""
         self.transport.write(data)
-        if len(data) >= LONG_LINE_BYTES:
-            self._buffer.on_write(len(data), len(lines) - 1)
-        return len(data)
+        if self.buffer.completes_slice(len(data)) and not self.hung_up:
+            if flush := getattr(self.transport, "flush", None):
+                flush()  # TLS coalesces writes
+            self.buffer.check_room()
+
+    def end_scheduling(self) -> None:
+        """Write all queued lines, and let the kernel take as much as it can, because nothing will overtake them."""
+        self._scheduler.flush()
+        self.buffer.limit_unsent(0)
 
     def hand_over(self, handler: RawLinkHandler | None) -> None:
         """Pass all further data and events of the connection to `handler`."""
+        self._scheduler.flush()
         self.handler = handler
 
     def hang_up(self, abort: bool) -> None:
@@ -222,6 +268,7 @@ class LinkProtocol(WholeReadProtocol):
         if abort:
             self.transport.abortConnection()
             return
+        self.end_scheduling()
         IConsumer(self.transport).unregisterProducer()
         self.transport.loseConnection()
         self._abort_timer = self.connections.clock.callLater(CLOSE_TIMEOUT, self._abort)
@@ -257,12 +304,13 @@ class LinkProtocol(WholeReadProtocol):
         buffered = self._splitter.buffered
         lines = self._splitter.feed(data)
         if len(data) >= LONG_LINE_BYTES:
-            self._buffer.on_read(len(data), len(lines))
+            self.buffer.on_read(len(data), len(lines))
         if lines:
             self.connections.on_lines_received(self, lines)
+        is_same_line = not lines or self._splitter.has_insertions
         if self._splitter.overflowed or self._exceeds_handshake_limit():
             self.connections.on_line_too_long(self)
-        elif not lines and self._splitter.buffered // PROGRESS_BYTES > buffered // PROGRESS_BYTES:
+        elif is_same_line and self._splitter.buffered // PROGRESS_BYTES > buffered // PROGRESS_BYTES:
             self.connections.on_line_progress(self, self._splitter.buffered)
 
     def _exceeds_handshake_limit(self) -> bool:
@@ -299,22 +347,28 @@ class LinkProtocol(WholeReadProtocol):
             self._abort_timer.cancel()
         self.connections.on_link_lost(self, loss_reason(self.transport, reason))
         self._splitter.clear()
-        del self.transport, self._buffer
+        del self.transport, self.buffer, self._scheduler
 
     def pauseProducing(self) -> None:
         """Report that the write buffer is full, because the remote end reads slowly."""
+        if self._scheduler.is_paused:
+            return
+        self._scheduler.is_paused = True
+        self.buffer.on_full()
         if self.handler is not None:
             self.handler.on_congested()
-        else:
-            self._buffer.on_full()
+        elif not self._is_congested:
+            self._is_congested = True
             self.connections.on_congested(self)
 
     def resumeProducing(self) -> None:
-        """Report that the write buffer has drained."""
+        """Continue the last write, and report when all of it has drained."""
+        self.buffer.on_drained()
+        self._scheduler.resume()
         if self.handler is not None:
             self.handler.on_drained()
-        else:
-            self._buffer.on_drained()
+        elif not self._scheduler.is_paused:
+            self._is_congested = False
             self.connections.on_drained(self)
 
     def stopProducing(self) -> None:

@@ -6,6 +6,10 @@ Both peers dial the relay, where a pair of `CircuitEnd`s forwards bytes between 
 
 from __future__ import annotations
 
+import socket
+import struct
+import sys
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.address import IPv4Address
@@ -26,6 +30,13 @@ _READ_DURATION = 0.25
 """The duration in seconds of one read at the total relay rate. It is short, so that all circuits get a fair share."""
 CIRCUIT_IDLE_TIMEOUT = 120.0
 """Seconds without traffic after which the relay closes a circuit. A peer that is still alive times out earlier."""
+_WINDOW_INTERVAL = 0.25
+"""Seconds between adjustments of a circuit's receive window."""
+_MIN_WINDOW, _MAX_WINDOW = 2**15, 2**24
+_WINDOW_SLACK = 0.01
+"""Seconds that are added to the round-trip time, for the delays of the relay's reactor."""
+_TCP_INFO_RTT = struct.Struct("68xI")
+"""The start of Linux's `struct tcp_info`, up to `tcpi_rtt` in microseconds."""
 _RELAYED_ADDRESS = IPv4Address("TCP", "", 0)
 """The placeholder address of a relayed peer, whose real address is unknown."""
 
@@ -64,6 +75,42 @@ def splice(one: LinkProtocol, two: LinkProtocol, rate_limiter: CircuitRateLimite
     two.hand_over(second)
 
 
+class ReceiveWindow:
+    """Limits what a sender can queue in the relay's kernel, where its small messages cannot overtake. Linux only.
+
+    While the relay is the bottleneck, the TCP window is twice the bandwidth-delay product. Otherwise it reopens.
+    """
+
+    def __init__(self, connection: Any, clock: Any) -> None:
+        self._connection, self._clock = connection, clock
+        self._size, self._received = _MAX_WINDOW, 0
+        self._began, self._paused = clock.seconds(), 0.0
+        self._paused_at: float | None = None
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Record whether the relay has stopped reading."""
+        now = self._clock.seconds()
+        if self._paused_at is not None:
+            self._paused += now - self._paused_at
+        self._paused_at = now if is_paused else None
+
+    def on_read(self, size: int) -> None:
+        """Count received bytes, and adjust the window if that is due."""
+        self._received += size
+        took = self._clock.seconds() - self._began
+        if took < _WINDOW_INTERVAL:
+            return
+        if sys.platform == "linux" and (self._paused > took / 2 or self._size < _MAX_WINDOW):
+            with suppress(AttributeError, OSError):
+                sock = self._connection.socket
+                (rtt,) = _TCP_INFO_RTT.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_RTT.size))
+                in_flight = self._received / took * (rtt / 1e6 + _WINDOW_SLACK)
+                wanted = 2 * in_flight if self._paused > took / 2 else 4 * self._size
+                self._size = round(min(max(wanted, _MIN_WINDOW), _MAX_WINDOW))
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, self._size)
+        self._received, self._began, self._paused = 0, self._began + took, 0.0
+
+
 class CircuitEnd:
     """One of the two links of a relay circuit. `other` is the opposite end."""
 
@@ -77,12 +124,16 @@ class CircuitEnd:
         """
         self._has_traffic = False
         self._idle_timer: IDelayedCall | None = None
-        tcp_transport(link.transport).bufferSize = rate_limiter.read_size
+        self._connection, self._buffer = tcp_transport(link.transport), link.buffer
+        self._connection.bufferSize = rate_limiter.read_size
+        self._window = ReceiveWindow(self._connection, rate_limiter.clock)
 
     def on_data(self, data: bytes) -> None:
         """Forward received bytes, and pause reading if they exceed the rate limit."""
         self._has_traffic = True
+        self._window.on_read(len(data))
         self.other.write(data)
+        self._connection.bufferSize = min(self._rate_limiter.read_size, 2 * self.other._buffer.slice_size)
         delay = self._rate_limiter.charge(len(data))
         if delay and not self._is_throttled:
             self._is_throttled = True
@@ -105,7 +156,7 @@ class CircuitEnd:
     def write(self, data: bytes) -> None:
         """Send bytes that were received at the other end."""
         if self._link is not None:
-            self._link.transport.write(data)
+            self._link.send(data)
 
     def _on_throttle_end(self) -> None:
         self._is_throttled = False
@@ -119,6 +170,7 @@ class CircuitEnd:
     def _update_reading(self) -> None:
         if self._link is None:
             return
+        self._window.set_paused(self._is_throttled or self._is_blocked)
         if self._is_throttled or self._is_blocked:
             IPushProducer(self._link.transport).pauseProducing()
         else:
@@ -155,7 +207,7 @@ class Tunnel:
         self._link: LinkProtocol | None = link
         self._inner_protocol: Any = None
         self._producer: Any = None
-        self._write = link.transport.write
+        self._write, self.carrier = link.send, link.buffer
         self._connection = tcp_transport(link.transport)
         self.disconnecting = False
 

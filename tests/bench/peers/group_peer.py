@@ -74,6 +74,23 @@ class BenchPeer:
 
         threading.Thread(target=run, daemon=True).start()
 
+    def serve(self, network: str) -> str:
+        """Answer requests, and return this peer's id."""
+        self._networks[network].on_direct(lambda request: None, topic="echo")
+        return self._networks[network].id
+
+    def request(self, network: str, peer: str, topic: str, count: int, rate: float) -> None:
+        """Start making `count` requests, at most `rate` per second, and record their round-trip times under `topic`."""
+
+        def run() -> None:
+            for _ in range(count):
+                began = time.monotonic()
+                self._networks[network].ask(peer, None, topic="echo", timeout=TIMEOUT)
+                self._delays[topic].append(time.monotonic() - began)
+                time.sleep(max(0.0, began + 1 / rate - time.monotonic()))
+
+        threading.Thread(target=run, daemon=True).start()
+
     def collect(self, topic: str, count: int) -> list[float]:
         """Wait for `count` messages, and return the latencies of those that have arrived."""
         deadline = time.monotonic() + TIMEOUT

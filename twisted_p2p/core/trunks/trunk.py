@@ -181,7 +181,7 @@ class Trunk:
     """
 
     def __init__(self, owner: TrunkOwner, wire: Wire, peer: str, is_ours: bool, is_relayed: bool = False) -> None:
-        self.owner, self._wire, self.peer, self.is_ours, self.is_relayed = owner, wire, peer, is_ours, is_relayed
+        self.owner, self.wire, self.peer, self.is_ours, self.is_relayed = owner, wire, peer, is_ours, is_relayed
         self.channels: dict[int, Channel] = {}
         self.is_ready = self.is_congested = self.is_closed = False
         self._opening: dict[int, tuple[OpenCallback, float]] = {}
@@ -197,7 +197,7 @@ class Trunk:
         """Write a frame."""
         if not self.is_closed:
             self._sent_at = self.owner.clock.seconds()
-            self._wire.write(HEADER.pack(kind, number, value) + payload)
+            self.wire.write(HEADER.pack(kind, number, value) + payload)
 
     def open(self, group: str, callback: OpenCallback) -> None:
         """Open a channel to the remote peer's member of `group`."""
@@ -209,7 +209,7 @@ class Trunk:
         """Abort the connection, and close all channels."""
         if not self.is_closed:
             self.on_connection_lost()
-            self._wire.abort()
+            self.wire.abort()
 
     def check(self) -> None:
         """Send a keepalive if one is due, and enforce the timeouts. Call this about once a second."""

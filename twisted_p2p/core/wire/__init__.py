@@ -10,6 +10,7 @@ from twisted_p2p.core.wire.bundles import *
 from twisted_p2p.core.wire.codec import *
 from twisted_p2p.core.wire.fields import *
 from twisted_p2p.core.wire.frames import *
+from twisted_p2p.core.wire.lanes import *
 from twisted_p2p.core.wire.line_limits import *
 from twisted_p2p.core.wire.member_list_frames import *
 from twisted_p2p.core.wire.nesting_depth import *
