@@ -142,9 +142,11 @@ class Line:
         """Close the connection without a #BYE."""
         self.stage.perform(self.stage.core.link_down(self.number, Reason.CLOSED, self.stage.now))
 
-    def congest(self) -> None:
-        """Report the link as congested."""
+    def congest(self, takes_small_lines: bool = False) -> None:
+        """Report the link as congested. By default, its allowance for small lines is used up as well."""
         self.stage.perform(self.stage.core.congested(self.number, self.stage.now))
+        if not takes_small_lines and (link := self.stage.core.links.by_id.get(self.number)):
+            link.allowance = 0
 
     def drain(self) -> None:
         """Report the link as drained."""

@@ -98,17 +98,18 @@ class ConnectionLifecycleTests(ServiceCase):
         self.net.run(5)
         self.assertIsNot(self.neighbours, cut)
 
-    def test_congested_link_gets_no_bundles_until_it_drains(self) -> None:
+    def test_congested_link_gets_only_small_bundles_until_it_drains(self) -> None:
         self.join()
         link = self.one.connections.links[next(iter(self.one.core.eager_push.flows))]
         link.pauseProducing()
-        self.one.broadcast([encoded("a")])
-        self.one.broadcast([encoded("b")])
-        self.net.settle()
-        self.assertEqual(self.net.delivered(self.two), [])
+        texts = "a", "b" * 5_000, "c"
+        for text in texts:
+            self.one.broadcast([encoded(text)])
+            self.net.settle()
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("a")])
         link.resumeProducing()
         self.net.run()
-        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded(text) for text in texts])
 
 
 class PieceHandoverTests(ServiceCase):

@@ -122,7 +122,7 @@ class Recorder:
 
     def __init__(self, limit: int = LIMIT) -> None:
         self.config = Config(line_max=limit, hello_max=HELLO)
-        self.open = False
+        self.open, self.is_current = False, True
         self.clock = Clock()
         self.events: list[Any] = []
         self.at_lines: Any = None
@@ -140,6 +140,10 @@ class Recorder:
     def is_open(self, link: LinkProtocol) -> bool:
         """Return whether the test has marked the handshake as complete."""
         return self.open
+
+    def accepts_insertions(self, link: LinkProtocol) -> bool:
+        """Return whether the remote peer has the current level."""
+        return self.is_current
 
     def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
         self.events.append(lines)
@@ -238,11 +242,11 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.pauseProducing()
         self.link.resumeProducing()
         self.link.stopProducing()
-        self.assertEqual(self.service.events, ["made", "congested", ("resized", 2), "drained"])
+        self.assertEqual(self.service.events, ["made", "congested", "drained"])
 
     def test_backlog_of_short_lines_shrinks_the_write_buffer(self) -> None:
-        self.link.pauseProducing()
-        self.link.resumeProducing()
+        self.link.buffer.slice_size = 2 * MIN_BUFFER_SIZE
+        self.link.write([b"x" * MIN_BUFFER_SIZE])
         self.assertEqual(self.transport.bufferSize, 2 * MIN_BUFFER_SIZE)
         self.link.write([b"x" * 255] * 256)
         self.assertEqual(self.transport.bufferSize, MIN_BUFFER_SIZE)

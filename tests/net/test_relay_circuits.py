@@ -15,6 +15,7 @@ from tests.net.memory import Net, Transport
 from twisted_p2p.core.directory.reachability_format import behind_nat
 from twisted_p2p.core.overlay.reachability_check import ReachabilityMonitor
 from twisted_p2p.core.shell_interface import ShellCounters
+from twisted_p2p.net.adaptive_buffers import AdaptiveBuffer
 from twisted_p2p.net.piece_links import ServedPart
 from twisted_p2p.net.relay_circuits import CIRCUIT_IDLE_TIMEOUT, CircuitRateLimiter, Tunnel, splice
 
@@ -25,6 +26,7 @@ class Connection:
     def __init__(self) -> None:
         self.transport = Transport()
         self.transport.bufferSize = 0  # type: ignore[attr-defined]
+        self.send, self.buffer = self.transport.write, AdaptiveBuffer(self.transport, Clock(), print)
         self.handler: Any = None
         self.has_ended = False
 

@@ -32,11 +32,13 @@ CIRCUIT_IDLE_TIMEOUT = 120.0
 """Seconds without traffic after which the relay closes a circuit. A peer that is still alive times out earlier."""
 _WINDOW_INTERVAL = 0.25
 """Seconds between adjustments of a circuit's receive window."""
-_MIN_WINDOW, _MAX_WINDOW = 2**15, 2**24
+_MIN_WINDOW = 2**14
 _WINDOW_SLACK = 0.01
 """Seconds that are added to the round-trip time, for the delays of the relay's reactor."""
 _TCP_INFO_RTT = struct.Struct("68xI")
 """The start of Linux's `struct tcp_info`, up to `tcpi_rtt` in microseconds."""
+_SO_BUF_LOCK = 72
+"""The option of Linux 5.15 that resumes the automatic sizing of buffers, which `SO_RCVBUF` stops."""
 _RELAYED_ADDRESS = IPv4Address("TCP", "", 0)
 """The placeholder address of a relayed peer, whose real address is unknown."""
 
@@ -78,12 +80,13 @@ def splice(one: LinkProtocol, two: LinkProtocol, rate_limiter: CircuitRateLimite
 class ReceiveWindow:
     """Limits what a sender can queue in the relay's kernel, where its small messages cannot overtake. Linux only.
 
-    While the relay is the bottleneck, the TCP window is twice the bandwidth-delay product. Otherwise it reopens.
+    While the relay is the bottleneck, the receive buffer holds twice the bandwidth-delay product of the sender's path.
+    Otherwise the kernel sizes it.
     """
 
     def __init__(self, connection: Any, clock: Any) -> None:
         self._connection, self._clock = connection, clock
-        self._size, self._received = _MAX_WINDOW, 0
+        self._is_limited, self._received = False, 0
         self._began, self._paused = clock.seconds(), 0.0
         self._paused_at: float | None = None
 
@@ -100,15 +103,28 @@ class ReceiveWindow:
         took = self._clock.seconds() - self._began
         if took < _WINDOW_INTERVAL:
             return
-        if sys.platform == "linux" and (self._paused > took / 2 or self._size < _MAX_WINDOW):
+        is_bottleneck = self._paused > took / 2
+        if sys.platform == "linux" and (is_bottleneck or self._is_limited):
             with suppress(AttributeError, OSError):
                 sock = self._connection.socket
+                sock.getsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK)  # fails if the limit could not be lifted again
                 (rtt,) = _TCP_INFO_RTT.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_RTT.size))
-                in_flight = self._received / took * (rtt / 1e6 + _WINDOW_SLACK)
-                wanted = 2 * in_flight if self._paused > took / 2 else 4 * self._size
-                self._size = round(min(max(wanted, _MIN_WINDOW), _MAX_WINDOW))
-                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, self._size)
+                in_flight = round(self._received / took * (rtt / 1e6 + _WINDOW_SLACK))
+                self._is_limited = is_bottleneck and self._limit(sock, 2 * in_flight)
+                if not self._is_limited:
+                    sock.setsockopt(socket.SOL_SOCKET, _SO_BUF_LOCK, 0)
         self._received, self._began, self._paused = 0, self._began + took, 0.0
+
+    @staticmethod
+    def _limit(sock: socket.socket, size: int) -> bool:
+        """Move the receive buffer towards `size`, and return whether the system allows that much.
+
+        Linux doubles the value for its overhead. The buffer shrinks in steps, because data in flight must still fit.
+        """
+        segment = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
+        size = max(size, _MIN_WINDOW, 2 * segment, sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 4)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size)
+        return sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= size
 
 
 class CircuitEnd:
