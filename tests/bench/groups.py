@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import contextlib
 import os
-import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -232,30 +231,7 @@ def joining(options: argparse.Namespace) -> Iterator[Result]:
     yield Result("merging after simultaneous creation, s", median(merges), median(joins), "joining", "15")
 
 
-def stall(options: argparse.Namespace) -> Iterator[Result]:
-    """A chat shares a path of 8 Mbit/s, which queues at most 50 ms, with a video of twice that rate."""
-    seconds = max(1, round(8 * options.scale))
-    with start_peers(2) as peers:
-        sender, viewer = peers
-        for network, port in (("video", 0), ("chat", 0), ("second", SECOND_PORT)):
-            join(peers, network, port)
-            viewer.call("listen", network=network, topic=network)
-        shape = "tc qdisc add dev eth0 root tbf rate 8mbit burst 16k latency 50ms"
-        subprocess.run([*sender.host.command, *shape.split()], check=True)
-
-        def run(chat: str) -> list[float]:
-            sender.call("publish", network="video", topic="video", count=32 * seconds, size=FRAME_BYTES, rate=32)
-            sender.call("publish", network=chat, topic=chat, count=20 * seconds, size=100, rate=10)
-            delays = viewer.collect(chat, 20 * seconds)
-            viewer.collect("video", 32 * seconds)
-            return [median(delays) * 1e3, max(delays) * 1e3]
-
-        group, second = run("chat"), run("second")
-    yield Result("quiet group at 8 Mbit/s: median latency, ms", group[0], second[0], "second network")
-    yield Result("quiet group at 8 Mbit/s: highest latency, ms", group[1], second[1], "second network")
-
-
-CASES = {case.__name__.replace("_", "-"): case for case in (capacity, non_member, member, idle, joining, stall)}
+CASES = {case.__name__.replace("_", "-"): case for case in (capacity, non_member, member, idle, joining)}
 
 
 def main() -> None:

@@ -3,18 +3,30 @@
 from __future__ import annotations
 
 from tests.fuzz.choices import Choices
+from twisted_p2p.core.wire import INSERTION_MARK, SMALL_LINE_BYTES
 from twisted_p2p.net.link import LineSplitter
 
-_REPEAT = 7
+_REPEAT, _MARK = 7, INSERTION_MARK[:1]
 
 
 def lines_of(stream: bytes, limit: int) -> tuple[list[bytes], bool]:
     """Return the lines before the first oversized one, and whether there is an oversized line."""
-    *lines, rest = stream.split(b"\n")
-    for number, line in enumerate(lines):
-        if len(line.removesuffix(b"\r")) > limit:
-            return lines[:number], True
-    return lines, len(rest.removesuffix(b"\r")) > limit
+    lines, outer, inserted = [], b"", None
+    *pieces, rest = stream.split(b"\n")
+    for piece, is_ended in [*((piece, True) for piece in pieces), (rest, False)]:
+        has_mark, piece = piece.endswith(_MARK), piece.removesuffix(_MARK)
+        if inserted is None:
+            outer += piece
+        else:
+            inserted += piece
+        if len(outer.removesuffix(b"\r")) > limit or len(inserted or b"") > SMALL_LINE_BYTES:
+            return lines, True
+        if has_mark:
+            inserted = inserted or b""
+        elif is_ended:
+            lines.append(outer if inserted is None else inserted)
+            outer, inserted = b"" if inserted is None else outer, None
+    return lines, False
 
 
 def fuzz_framing(data: bytes) -> None:

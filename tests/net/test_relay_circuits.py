@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import socket
+import struct
+import sys
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import succeed
@@ -17,7 +21,7 @@ from twisted_p2p.core.overlay.reachability_check import ReachabilityMonitor
 from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.adaptive_buffers import AdaptiveBuffer
 from twisted_p2p.net.piece_links import ServedPart
-from twisted_p2p.net.relay_circuits import CIRCUIT_IDLE_TIMEOUT, CircuitRateLimiter, Tunnel, splice
+from twisted_p2p.net.relay_circuits import CIRCUIT_IDLE_TIMEOUT, CircuitRateLimiter, ReceiveWindow, Tunnel, splice
 
 
 class Connection:
@@ -130,6 +134,47 @@ class InnerProtocol(Protocol):
 
     def connectionLost(self, reason: Failure = Failure(ConnectionDone())) -> None:  # noqa: B008
         self.is_lost = True
+
+
+class ReceiveWindowTests(SynchronousTestCase):
+    """The relay's socket for a sender that is 90 ms away."""
+
+    skip = None if sys.platform == "linux" else "needs SO_BUF_LOCK"
+
+    def setUp(self) -> None:
+        self.clock, self.size, self.highest, self.is_locked = Clock(), 2**22, 2**22, False
+        self.window = ReceiveWindow(SimpleNamespace(socket=self), self.clock)
+
+    def getsockopt(self, level: int, option: int, size: int = 0) -> Any:
+        if level == socket.SOL_SOCKET:
+            return self.size
+        return struct.pack("68xI", 90_000) if option == socket.TCP_INFO else 1_448
+
+    def setsockopt(self, level: int, option: int, value: int) -> None:
+        self.is_locked = option == socket.SO_RCVBUF
+        if self.is_locked:
+            self.size = 2 * min(value, self.highest)
+
+    def relay(self, is_paused: bool) -> None:
+        """Relay 1 MB/s for two seconds."""
+        for _ in range(16):
+            self.window.set_paused(is_paused)
+            self.clock.advance(0.125)
+            self.window.set_paused(False)
+            self.window.on_read(125_000)
+
+    def test_buffer_is_limited_only_while_the_relay_is_the_bottleneck(self) -> None:
+        self.relay(is_paused=False)
+        self.assertEqual((self.size, self.is_locked), (2**22, False))
+        self.relay(is_paused=True)
+        self.assertEqual((self.size, self.is_locked), (400_000, True))
+        self.relay(is_paused=False)
+        self.assertFalse(self.is_locked)
+
+    def test_kernel_sizes_the_buffer_if_the_system_allows_too_little(self) -> None:
+        self.highest = 50_000
+        self.relay(is_paused=True)
+        self.assertFalse(self.is_locked)
 
 
 class TunnelTests(SynchronousTestCase):

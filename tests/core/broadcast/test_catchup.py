@@ -222,6 +222,25 @@ class GapReportTests(CatchUpCase):
         self.assertEqual(self.stage.seqs(STREAM), [3, 4])
         self.assertEqual((self.wants, self.stage.core.eager_push.reorder_buffer.count), (0, 0))
 
+    def chase_floor(self, moves: int) -> None:
+        """Let the floor rise by one before each of the first `moves` requests for the bundle that ends the gap."""
+        self.two.close()
+        self.one.send(wire.Frontier([(*STREAM, 20)]))
+        first = 3
+        for _ in range(round((LAN.gap_patience + 5) / 0.25)):
+            want = self.stage.core.catchup.wants.get(STREAM)
+            first += want is not None and want.resume == first and first < 3 + moves
+            self.answer(self.one, first, 20)
+            self.stage.pass_time(0.25)
+
+    def test_bundle_that_ends_a_gap_is_requested_again_if_the_floor_has_risen(self) -> None:
+        self.chase_floor(2)
+        self.assertEqual((self.stage.gaps, self.stage.seqs(STREAM)), ([Gap(*STREAM, 1, 4)], [*range(5, 20)]))
+
+    def test_floor_that_keeps_rising_is_given_up(self) -> None:
+        self.chase_floor(10)
+        self.assertEqual((self.stage.gaps, self.wants), ([], 0))
+
     def test_gap_ends_at_lowest_floor(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 10, (self.one, 4), (self.two, 3))

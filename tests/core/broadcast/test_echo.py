@@ -55,6 +55,12 @@ class WaveCase(SynchronousTestCase):
 class WaveForwardingTests(WaveCase):
     """Waves travel down the tree, and echoes travel up."""
 
+    def test_wave_passes_the_backlog_of_a_congested_link_unless_its_allowance_is_used_up(self) -> None:
+        self.left.congest(takes_small_lines=True)
+        self.right.congest()
+        self.ask()
+        self.assertEqual((len(self.taken(self.left)), len(self.taken(self.right))), (1, 0))
+
     def test_wait_decreases_at_each_hop_until_wave_is_dropped(self) -> None:
         """Rounding does not keep the `wait` constant, which would let a wave circulate for ever on slow links."""
         waits = [0.1]

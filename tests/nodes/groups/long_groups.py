@@ -61,6 +61,16 @@ class LongGroupTests(GroupTestCase):
             self.network.advance(10)
             self.assertEqual([(group.info.members, group.info.unreachable) for group in groups], [(3, {})] * 3)
 
+    def test_slow_viewer_of_an_ephemeral_group_keeps_getting_frames(self) -> None:
+        camera, viewer = (self.join(node, ephemeral=True) for node in (self.ann, self.bob))
+        self.network.world.bandwidth, counts = 200_000, []
+        for _ in range(8):
+            for _ in range(100):
+                camera.broadcast("x" * 20_000)
+                self.network.advance(0.04)
+            counts.append(len(self.received[viewer]))
+        self.assertEqual(counts, sorted(set(counts)), "no frame has arrived for 4 s")
+
     def test_saturated_group_delays_a_quiet_one_briefly(self) -> None:
         self.network.world.bandwidth = 1_000_000
         video, chat = self.join(self.ann), self.join(self.ann, "chat")
