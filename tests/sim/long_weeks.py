@@ -3,7 +3,11 @@
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.sim.weeks_fuzz import generate_plan, play
+from tests.sim.weeks_fuzz import DAY, Fleet, generate_plan, play
+from twisted_p2p.core.config import LAN
+from twisted_p2p.sim.fault_plan import FaultPlan
+from twisted_p2p.sim.scenario_helpers import broadcast_from
+from twisted_p2p.sim.world import World
 
 
 class WeeksTests(SynchronousTestCase):
@@ -25,3 +29,61 @@ class WeeksTests(SynchronousTestCase):
         plan = generate_plan(7)
         result = play(attrs.evolve(plan, config=attrs.evolve(plan.config, keep_unsent=0)))
         self.assertIn("backlog: ", result.violations[0])
+
+
+class OldStreamTests(SynchronousTestCase):
+    """A sender starts 60 streams while a receiver is away. The other peers stop announcing the first ten."""
+
+    def setUp(self):
+        self.fleet = Fleet(World(1, LAN))
+        self.world = self.fleet.world
+        self.fleet.begin(FaultPlan(1, 3, LAN, (0.01, 0.1), 0.0, 0.0, ()))
+        self.hub, self.sender, self.receiver = self.world.peers
+
+    def reboot(self, times, then):
+        for _ in range(times):
+            self.sender.lose_power()
+            self.sender.restart()
+            for _ in range(2):  # The newest bundle of a stream never expires.
+                broadcast_from([self.sender])
+                self.world.run(1)
+        self.world.run(70)
+        for _ in range(round(then / DAY * 4)):
+            self.fleet.suspend(DAY / 4)
+            self.world.run(65)
+
+    def epochs(self):
+        return sorted({stream[1] for stream, _ in self.sender.places.values()})
+
+    def check_absence(self, days):
+        self.world.unplug(self.receiver)
+        self.reboot(60, then=days * DAY)
+        self.world.plug(self.receiver)
+        self.world.run(180)
+        self.assertEqual([gap.epoch for gap in self.receiver.gaps], self.epochs())
+        self.assertEqual(len(self.hub.core.positions.unannounced(self.sender.peer)), 10)
+
+    def test_receiver_gets_gaps_for_streams_that_are_no_longer_announced(self):
+        self.check_absence(days=0.75)
+
+    def test_receiver_gets_gaps_for_forgotten_streams(self):
+        self.check_absence(days=1.5)
+
+    def test_receiver_that_rejoins_gets_gaps_from_where_it_stopped(self):
+        self.reboot(3, then=0)
+        received = self.epochs()
+        self.receiver.kill()
+        self.reboot(60, then=2.25 * DAY)
+        self.receiver.restart()
+        self.world.run(120)
+        self.assertEqual([gap.epoch for gap in self.receiver.gaps], self.epochs()[len(received) :])
+
+    def test_streams_from_before_the_join_are_no_gaps(self):
+        self.reboot(60, then=1.5 * DAY)
+        newcomer, before = self.world.newcomer(), self.epochs()
+        self.world.run(10)
+        self.world.unplug(newcomer)
+        self.reboot(1, then=0.75 * DAY)
+        self.world.plug(newcomer)
+        self.world.run(120)
+        self.assertEqual([gap.epoch for gap in newcomer.gaps], self.epochs()[len(before) :])

@@ -324,14 +324,21 @@ class Prune(Struct, frozen=True, tag_field="title", tag="#PRUNE"):
     n: Number
 
 
+OLD_STREAMS_MAX = 2_000
+
+
 class Floor(Struct, frozen=True, tag_field="title", tag="#FLOOR"):
-    """Responds to a GRAFT from `asked` that cannot be served: the sender holds only `first` to `next` - 1."""
+    """Responds to a GRAFT from `asked` that cannot be served: the sender holds only `first` to `next` - 1.
+
+    `old` has the epoch and the position of the origin's streams that the sender no longer announces.
+    """
 
     origin: PeerId
     epoch: Number
     asked: Count
     first: Count
     next: Count
+    old: Annotated[list[tuple[Number, Seq]], Meta(max_length=OLD_STREAMS_MAX)] | msgspec.UnsetType = msgspec.UNSET
 
 
 # --- routes

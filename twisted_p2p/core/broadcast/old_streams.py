@@ -1,0 +1,59 @@
+"""Reports gaps for the streams that began and expired while the local peer was away.
+
+No peer announces such a stream any more, so anti-entropy cannot reveal it. But a peer that has missed it has also
+missed the start of a later stream, and the FLOOR for that stream lists the origin's unannounced streams.
+"""
+
+from __future__ import annotations
+
+import attrs
+
+from twisted_p2p.core.broadcast.forwarding import EagerPush
+from twisted_p2p.core.interfaces import Stream
+
+
+@attrs.define(eq=False, repr=False)
+class OldStreams:
+    """The lists from FLOORs. They are unsigned, so they count only once the search for the later stream has failed."""
+
+    push: EagerPush
+    _ends: dict[str, dict[int, int]] = attrs.field(factory=dict)
+    """For each origin: the final position of each listed stream, by epoch."""
+    _count: int = 0
+
+    def add(self, origin: str, listed: list[tuple[int, int]]) -> None:
+        """Remember a neighbour's list. If all lists together exceed `max_streams`, the oldest ones are dropped."""
+        ends = self._take(origin)
+        self._put(origin, ends | {epoch: max(end, ends.get(epoch, 1)) for epoch, end in listed})
+        while self._count > self.push.turn.config.max_streams:
+            oldest = next(iter(self._ends))
+            self._take(oldest)
+            self.push.turn.report_limit("max_streams", oldest)
+
+    def report_before(self, stream: Stream) -> None:
+        """Report the listed streams between the newest one that we have followed and `stream`, whose start is lost."""
+        (origin, epoch), push, positions = stream, self.push, self.push.positions
+        ends = self._take(origin)
+        if not ends:
+            return
+        self._put(origin, {later: end for later, end in ends.items() if later > epoch})
+        followed = (*positions.epochs_of(origin), *positions.tombstones.epochs.get(origin, ()))
+        start = max((earlier for earlier in followed if earlier < epoch), default=push.created_at)
+        for earlier in sorted(earlier for earlier in ends if start <= earlier < epoch):
+            missed = origin, earlier
+            if ends[earlier] <= positions.last_of(missed) or not push.may_begin(missed):
+                continue
+            push.begin_at(missed, positions.last_of(missed))
+            push.skip_to(missed, ends[earlier])
+            # Announcing the stream would bring it back on all other peers.
+            positions.retire(missed, push.turn.now - push.turn.config.retention_age)
+
+    def _take(self, origin: str) -> dict[int, int]:
+        ends = self._ends.pop(origin, {})
+        self._count -= len(ends)
+        return ends
+
+    def _put(self, origin: str, ends: dict[int, int]) -> None:
+        if ends:
+            self._ends[origin] = ends
+            self._count += len(ends)
