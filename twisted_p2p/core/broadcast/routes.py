@@ -64,6 +64,8 @@ class RouteTable:
     """Only known streams have a route, so `max_streams` limits this table."""
     _awaited: dict[Stream, None] = attrs.field(factory=dict)
     """The wanted streams for which an early request is scheduled."""
+    _ring: dict[int, None] = attrs.field(factory=dict)
+    """The neighbour links in the order of their peers' ids, starting after ours."""
     _paid_at: float = _NEVER
     """When the rate limit will have recovered from our own bundles so far."""
     _resume_at: float = _NEVER
@@ -123,9 +125,10 @@ class RouteTable:
         flows, peers = self.sender.flows, self.membership.live_peers
         if not len(flows) == peers.living == peers.dialable:
             return ()
-        own = self.membership.own.peer
-        ring = sorted((flow.link.peer < own, flow.link.peer, n) for n, flow in flows.items() if n != origin.id)
-        return [link_id for _, _, link_id in ring[1:-1]]
+        if self._ring.keys() != flows.keys():
+            own = self.membership.own.peer
+            self._ring = dict.fromkeys(sorted(flows, key=lambda n: (flows[n].link.peer < own, flows[n].link.peer)))
+        return [link_id for link_id in self._ring if link_id != origin.id][1:-1]
 
     def on_duplicate(self, link: Link, stream: Stream, seq: int) -> None:
         """Prefer the origin as the parent if its copy of the latest bundle is only slightly late."""
