@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.codec.messages import MessageEncoder
-from twisted_p2p.nodes.outbox import BACKPRESSURE_DELAY, SEND_WINDOW, Outbox
+from twisted_p2p.nodes.outbox import BACKPRESSURE_DELAY, SEND_WINDOW, SEND_WINDOW_BYTES, Outbox
 
 
 class Shell:
@@ -17,10 +17,13 @@ class Shell:
     def __init__(self) -> None:
         self.clock, self.core = Clock(), self
         self.waiting, self.taken = 0, list[bytes]()
-        self.fails = False
+        self.fails, self.bundle_size = False, 100
 
     def unsent(self) -> int:
         return self.waiting
+
+    def unsent_bytes(self) -> int:
+        return self.waiting * self.bundle_size
 
     def broadcast(self, groups: list[bytes]) -> None:
         if self.fails:
@@ -56,6 +59,15 @@ class OutboxTests(SynchronousTestCase):
         self.shell.clock.pump([0, BACKPRESSURE_DELAY, BACKPRESSURE_DELAY])
         self.assertNoResult(accepted)
         self.shell.waiting = SEND_WINDOW
+        self.shell.clock.advance(BACKPRESSURE_DELAY)
+        self.successResultOf(accepted)
+
+    def test_few_large_bundles_fill_the_send_window(self) -> None:
+        self.shell.waiting, self.shell.bundle_size = 5, SEND_WINDOW_BYTES // 4
+        accepted = self.put("a")
+        self.shell.clock.advance(0)
+        self.assertNoResult(accepted)
+        self.shell.waiting = 4
         self.shell.clock.advance(BACKPRESSURE_DELAY)
         self.successResultOf(accepted)
 

@@ -20,7 +20,11 @@ def exceeds_depth(text: bytes, max_depth: int) -> bool:
 
     Most lines have few brackets, or none outside their strings. Those cases are detected at almost no cost.
     """
-    if len(text) <= 2 * max_depth or not (_has_many(text, b"[") or _has_many(text, b"{")):
+    if len(text) <= 2 * max_depth:
+        return False
+    # `count` examines each byte, so `find` is much faster for the few brackets of a bundle of large messages.
+    few = max(_SHALLOW_DEPTH, min(max_depth // 2, len(text) // 4_096))
+    if not (_has_many(text, b"[", few) or _has_many(text, b"{", few)):
         return False
     if text.count(b"[") + text.count(b"{") <= max_depth:
         return False
@@ -32,9 +36,9 @@ def exceeds_depth(text: bytes, max_depth: int) -> bool:
     return max(accumulate(map(_STEPS.__getitem__, brackets)), default=0) + _SHALLOW_DEPTH > max_depth
 
 
-def _has_many(text: bytes, mark: bytes) -> bool:
+def _has_many(text: bytes, mark: bytes, count: int) -> bool:
     offset = -1
-    for _ in range(_SHALLOW_DEPTH):
+    for _ in range(count):
         offset = text.find(mark, offset + 1)
         if offset < 0:
             return False
