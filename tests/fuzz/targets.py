@@ -14,7 +14,7 @@ from tests.fuzz.decoding import fuzz_decoding
 from tests.fuzz.dictionary import fuzz_dictionary
 from tests.fuzz.files import fuzz_access_files, fuzz_bans_file, fuzz_data_dir, fuzz_events_file
 from tests.fuzz.folder import fuzz_folder
-from tests.fuzz.framing import fuzz_framing
+from tests.fuzz.framing import fuzz_chunks, fuzz_framing
 from tests.fuzz.logfile import fuzz_log_file
 from tests.fuzz.meeting import fuzz_invitation, fuzz_nearby
 from tests.fuzz.members import fuzz_members
@@ -53,6 +53,7 @@ TARGETS = {
     target.name: target
     for target in (
         Target("framing", fuzz_framing, 512),
+        Target("chunks", fuzz_chunks, 128),
         Target("decoding", fuzz_decoding, 4096),
         Target("frames", fuzz_frames, 512),
         Target("bodies", fuzz_bodies, 2048),

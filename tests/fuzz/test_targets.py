@@ -26,6 +26,7 @@ from twisted_p2p.nodes.codec import messages
 RUNS = {
     "log-file": sized(20, 100),
     "framing": sized(300, 1500),
+    "chunks": sized(200, 1500),
     "decoding": sized(500, 3000),
     "frames": sized(200, 1000),
     "bodies": sized(500, 3000),
@@ -59,6 +60,10 @@ class CorpusTests(SynchronousTestCase):
     def test_framing(self) -> None:
         """Line splitting does not depend on read boundaries."""
         self.run_target("framing")
+
+    def test_chunks(self) -> None:
+        """Raw chunks restore the same text for any read boundaries."""
+        self.run_target("chunks")
 
     def test_decoding(self) -> None:
         """Any line decodes to a frame, is ignored, or raises BadFrame."""

@@ -13,6 +13,7 @@ from tests.fuzz.framing import lines_of
 from tests.net.memory import Transport
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import Config
+from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.core.wire import BUNDLE_PREFIX, LONG_LINE_MAX, PROGRESS_BYTES
 from twisted_p2p.net.adaptive_buffers import MIN_BUFFER_SIZE
 from twisted_p2p.net.link import LONG_LINE_BYTES, MAX_DISCARDED_BYTES, LineSplitter, LinkFactory, LinkProtocol
@@ -123,7 +124,7 @@ class Recorder:
     def __init__(self, limit: int = LIMIT) -> None:
         self.config = Config(line_max=limit, hello_max=HELLO)
         self.open, self.is_current = False, True
-        self.clock = Clock()
+        self.clock, self.tally = Clock(), ShellCounters()
         self.events: list[Any] = []
         self.at_lines: Any = None
 
@@ -141,7 +142,7 @@ class Recorder:
         """Return whether the test has marked the handshake as complete."""
         return self.open
 
-    def accepts_insertions(self, link: LinkProtocol) -> bool:
+    def accepts_marks(self, link: LinkProtocol) -> bool:
         """Return whether the remote peer has the current level."""
         return self.is_current
 
@@ -156,6 +157,9 @@ class Recorder:
     def on_line_too_long(self, link: LinkProtocol) -> None:
         self.events.append("too long")
         link.hung_up = True
+
+    def on_bad_chunk(self, link: LinkProtocol) -> None:
+        self.events.append("bad chunk")
 
     def on_congested(self, link: LinkProtocol) -> None:
         self.events.append("congested")

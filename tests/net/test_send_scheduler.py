@@ -19,11 +19,11 @@ LARGE = 10 * MIN_SLICE_SIZE
 
 
 def bundle(origin: str, size: int = 10, seq: int = 1) -> bytes:
-    return bundle_line(origin * 64, 1, seq, "0" * 128, b"x" * size)
+    return bundle_line(origin * 64, 1, seq, "0" * 128, b"-" * size)
 
 
 def frame(title: str, size: int = 1) -> bytes:
-    return b'{"title":"#%b","n":%b}' % (title.encode(), b"1" * size)
+    return b'{"title":"#%b","n":%b}' % (title.encode(), b"1" + b" " * (size - 1))
 
 
 class SlowTransport(Transport):
@@ -114,6 +114,53 @@ class LinkTests(SlowLinkCase):
         data, splitter = self.drain(), LineSplitter(LINE_MAX)
         arrived = [line for at in range(0, len(data), read_size) for line in splitter.feed(data[at : at + read_size])]
         self.assertTrue(sorted(arrived, key=lane_of) == sorted(lines, key=lane_of))
+
+
+class BurstTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.service, self.transport = Recorder(LINE_MAX), Transport()
+        self.link = LinkProtocol(self.service, None)
+        self.link.makeConnection(self.transport)
+        self.lines = [bundle("a", 20_000, seq) for seq in range(1, 10)]
+        self.link.write(self.lines[:1], is_own=True)
+
+    def written(self) -> int:
+        """Check the order of the bundles that were written, and return their number."""
+        lines = [line for line in self.transport.value().splitlines() if line != frame("PING")]
+        self.assertTrue(lines == self.lines[: len(lines)])
+        return len(lines)
+
+    def test_first_bundle_never_waits_and_the_next_ones_wait_while_more_follow(self) -> None:
+        self.link.write(self.lines[1:2], is_own=True)
+        self.link.write(self.lines[2:3], is_own=True)
+        self.assertEqual(self.written(), 1)
+        self.service.clock.advance(0)
+        self.assertEqual((self.written(), self.service.clock.getDelayedCalls()), (3, []))
+
+    def test_bundle_after_a_pause_and_forwarded_bundle_never_wait(self) -> None:
+        self.link.write(self.lines[1:2], is_own=False)
+        self.assertEqual(self.written(), 2)
+        self.service.clock.advance(0.02)
+        self.link.write(self.lines[2:3], is_own=True)
+        self.assertEqual(self.written(), 3)
+
+    def test_at_most_two_slices_wait(self) -> None:
+        for number, line in enumerate(self.lines[1:], 2):
+            self.link.write([line], is_own=True)
+            self.assertLessEqual((number - self.written()) * len(line), 2 * self.link.buffer.slice_size)
+
+    def test_other_line_and_closing_end_the_wait(self) -> None:
+        self.link.write(self.lines[1:2], is_own=True)
+        self.link.write([frame("PING")], is_own=True)
+        self.assertTrue(self.transport.value().endswith(self.lines[1] + b"\n" + frame("PING") + b"\n"))
+        self.link.write(self.lines[2:3], is_own=True)
+        self.link.hang_up(abort=False)
+        self.assertEqual(self.written(), 3)
+
+    def test_lost_connection_leaves_no_timer(self) -> None:
+        self.link.write(self.lines[1:2], is_own=True)
+        self.link.connectionLost()
+        self.assertEqual(self.service.clock.getDelayedCalls(), [])
 
 
 class TrunkTests(SlowLinkCase):

@@ -8,7 +8,7 @@ from typing import Protocol
 from twisted_p2p.core.actions import Changed
 from twisted_p2p.core.broadcast.validation import ValidationRule
 from twisted_p2p.core.directory.peer_entry import FAILED, PeerEntry
-from twisted_p2p.core.directory.reachability_format import INSERTION_LEVEL, level_of
+from twisted_p2p.core.directory.reachability_format import MARKS_LEVEL, level_of
 from twisted_p2p.core.interfaces import ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link_state import Address
 from twisted_p2p.core.memberlist.roster import Roster
@@ -240,10 +240,10 @@ def is_link_open(core: PeerCore, number: int) -> bool:
     return link is not None and link.is_open
 
 
-def accepts_insertions(core: PeerCore, number: int) -> bool:
-    """Return whether the peer on a link accepts a line that is inserted into another."""
+def accepts_marks(core: PeerCore, number: int) -> bool:
+    """Return whether the peer on a link accepts inserted lines and raw chunks."""
     link = core.links.by_id.get(number)
-    return link is not None and link.record is not None and level_of(link.record.more) >= INSERTION_LEVEL
+    return link is not None and link.record is not None and level_of(link.record.more) >= MARKS_LEVEL
 
 
 def is_link_congested(core: PeerCore, number: int) -> bool:

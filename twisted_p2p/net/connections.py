@@ -19,7 +19,7 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import accepts_insertions, is_link_congested, is_link_open
+from twisted_p2p.core.queries import accepts_marks, is_link_congested, is_link_open
 from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.dial_errors import DialErrorHistory
 from twisted_p2p.net.dialer import Dialer
@@ -68,7 +68,7 @@ class ConnectionManager:
         on_connection: Callable[[], object],
     ) -> None:
         self.clock, self.config, self.may_connect = clock, config, may_connect
-        self._credentials, self._turns, self._tally = credentials, turns, tally
+        self._credentials, self._turns, self.tally = credentials, turns, tally
         self._pieces, self._on_connection = pieces, on_connection
         self.links: dict[int, LinkProtocol] = {}
         self.on_trunk: Callable[[HandOver, LinkProtocol | None], RawLinkHandler | None] | None = None
@@ -109,7 +109,7 @@ class ConnectionManager:
         """Send lines."""
         link = self.links.get(action.link)
         if link is not None and link.handler is None:
-            self._tally.bytes_out += link.write(action.lines)
+            link.write(action.lines, not action.forwarded)
 
     def dial(self, action: Dial) -> None:
         """Connect to an address."""
@@ -193,13 +193,12 @@ class ConnectionManager:
         """Return whether the remote peer has completed the handshake and proven its key."""
         return is_link_open(self._turns.core, link.number)
 
-    def accepts_insertions(self, link: LinkProtocol) -> bool:
-        """Return whether the remote peer accepts a line that is inserted into another."""
-        return accepts_insertions(self._turns.core, link.number)
+    def accepts_marks(self, link: LinkProtocol) -> bool:
+        """Return whether the remote peer accepts inserted lines and raw chunks."""
+        return accepts_marks(self._turns.core, link.number)
 
     def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
         """Pass complete lines to the core."""
-        self._tally.bytes_in += len(lines) + sum(map(len, lines))
         self._turns.run(lambda core, now: core.lines_received(link.number, lines, now))
 
     def on_wrong_protocol(self, link: LinkProtocol, protocol_name: str) -> None:
@@ -216,6 +215,10 @@ class ConnectionManager:
     def on_line_too_long(self, link: LinkProtocol) -> None:
         """Report a line that exceeds the limit as a protocol violation."""
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.LINE_TOO_LONG, now))
+
+    def on_bad_chunk(self, link: LinkProtocol) -> None:
+        """Report a malformed raw chunk as a protocol violation."""
+        self._turns.run(lambda core, now: core.link_fault(link.number, Reason.BAD_FRAME, now))
 
     def on_congested(self, link: LinkProtocol) -> None:
         """Report a full write buffer. The last frames before a handover to a piece link may have filled it."""

@@ -20,13 +20,15 @@ from zope.interface import implementer
 
 from twisted_p2p.core.wire import INSERTION_MARK, PROGRESS_BYTES, SMALL_LINE_BYTES, line_limit
 from twisted_p2p.net.adaptive_buffers import AdaptiveBuffer
-from twisted_p2p.net.send_scheduler import SendScheduler
+from twisted_p2p.net.raw_chunks import MIN_TEXT, ChunkReader, pack
+from twisted_p2p.net.send_scheduler import BurstWriter, SendScheduler
 from twisted_p2p.net.tls import WholeReadProtocol, authenticated_peer, binding, loss_reason
 from twisted_p2p.net.wrong_protocol import detect_protocol
 
 if TYPE_CHECKING:
     from twisted_p2p.core.actions import Reason
     from twisted_p2p.core.config import Config
+    from twisted_p2p.core.shell_interface import ShellCounters
 
 
 LONG_LINE_BYTES = 4_096
@@ -159,13 +161,14 @@ class LinkObserver(Protocol):
 
     clock: Any
     config: Config
+    tally: ShellCounters
     may_connect: Callable[[str], bool]
 
     def is_open(self, link: LinkProtocol) -> bool:
         """Return whether the link has completed its handshake."""
 
-    def accepts_insertions(self, link: LinkProtocol) -> bool:
-        """Return whether the remote peer accepts a line that is inserted into another."""
+    def accepts_marks(self, link: LinkProtocol) -> bool:
+        """Return whether the remote peer accepts inserted lines and raw chunks."""
 
     def on_link_made(self, link: LinkProtocol) -> None:
         """Handle a new connection."""
@@ -184,6 +187,9 @@ class LinkObserver(Protocol):
 
     def on_line_too_long(self, link: LinkProtocol) -> None:
         """Handle a line that exceeds the limit."""
+
+    def on_bad_chunk(self, link: LinkProtocol) -> None:
+        """Handle a raw chunk that violates the protocol."""
 
     def on_congested(self, link: LinkProtocol) -> None:
         """Handle a full write buffer."""
@@ -205,6 +211,7 @@ class LinkProtocol(WholeReadProtocol):
     transport: ITCPTransport
     buffer: AdaptiveBuffer
     _scheduler: SendScheduler
+    _bursts: BurstWriter
 
     def __init__(self, connections: LinkObserver, dial: int | None) -> None:
         self.connections, self.dial = connections, dial
@@ -215,6 +222,7 @@ class LinkProtocol(WholeReadProtocol):
         self._abort_timer: IDelayedCall | None = None
         """Aborts a connection that takes too long to close."""
         self._splitter = LineSplitter(connections.config.line_max)
+        self._chunks = ChunkReader()
         self._has_received = self._is_open = self._is_congested = False
         self._discarded = 0
         self._resume_timer: IDelayedCall | None = None
@@ -225,8 +233,9 @@ class LinkProtocol(WholeReadProtocol):
         self.transport.setTcpKeepAlive(True)
         on_resized = partial(self.connections.on_buffer_resized, self)
         self.buffer = AdaptiveBuffer.for_transport(self.transport, self.connections.clock, on_resized)
-        accepts_insertions = partial(self.connections.accepts_insertions, self)
-        self._scheduler = SendScheduler(self.send, self.buffer.carrier, accepts_insertions)
+        accepts_marks = partial(self.connections.accepts_marks, self)
+        self._scheduler = SendScheduler(self._send_text, self.buffer.carrier, accepts_marks)
+        self._bursts = BurstWriter(self._schedule, self.buffer.carrier, self.connections.clock)
         IConsumer(self.transport).registerProducer(self, True)
         self.connections.on_link_made(self)
 
@@ -234,12 +243,19 @@ class LinkProtocol(WholeReadProtocol):
         """Set the id by which the core refers to this connection."""
         self.number = number
 
-    def write(self, lines: list[bytes]) -> int:
-        """Write complete lines, and return the number of bytes written."""
+    def write(self, lines: list[bytes], is_own: bool = False) -> None:
+        """Write complete lines. `is_own` is false for bundles that are being forwarded."""
+        self._bursts.write(lines, is_own)
+
+    def _schedule(self, lines: list[bytes]) -> None:
         size = self._scheduler.write(lines)
         if size >= LONG_LINE_BYTES:
             self.buffer.on_write(size, len(lines))
-        return size
+
+    def _send_text(self, text: bytes) -> None:
+        data = pack(text) if len(text) > MIN_TEXT and self.connections.accepts_marks(self) else text
+        self.connections.tally.bytes_out += len(data)
+        self.send(data)
 
     def send(self, data: bytes) -> None:
         """Write bytes at once, and report congestion if the socket has no room for another slice."""
@@ -251,11 +267,13 @@ class LinkProtocol(WholeReadProtocol):
 
     def end_scheduling(self) -> None:
         """Write all queued lines, and let the kernel take as much as it can, because nothing will overtake them."""
+        self._bursts.flush()
         self._scheduler.flush()
         self.buffer.limit_unsent(0)
 
     def hand_over(self, handler: RawLinkHandler | None) -> None:
         """Pass all further data and events of the connection to `handler`."""
+        self._bursts.flush()
         self._scheduler.flush()
         self.handler = handler
 
@@ -302,13 +320,16 @@ class LinkProtocol(WholeReadProtocol):
                 self.connections.on_wrong_protocol(self, protocol_name)
                 return
         buffered = self._splitter.buffered
-        lines = self._splitter.feed(data)
+        self.connections.tally.bytes_in += len(data)
+        lines = self._splitter.feed(self._chunks.feed(data))
         if len(data) >= LONG_LINE_BYTES:
             self.buffer.on_read(len(data), len(lines))
         if lines:
             self.connections.on_lines_received(self, lines)
         is_same_line = not lines or self._splitter.has_insertions
-        if self._splitter.overflowed or self._exceeds_handshake_limit():
+        if self._chunks.is_broken:
+            self.connections.on_bad_chunk(self)
+        elif self._splitter.overflowed or self._exceeds_handshake_limit():
             self.connections.on_line_too_long(self)
         elif is_same_line and self._splitter.buffered // PROGRESS_BYTES > buffered // PROGRESS_BYTES:
             self.connections.on_line_progress(self, self._splitter.buffered)
@@ -347,7 +368,8 @@ class LinkProtocol(WholeReadProtocol):
             self._abort_timer.cancel()
         self.connections.on_link_lost(self, loss_reason(self.transport, reason))
         self._splitter.clear()
-        del self.transport, self.buffer, self._scheduler
+        self._bursts.take()
+        del self.transport, self.buffer, self._scheduler, self._bursts
 
     def pauseProducing(self) -> None:
         """Report that the write buffer is full, because the remote end reads slowly."""

@@ -1,15 +1,19 @@
-"""Writes a link's lines in slices, so that small lines can overtake a large write."""
+"""Writes a link's lines in slices, so that small lines can overtake a large write, and writes bursts together."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import attrs
+from twisted.internet.interfaces import IDelayedCall
 
-from twisted_p2p.core.wire import INSERTION_MARK, lane_of, may_overtake
+from twisted_p2p.core.wire import BUNDLE_PREFIX, INSERTION_MARK, lane_of, may_overtake
 from twisted_p2p.net.adaptive_buffers import AdaptiveBuffer
 
 _NOTHING = memoryview(b"")
+_BURST_BYTES, _BURST_SECONDS = 2**13, 0.02
+"""Bundles of this size form a burst for this long after one was written."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -21,12 +25,12 @@ class SendScheduler:
     Args:
         send: Writes to the connection, which may set `is_paused`.
         carrier: The buffer of the socket, which has the slice size.
-        accepts_insertions: Returns whether the remote peer understands `INSERTION_MARK`.
+        accepts_marks: Returns whether the remote peer understands `INSERTION_MARK`.
     """
 
     _send: Callable[[bytes], object]
     _carrier: AdaptiveBuffer
-    _accepts_insertions: Callable[[], bool]
+    _accepts_marks: Callable[[], bool]
     is_paused: bool = False
     _unsent: memoryview = _NOTHING
     _following: bytearray = attrs.field(factory=bytearray)
@@ -38,7 +42,7 @@ class SendScheduler:
         """Send or queue lines, and return their total size."""
         if self._unsent:
             for line in lines:
-                if may_overtake(line, self._lanes) and self._accepts_insertions():
+                if may_overtake(line, self._lanes) and self._accepts_marks():
                     self._send(INSERTION_MARK + line + b"\n")
                 else:
                     self._following += line + b"\n"
@@ -74,3 +78,55 @@ class SendScheduler:
         """Pass everything to the connection, because it is closing or changes its framing."""
         while self._unsent:
             self._send(self._take(len(self._unsent)))
+
+
+@attrs.define(eq=False, repr=False)
+class BurstWriter:
+    """Writes a burst of our own long bundles together, so that the receiver commits and forwards them in one turn.
+
+    A bundle waits only while each reactor iteration adds another one. The first of a burst never waits.
+
+    Args:
+        write: Passes lines to the scheduler.
+    """
+
+    _write: Callable[[list[bytes]], object]
+    _carrier: AdaptiveBuffer
+    _clock: Any
+    _held: list[bytes] = attrs.field(factory=list)
+    _size: int = 0
+    _written_at: float = float("-inf")
+    """When long bundles were last written."""
+    _timer: IDelayedCall | None = None
+
+    def write(self, lines: list[bytes], is_own: bool) -> None:
+        """Write or hold lines. Forwarded lines are not held, because the delay would add up along a path."""
+        if is_own and len(lines[-1]) >= _BURST_BYTES and lines[-1].startswith(BUNDLE_PREFIX):
+            size, now = sum(map(len, lines)), self._clock.seconds()
+            has_room = self._size + 2 * size <= 2 * self._carrier.slice_size
+            if has_room and 0 <= now - self._written_at < _BURST_SECONDS:
+                self._held += lines
+                self._size += size
+                self._timer = self._timer or self._clock.callLater(0, self._check, 0)
+                return
+            self._written_at = now
+        self._write(self.take() + lines if self._held else lines)
+
+    def _check(self, size: int) -> None:
+        self._timer = None
+        if self._size > size:
+            self._timer = self._clock.callLater(0, self._check, self._size)
+        else:
+            self.flush()
+
+    def flush(self) -> None:
+        """Write the held lines."""
+        if self._held:
+            self._write(self.take())
+
+    def take(self) -> list[bytes]:
+        """Remove and return the held lines."""
+        if self._timer is not None:
+            self._timer.cancel()
+        held, self._held, self._size, self._timer = self._held, [], 0, None
+        return held

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import os
 import subprocess
@@ -14,7 +15,7 @@ from tests.live.network import LiveNetwork
 from tests.live.processes import TIMEOUT, Host, wait_until
 from tests.live.together import wait_refusal
 from tests.released import BEFORE_1, RELEASES, unpack
-from twisted_p2p import FileAbsent, Network, NoAnswer
+from twisted_p2p import FileAbsent, Message, Network, NoAnswer
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
@@ -34,6 +35,46 @@ def test_released_and_current_peers_join_exchange_messages_and_leave(
         leaver.stop()
         network.wait_everyone_saw("left", leaver.peer)
         assert not genesis.find("failed")
+
+
+ECHO_PROGRAM = """
+import sys
+from twisted_p2p import Network
+with Network() as peer:
+    peer.on_message(lambda message: peer.broadcast(message.message))
+    peer.join_network("127.0.0.1", int(sys.argv[1]))
+    print("joined", flush=True)
+    input()
+"""
+"""A program for any release: it broadcasts each message that it receives."""
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
+def test_large_text_and_bytes_travel_in_both_directions_and_through_a_current_peer(
+    tmp_path: Path, release: Path
+) -> None:
+    code = unpack(release / "code.tar.xz", tmp_path / "code")
+    values = [os.urandom(60_000 + number) if number % 2 else f"{number} " * 25_000 for number in range(60)]
+    # A release without bytes values delivers their base64 text.
+    texts = [value if isinstance(value, str) else base64.b64encode(value).decode() for value in values]
+    sent, echoed = list[Message](), list[Message]()
+    with Network(genesis=True, port=0) as first, Network(port=0) as second:
+        first.on_message(sent.append)
+        second.on_message(echoed.append)
+        second.join_network("127.0.0.1", first.port)
+        command = [sys.executable, "-c", ECHO_PROGRAM, str(first.port)]
+        environment = os.environ | {"PYTHONPATH": str(code)}
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=tmp_path, env=environment
+        ) as old:
+            try:
+                assert old.stdout.readline() == "joined\n"
+                second.broadcast_all(values)
+                wait_until(lambda: len(sent) == 2 * len(values) and len(echoed) == len(values), "all messages")
+            finally:
+                old.kill()
+        assert [message.value for message in sent if message.origin == second.peer] == values
+    assert [message.value for message in echoed] in (values, texts)
 
 
 FETCH_PROGRAM = """

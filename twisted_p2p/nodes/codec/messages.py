@@ -14,6 +14,7 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple
 
 import msgspec
+import pybase64
 from msgspec.structs import replace
 from twisted.logger import Logger
 
@@ -60,6 +61,7 @@ _match_mark = re.compile(rb'"\\u00(?:2[bf]|3[0-9]|[46][1-9a-f]|[57][0-9a])').mat
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder().decode
 _decode_bytes = msgspec.json.Decoder(bytes).decode
+_LONG_TEXT = 1_024
 
 
 def base64_capacity(room: int) -> int:
@@ -67,9 +69,25 @@ def base64_capacity(room: int) -> int:
     return max(room, 0) // 4 * 3
 
 
+def _to_base64(data: bytes) -> bytes:
+    """Encode bytes as a JSON string."""
+    return b'"%b"' % pybase64.b64encode(data)
+
+
+def _from_base64(texts: list[Any]) -> list[bytes]:
+    """Decode the values of a binary batch. Raises msgspec.ValidationError.
+
+    pybase64 is many times faster per byte, and msgspec per value. The latter decides what is invalid.
+    """
+    if texts and type(texts[0]) is str and len(texts[0]) > _LONG_TEXT:
+        with contextlib.suppress(TypeError, ValueError):
+            return [pybase64.b64decode(text, validate=True) for text in texts]
+    return msgspec.convert(texts, list[bytes])
+
+
 def encode_marked(data: bytes) -> bytes:
     """Encode bytes as a JSON string that `decode_value` restores."""
-    text = _encode(data)
+    text = _to_base64(data)
     return b"".join([MARK_PREFIX, b"%02x" % text[1], memoryview(text)[2:]]) if data else _EMPTY
 
 
@@ -79,7 +97,7 @@ def decode_value(json: bytes) -> Any:
         return _decode(json)
     if json == _EMPTY:
         return b""
-    return _decode_bytes(json) if _match_mark(json) else _decode(json)
+    return _from_base64([_decode(json)])[0] if _match_mark(json) else _decode(json)
 
 
 # --- values that are handed over in one thread, and sent in another
@@ -258,7 +276,7 @@ class MessageEncoder:
             encoded = self.encode(value, about, convert_record)
         else:
             about += _BINARY_MEMBER
-            encoded = compact(_encode(self.check_bytes(value, about)))
+            encoded = _to_base64(self.check_bytes(value, about))
         # This skips the Python-level constructor of a named tuple, which takes a quarter of this method's time.
         return tuple.__new__(Prepared, (self._prefix, next(self._numbers), time, encoded, about))
 
@@ -342,7 +360,7 @@ def decode(bundle: Bundle, log: RateLimitedLog = _log, skipped: set[str | None] 
         batches = _decode_all(bundle.messages)
         for batch in batches:
             if batch.binary:
-                batch.values[:] = msgspec.convert(batch.values, list[bytes])
+                batch.values[:] = _from_base64(batch.values)
     except UNREADABLE:
         batches = _decode_readable(bundle, set() if skipped is None else skipped)
         _log_unreadable(bundle, log)
@@ -379,7 +397,7 @@ def _readable_of(part: msgspec.Raw, skipped: set[str | None]) -> Iterator[Messag
     try:
         batch = _decode_batch(part)
         if batch.binary:
-            batch.values[:] = msgspec.convert(batch.values, list[bytes])
+            batch.values[:] = _from_base64(batch.values)
         yield batch
         return
     except UNREADABLE:
