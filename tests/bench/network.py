@@ -126,12 +126,13 @@ class Network:
         server = 0.0 if self._broker is None else memory(self._broker.process.pid)
         return (server + sum(memory(worker.process.pid) for worker in self.workers)) / len(self.workers)
 
-    def publish(self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0) -> dict[str, Any]:
+    def publish(self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0, **more: Any) -> dict[str, Any]:
         """Make each peer in `plan` publish its number of messages, and wait until all are delivered.
 
         Args:
             rate: Messages per second for each publisher, or 0 for as fast as backpressure allows. With a rate, the
                 publishers take turns.
+            more: `is_binary` sends bytes instead of text. With `window`, a peer awaits only one burst in that many.
 
         Returns:
             The measurements. `p50_ms` and `p99_ms`, to the last peer, are present only with a rate.
@@ -142,7 +143,7 @@ class Network:
             worker.ask(do="reset", timed=timed)
         before, begin = self.usage(), time.monotonic()
         for number, count in plan.items():
-            self.workers[number].send(do="publish", count=count, size=size, burst=burst, rate=rate)
+            self.workers[number].send(do="publish", count=count, size=size, burst=burst, rate=rate, **more)
             if rate and len(plan) > 1:
                 time.sleep(burst / rate / len(plan))
         due = [total - plan.get(number, 0) for number in range(len(self.workers))]

@@ -36,7 +36,7 @@ def shape(command: Sequence[str], device: str, mbits: float) -> None:
 def measure(sender: PeerProcess, receiver: PeerProcess, bulk: str, quiet: str, options: argparse.Namespace) -> str:
     """Return the figures of one row. The small messages are requests if `quiet` is the network of the bulk data."""
     count = round(options.seconds * SMALL_RATE)
-    frames = round((WARM_UP + options.seconds + 1) * options.mbits * 1e6 / 8 / (options.size * 4 / 3))
+    frames = round((WARM_UP + options.seconds + 1) * options.mbits * 1e6 / 8 / options.size)
     receiver.call("listen", network=bulk, topic="bulk")
     began, received = time.monotonic(), receiver.received()
     sender.call("publish", network=bulk, topic="bulk", count=frames, size=options.size, rate=frames / WARM_UP)

@@ -24,7 +24,7 @@ from nats.aio.client import Client
 from nats.aio.msg import Msg
 
 from tests.bench.peers.workers import respond
-from tests.bench.results.ledger import Ledger, text
+from tests.bench.results.ledger import Ledger, binary, text
 from tests.bench.systems import System
 
 STREAM, SUBJECTS = "bench", "b.*"
@@ -37,7 +37,7 @@ class Participant:
         self.ledger = Ledger()
         self._client, self._subject = client, SUBJECTS.replace("*", str(number))
         self._jetstream = client.jetstream() if jetstream else None
-        self._received: defaultdict[str, list[str]] = defaultdict(list)
+        self._received: defaultdict[str, list[str | bytes]] = defaultdict(list)
         self._published = 0
 
     async def create_stream(self) -> None:
@@ -59,24 +59,29 @@ class Participant:
             return
         if not self._received:
             asyncio.get_running_loop().call_soon(self._check_received)
-        self._received[message.subject].append(message.data.decode())
+        data = message.data
+        self._received[message.subject].append(data.decode() if data.endswith(b"---") else data)
 
     def _check_received(self) -> None:
         for subject, texts in self._received.items():
             self.ledger.take(subject, texts)
         self._received.clear()
 
-    async def publish(self, count: int, size: int, burst: int, rate: float) -> None:
+    async def publish(
+        self, count: int, size: int, burst: int, rate: float, is_binary: bool = False, window: int = 0
+    ) -> None:
         """Publish `count` messages in bursts, at `rate` messages per second, or at full speed if it is 0.
 
         Only the client library applies backpressure: it limits its send buffer and the unacknowledged messages.
+        `window` is therefore ignored.
         """
         send: Any = self._client.publish if self._jetstream is None else self._jetstream.publish_async
         start = time.monotonic()
         for first in range(0, count, burst):
             await asyncio.sleep(max(0.0, start + first / rate - time.monotonic()) if rate else 0)
             for _ in range(min(burst, count - first)):
-                await send(self._subject, text(self._published, size).encode())
+                payload = binary(self._published, size) if is_binary else text(self._published, size).encode()
+                await send(self._subject, payload)
                 self._published += 1
 
 

@@ -26,7 +26,7 @@ if sys.argv[4:]:
 from twisted.internet.defer import Deferred
 
 from tests.bench.peers.workers import ADDRESS_VARIABLE, bursts, respond, serve_commands
-from tests.bench.results.ledger import Ledger, text
+from tests.bench.results.ledger import Ledger, binary, text
 from tests.bench.systems import FIRST_LATE_PEER, System
 
 if TYPE_CHECKING:
@@ -133,10 +133,13 @@ def work(system: System, number: int, folder: Path) -> None:
     async def publish(command: dict[str, Any]) -> None:
         nonlocal published
         size, plan = command["size"], (command[name] for name in ("count", "burst", "rate"))
+        payload, window = binary if command.get("is_binary") else text, command.get("window", 1)
         async for numbers in bursts(clock, *plan):
-            texts = [text(published + each, size) for each in range(len(numbers))]
+            texts = [payload(published + each, size) for each in range(len(numbers))]
             published += len(texts)
-            await peer.broadcast(texts)
+            accepted = peer.broadcast(texts)
+            if (numbers.start // command["burst"] + 1) % window == 0:
+                await accepted
 
     def report_usage(command: dict[str, Any]) -> None:
         respond(

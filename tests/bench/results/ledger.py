@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
+import random
 import time
 from collections.abc import Sequence
 
 DIGITS = 8
 _CLOCK = 20
+_NOISE = random.Random(1).randbytes(2**16)
 
 
 def text(number: int, size: int) -> str:
     """Return a payload of `size` bytes: a sequence number, the current time, and padding."""
-    return f"{number:0{DIGITS}d}{time.monotonic():{_CLOCK}.9f}".ljust(size, "x")
+    # The padding is not valid base64, which a link would send in fewer bytes.
+    return f"{number:0{DIGITS}d}{time.monotonic():{_CLOCK}.9f}".ljust(size, "-")
 
 
-def sent_at(payload: str) -> float:
+def binary(number: int, size: int) -> bytes:
+    """Return a payload like `text` of up to 64 KiB, but with random bytes as its padding."""
+    return text(number, 0).encode() + _NOISE[DIGITS + _CLOCK : size]
+
+
+def sent_at(payload: str | bytes) -> float:
     """Return when a payload was created, on the system-wide monotonic clock."""
     return float(payload[DIGITS : DIGITS + _CLOCK])
 
@@ -36,7 +44,7 @@ class Ledger:
         """The latency in seconds by publisher and message number, if `timed` is set."""
         self._timed = timed
 
-    def take(self, publisher: str, texts: Sequence[str]) -> None:
+    def take(self, publisher: str, texts: Sequence[str | bytes]) -> None:
         """Record a batch of payloads from one publisher."""
         numbers = [int(each[:DIGITS]) for each in texts]
         due = self._next.get(publisher, 0)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -50,6 +51,18 @@ def test_headline_benchmark_rewrites_its_tables_in_the_performance_page(tmp_path
     # The emulated delay is a lower bound: 10 ms for one hop, and 20 ms through a broker.
     delayed = {row["system"]: row["p50_ms"] for row in rows if row["scenario"] == "turns"}
     assert (delayed["ours"] >= 10 and delayed["nats"] >= 20) if has_delay else not delayed
+
+
+@pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
+def test_payload_benchmark_shows_that_bytes_take_their_own_size() -> None:
+    command = [sys.executable, "-m", "tests.bench.payloads", "--peers", "2", "--rounds", "1", "--messages", "40"]
+    done = subprocess.run(
+        [*command, "--loads", "bytes, pipelining"], cwd=ROOT, capture_output=True, text=True, timeout=600
+    )
+    assert done.returncode == 0, done.stderr
+    [wire] = [line.split(" | ")[2] for line in done.stdout.splitlines() if "wire bytes" in line]
+    # Without a network namespace, the figure includes the traffic of other tests.
+    assert 65_536 < int(wire.replace(",", "")) < (math.inf if "Cannot create" in done.stderr else 80_000)
 
 
 def test_compare_reports_ratio_between_two_result_files(tmp_path: Path) -> None:
