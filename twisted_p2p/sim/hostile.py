@@ -235,7 +235,7 @@ def grafter(hostile: HostileFilter) -> None:
     def graft() -> None:
         for flow in hostile.flows:
             flow.grafts_sent += 1
-            streams = [(*stream, 1) for stream in hostile.peer.core.positions.streams()]
+            streams = [(*stream, 1) for stream in hostile.peer.core.positions.streams()[:4_000]]  # a full frame
             hostile.send(flow.link.id, Graft(streams, flow.grafts_sent))
 
     hostile.every(0.1, graft)
