@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.net.test_send_scheduler import SlowLinkCase, frame
 from twisted_p2p.core.wire import LINE_MAX, SMALL_LINE_BYTES
 from twisted_p2p.net.raw_chunks import MIN_TEXT, RAW_MARK, ChunkReader, pack
+from twisted_p2p.nodes.codec.messages import encode_marked
 
 SIZE = 65_536
 
@@ -32,8 +33,14 @@ class PackTests(SynchronousTestCase):
         packed = b'"%b%b","%b%bQQ=="' % (header(2_000), bytes(6_000), header(1_500), b"\xff" * 4_500)
         self.assertTrue(pack(text) == packed)
 
+    def test_bytes_value_of_a_request_or_response_becomes_a_chunk(self) -> None:
+        for size in range(SIZE, SIZE + 3):
+            text = b'{"title":"#ASK","n":1,"value":%b}\n' % encode_marked(random.Random(1).randbytes(size))
+            self.assertLess(len(pack(text)), 1.01 * SIZE)
+            self.assertTrue(ChunkReader().feed(pack(text)) == text)
+
     @given(
-        st.lists(st.sampled_from([b'"', b"=", b"QR==", b"\x1d", b"}\n", b"A", b"HQod" * 1_100, b"x" * 4_097])),
+        st.lists(st.sampled_from([b'"', b"\\", b"=", b"QR==", b"\x1d", b"}\n", b"A", b"HQod" * 1_100, b"x" * 4_097])),
         st.integers(1, 9_000),
         st.sampled_from([1, 2, 5, 7, 4_000, 2**20]),
     )

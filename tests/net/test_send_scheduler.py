@@ -81,6 +81,13 @@ class LinkTests(SlowLinkCase):
     def test_bundle_stays_behind_a_control_frame(self) -> None:
         self.assertEqual(self.arrivals(frame("ANSWER", LARGE), frame("POSITIONS"), bundle("b")), [0, 1, 2])
 
+    def test_line_that_is_written_in_response_to_congestion_keeps_its_place(self) -> None:
+        """A timer writes the end of a burst outside any turn, so the core runs during that write."""
+        lines = bundle("a", LARGE), bundle("a", seq=2)
+        self.service.on_congested = lambda link: link.write([lines[1]])
+        self.link.write([lines[0]])
+        self.assertTrue(LineSplitter(LINE_MAX).feed(self.drain()) == [*lines])
+
     def test_older_peer_gets_no_inserted_line(self) -> None:
         self.service.is_current = False
         self.link.write([bundle("a", LARGE)])

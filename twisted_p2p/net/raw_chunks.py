@@ -26,6 +26,7 @@ def pack(text: bytes) -> bytes:
         begin, end = text.rfind(b'"', 0, probe) + 1, text.find(b'"', probe)
         end = len(text) if end < 0 else end
         probe = end + MIN_TEXT
+        begin += text.startswith(b"\\", begin)  # Bytes in a request or response begin with an escape.
         if end - begin < MIN_TEXT + 2:
             continue
         groups = (end - begin - text.count(b"=", end - 2, end)) // 4

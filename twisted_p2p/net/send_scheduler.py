@@ -52,9 +52,8 @@ class SendScheduler:
         if len(data) < 2 * self._carrier.slice_size:
             self._send(data)
         else:
-            self._unsent = memoryview(data)
+            self._unsent, self._lanes = memoryview(data), {*map(lane_of, lines)}
             self._send_slices()
-            self._lanes = {*map(lane_of, lines)} if self._unsent else set()
         return len(data)
 
     def resume(self) -> None:
