@@ -10,7 +10,7 @@ from twisted_p2p import LAN, History, Network
 host, port = sys.argv[1:]
 db = sqlite3.connect("readings.db")
 db.execute("CREATE TABLE IF NOT EXISTS readings (id TEXT PRIMARY KEY, topic, time, celsius, cursor)")
-cursor = db.execute("SELECT coalesce(max(cursor), 0) FROM readings").fetchone()[0]
+[cursor] = db.execute("SELECT cursor FROM readings ORDER BY rowid DESC LIMIT 1").fetchone() or [0]
 config = attrs.evolve(LAN, retention_age=30 * 86_400)
 with Network(host, port=port, network="sensors", genesis=True, data_dir="hub", config=config, history=History()) as hub:
     for message in hub.subscribe("readings.>", type=float, after=cursor, on_gap=print):

@@ -28,13 +28,15 @@ over the Internet, or `TEST` for fast tests on one machine. To override individu
 
     peer = Network(config=attrs.evolve(LAN, retention_age=3600.0))
 
-On the command line, use `--profile` and a [configuration file](../guides/twistd.md#configuration-file).
+On the command line, use `--profile` and the table `[protocol]` of a
+[configuration file](../guides/twistd.md#configuration-file).
 
 ## Common settings
 """
 COMMON = {
     "retention_age": "Keep messages for peers that are [offline for longer](guarantees.md#offline-peers), in seconds.",
     "retention_bytes": "Give the log more or less space (`--retention`), in bytes.",
+    "retention_count": "Keep more bundles, if a longer `retention_age` would exceed this number.",
     "keep_unsent": "With 0, let a sender drop its own old messages although no other peer has them.",
     "message_max": "Send larger messages, of up to 8 MiB.",
     "pieces_rate": "Limit the upload of files, in bytes per second; 0 means unlimited.",
