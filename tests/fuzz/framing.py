@@ -13,7 +13,7 @@ _REPEAT, _MARK = 7, INSERTION_MARK[:1]
 
 
 def lines_of(stream: bytes, limit: int) -> tuple[list[bytes], bool]:
-    """Return the lines before the first oversized one, and whether there is an oversized line."""
+    """Return the lines before the first oversized line or nested mark, and whether there is one."""
     lines, outer, inserted = [], b"", None
     *pieces, rest = stream.split(b"\n")
     for piece, is_ended in [*((piece, True) for piece in pieces), (rest, False)]:
@@ -25,7 +25,9 @@ def lines_of(stream: bytes, limit: int) -> tuple[list[bytes], bool]:
         if len(outer.removesuffix(b"\r")) > limit or len(inserted or b"") > SMALL_LINE_BYTES:
             return lines, True
         if has_mark:
-            inserted = inserted or b""
+            if is_ended and inserted is not None:
+                return lines, True
+            inserted = b""
         elif is_ended:
             lines.append(outer if inserted is None else inserted)
             outer, inserted = b"" if inserted is None else outer, None

@@ -210,6 +210,11 @@ class InsertedLineTests(SlowLinkCase):
         self.link.dataReceived(b"one\ntw" + INSERTION_MARK + b"x" * (SMALL_LINE_BYTES + 1) + b"\no\n")
         self.assertEqual(self.service.events, ["made", [b"one"], "too long"])
 
+    def test_mark_inside_an_inserted_line_is_refused(self) -> None:
+        """Endless marks would take CPU time without completing a line, so no rate limit would apply."""
+        self.link.dataReceived(b"one\n" + INSERTION_MARK * 2 + b"two\n")
+        self.assertEqual(self.service.events, ["made", [b"one"], "too long"])
+
     def test_interrupted_line_still_reports_its_progress(self) -> None:
         """The core limits the memory of incomplete lines by these reports."""
         self.service.open = True

@@ -89,8 +89,12 @@ class LineSplitter:
         lines = list[bytes]()
         for number, part in enumerate(data.removesuffix(self._held).split(INSERTION_MARK)):
             if number:
-                self._inserted = self._inserted or b""
-            if self._inserted is not None and not self.overflowed:
+                if self._inserted is not None:
+                    self._overflow()  # Nested marks complete no line, so no rate limit would apply to them.
+                self._inserted = b""
+            if self.overflowed:
+                break
+            if self._inserted is not None:
                 start, newline, part = part.partition(b"\n")
                 self._inserted += start
                 if len(self._inserted) > SMALL_LINE_BYTES:
