@@ -206,6 +206,10 @@ class InsertedLineTests(SlowLinkCase):
             lines = [line for at in range(0, len(data), size) for line in splitter.feed(data[at : at + size])]
             self.assertEqual(lines, [b"first", b"second", b"third", b"one\x1e", b"fourth", b"two"])
 
+    def test_empty_read_does_not_break_a_mark(self) -> None:
+        splitter = LineSplitter(8)
+        self.assertEqual([*map(splitter.feed, [b"a\x1e", b"", b"\none\n"])], [[], [], [b"one"]])
+
     def test_long_inserted_line_is_refused(self) -> None:
         self.link.dataReceived(b"one\ntw" + INSERTION_MARK + b"x" * (SMALL_LINE_BYTES + 1) + b"\no\n")
         self.assertEqual(self.service.events, ["made", [b"one"], "too long"])

@@ -85,7 +85,8 @@ class LineSplitter:
         self.has_insertions = self._inserted is not None or bool(self._held) or _MARK_START in data
         if not self.has_insertions:
             return self._split(data)
-        data, self._held = self._held + data, _MARK_START if data.endswith(_MARK_START) else b""
+        data = self._held + data
+        self._held = _MARK_START if data.endswith(_MARK_START) else b""
         lines = list[bytes]()
         for number, part in enumerate(data.removesuffix(self._held).split(INSERTION_MARK)):
             if number:
