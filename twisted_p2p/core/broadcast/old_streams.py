@@ -10,6 +10,10 @@ import attrs
 
 from twisted_p2p.core.broadcast.forwarding import EagerPush
 from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.wire import OLD_STREAMS_MAX
+
+_Ends = dict[int, tuple[int, str]]
+"""By epoch: the final position of a listed stream, and the neighbour that listed it."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -17,14 +21,19 @@ class OldStreams:
     """The lists from FLOORs. They are unsigned, so they count only once the search for the later stream has failed."""
 
     push: EagerPush
-    _ends: dict[str, dict[int, int]] = attrs.field(factory=dict)
-    """For each origin: the final position of each listed stream, by epoch."""
+    _ends: dict[str, _Ends] = attrs.field(factory=dict)
+    """The newest `OLD_STREAMS_MAX` listed streams of each origin."""
     _count: int = 0
 
-    def add(self, origin: str, listed: list[tuple[int, int]]) -> None:
+    def add(self, neighbour: str, origin: str, listed: list[tuple[int, int]]) -> None:
         """Remember a neighbour's list. If all lists together exceed `max_streams`, the oldest ones are dropped."""
         ends = self._take(origin)
-        self._put(origin, ends | {epoch: max(end, ends.get(epoch, 1)) for epoch, end in listed})
+        for epoch, end in listed:
+            if epoch not in ends or end > ends[epoch][0]:
+                ends[epoch] = end, neighbour
+        for epoch in sorted(ends)[:-OLD_STREAMS_MAX]:
+            del ends[epoch]
+        self._put(origin, ends)
         while self._count > self.push.turn.config.max_streams:
             oldest = next(iter(self._ends))
             self._take(oldest)
@@ -40,20 +49,31 @@ class OldStreams:
         followed = (*positions.epochs_of(origin), *positions.tombstones.epochs.get(origin, ()))
         start = max((earlier for earlier in followed if earlier < epoch), default=push.created_at)
         for earlier in sorted(earlier for earlier in ends if start <= earlier < epoch):
-            missed = origin, earlier
-            if ends[earlier] <= positions.last_of(missed) or not push.may_begin(missed):
+            missed, (end, neighbour) = (origin, earlier), ends[earlier]
+            if end <= positions.last_of(missed) or not self._admit(missed, neighbour):
                 continue
             push.begin_at(missed, positions.last_of(missed))
-            push.skip_to(missed, ends[earlier])
+            push.skip_to(missed, end)
             # Announcing the stream would bring it back on all other peers.
             positions.retire(missed, push.turn.now - push.turn.config.retention_age)
 
-    def _take(self, origin: str) -> dict[int, int]:
+    def _admit(self, stream: Stream, neighbour: str) -> bool:
+        """Return whether a listed stream may be added. It counts against the neighbour's rate of new streams."""
+        push = self.push
+        if push.positions.knows(stream):
+            return True
+        if not push.new_streams.may_begin(stream, neighbour):
+            push.turn.counts["streams_over_rate"] += 1
+            return False
+        push.new_streams.on_stream_started(stream, neighbour)
+        return push.may_begin(stream)
+
+    def _take(self, origin: str) -> _Ends:
         ends = self._ends.pop(origin, {})
         self._count -= len(ends)
         return ends
 
-    def _put(self, origin: str, ends: dict[int, int]) -> None:
+    def _put(self, origin: str, ends: _Ends) -> None:
         if ends:
             self._ends[origin] = ends
             self._count += len(ends)
