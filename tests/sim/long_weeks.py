@@ -40,11 +40,11 @@ class OldStreamTests(SynchronousTestCase):
         self.fleet.begin(FaultPlan(1, 3, LAN, (0.01, 0.1), 0.0, 0.0, ()))
         self.hub, self.sender, self.receiver = self.world.peers
 
-    def reboot(self, times, then):
-        for _ in range(times):
+    def reboot(self, times, then, bundles=(2,)):
+        for number in range(times):
             self.sender.lose_power()
             self.sender.restart()
-            for _ in range(2):  # The newest bundle of a stream never expires.
+            for _ in range(bundles[number % len(bundles)]):  # The newest bundle of a stream never expires.
                 broadcast_from([self.sender])
                 self.world.run(1)
         self.world.run(70)
@@ -87,3 +87,14 @@ class OldStreamTests(SynchronousTestCase):
         self.world.plug(newcomer)
         self.world.run(120)
         self.assertEqual([gap.epoch for gap in newcomer.gaps], self.epochs()[len(before) :])
+
+    def test_slow_return_gives_a_later_joiner_no_gaps(self):
+        """A stream without a gap makes the next one wait for a search of its own, so the return takes minutes."""
+        self.receiver.kill()
+        self.reboot(72, then=1.5 * DAY, bundles=(2, 1, 2, 2))
+        newcomer = self.world.newcomer()
+        self.world.run(10)
+        self.receiver.restart()
+        self.world.run(600)
+        self.assertEqual([gap.epoch for gap in self.receiver.gaps[:22]], self.epochs()[:22])
+        self.assertEqual(newcomer.gaps, [])

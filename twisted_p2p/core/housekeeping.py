@@ -45,8 +45,9 @@ class Housekeeping:
             # Announcements of a stream may stop one run late. A neighbour that received the last one requests the
             # proof of its gap only after the gap timeout.
             grace = HOUSEKEEPING_INTERVAL + 2 * core.config.gap_patience
-            kept = core.backlog.lasting_streams()
-            for stream in core.positions.expire(known, core.turn.now, age, gone, epochs, core.peer, grace, kept):
+            kept, now = core.backlog.lasting_streams(), core.turn.now
+            behind = {origin for origin, epoch in core.catchup.wants if not core.positions.knows((origin, epoch))}
+            for stream in core.positions.expire(known, now, age, gone, epochs, core.peer, grace, kept, behind):
                 core.restart_state.forget(stream)
 
     def _expire(self) -> None:

@@ -39,7 +39,15 @@ class OldStreams:
             self._take(oldest)
             self.push.turn.report_limit("max_streams", oldest)
 
-    def report_before(self, stream: Stream) -> None:
+    def skip_start(self, stream: Stream, position: int) -> None:
+        """Report the gap from the start of a stream to `position`, after those of the listed streams before it."""
+        listed_end, _ = self._ends.get(stream[0], {}).get(stream[1], (0, ""))
+        self._report_before(stream)
+        self.push.skip_to(stream, position)
+        if self.push.positions.of(stream) == listed_end:  # A later stream has named this one as its predecessor.
+            self._retire(stream)
+
+    def _report_before(self, stream: Stream) -> None:
         """Report the listed streams between the newest one that we have followed and `stream`, whose start is lost."""
         (origin, epoch), push, positions = stream, self.push, self.push.positions
         ends = self._take(origin)
@@ -54,8 +62,12 @@ class OldStreams:
                 continue
             push.begin_at(missed, positions.last_of(missed))
             push.skip_to(missed, end)
-            # Announcing the stream would bring it back on all other peers.
-            positions.retire(missed, push.turn.now - push.turn.config.retention_age)
+            self._retire(missed)
+
+    def _retire(self, stream: Stream) -> None:
+        """Stop announcing a stream. It would return on all peers, as a gap on those that joined after its end."""
+        turn = self.push.turn
+        self.push.positions.retire(stream, turn.now - turn.config.retention_age)
 
     def _admit(self, stream: Stream, neighbour: str) -> bool:
         """Return whether a listed stream may be added. It counts against the neighbour's rate of new streams."""
