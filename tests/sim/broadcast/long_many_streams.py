@@ -81,4 +81,4 @@ class ManyStreamsTests(SynchronousTestCase):
         absent.restart()
         self.world.run(120)
         self.assertEqual(self.delivered(absent), self.epochs[-8:])
-        self.assertEqual([gap.epoch for gap in absent.gaps], self.epochs[2:4])
+        self.assertEqual([gap.epoch for gap in absent.gaps], self.epochs[:4])
