@@ -241,6 +241,7 @@ class EventRouter(DirectoryEvents, ConnectionEvents, OverlayEvents, BundleEvents
     def on_forwarding(self, source: Link | None, stream: Stream, seq: int, is_routed: bool) -> Container[int] | None:
         core = self._core
         if not is_routed:
+            core.routing.on_unrouted(source, stream, seq)
             core.tree.on_accepted(source, stream, seq)
             return None
         core.tree.on_bypassed()

@@ -18,6 +18,7 @@ class FloodTests(SynchronousTestCase):
             peers = outcome.world.peers
             flooder = max(peers, key=lambda peer: len(peer.sent))
             [away] = [peer for peer in peers if peer.lives > 1]
+            self.assertEqual([peer for peer in peers if peer.gaps], [away])
             self.assertEqual({gap.origin for peer in peers for gap in peer.gaps}, {flooder.peer})
             sent = [message for peer in peers if peer not in (flooder, away) for _, message in peer.sent]
             received = [bundle for bundle in away.received if bundle.origin != flooder.peer]

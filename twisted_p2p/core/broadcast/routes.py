@@ -31,6 +31,8 @@ _ORIGIN_GRACE = 0.02
 """The seconds by which the origin's own copy may be late, and its link still become the parent. On a fast network, a
 scheduling delay would otherwise choose a route of two hops.
 """
+_RECENT = 0.05
+"""The seconds for which routed bundles may still be on their way to a neighbour when a burst leaves the route."""
 _NEVER = float("-inf")
 
 
@@ -49,6 +51,9 @@ class _StreamRoute:
     end: int = 0
     """The latest consecutive routed bundles are those from seq `first` to before `end`."""
     seen_at: float = _NEVER
+    recent: int = 0
+    recent_at: float = _NEVER
+    """The first routed bundle of the latest period of `_RECENT` seconds, and when it arrived."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -98,6 +103,8 @@ class RouteTable:
             route = self._routes[stream] = _StreamRoute(now)
         if seq != route.end:
             route.first = seq
+        if seq != route.end or now > route.recent_at + _RECENT:
+            route.recent, route.recent_at = seq, now
         route.end, route.seen_at, route.is_seeking = seq + 1, now, False
         if seq % REFRESH_BUNDLES == 0 and now >= route.refreshed_at + REFRESH_INTERVAL:
             route.refreshed_at = now
@@ -116,6 +123,20 @@ class RouteTable:
         elif is_requested and route.chosen_at <= settled:
             self._follow(source, stream, route, seq + 1)  # The parent may have ignored our FOLLOW.
         return self._outside_ring(source) if source.peer == stream[0] else ()
+
+    def on_unrouted(self, source: Link | None, stream: Stream, seq: int) -> None:
+        """Send the routed start of a burst along the shared tree too, ahead of its first bundle that is not routed.
+
+        Otherwise the rest of the burst would overtake it, and could evict it from a small log before it is requested.
+        """
+        route = self._routes.get(stream)
+        if route is None or seq != route.end or self.turn.now > route.seen_at + _RECENT:
+            return
+        if stream[0] != self.membership.own.peer:  # The eager links have carried all of ours.
+            for flow in [*self.sender.flows.values()]:
+                is_due = flow.eager and flow.has_routes and not flow.followed.get(stream) and stream not in flow.cursor
+                if is_due and flow.link is not source:
+                    self.sender.resend(flow, stream, range(route.recent, seq))
 
     def _outside_ring(self, origin: Link) -> Container[int]:
         """In a full mesh, return the links other than those to the two peers that are next to us in the order of ids.
