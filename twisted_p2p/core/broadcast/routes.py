@@ -125,14 +125,14 @@ class RouteTable:
         return self._outside_ring(source) if source.peer == stream[0] else ()
 
     def on_unrouted(self, source: Link | None, stream: Stream, seq: int) -> None:
-        """Send the routed start of a burst along the shared tree too, ahead of its first bundle that is not routed.
+        """While a route is forming, send the routed start of a burst along the shared tree too, ahead of the rest.
 
-        Otherwise the rest of the burst would overtake it, and could evict it from a small log before it is requested.
+        The neighbours would otherwise have to ask for it, and by then the burst may have evicted it from a small log.
         """
-        route = self._routes.get(stream)
-        if route is None or seq != route.end or self.turn.now > route.seen_at + _RECENT:
+        now, route = self.turn.now, self._routes.get(stream)
+        if route is None or seq != route.end or now > route.seen_at + _RECENT:
             return
-        if stream[0] != self.membership.own.peer:  # The eager links have carried all of ours.
+        if now < route.chosen_at + self.turn.config.prune_interval:
             for flow in [*self.sender.flows.values()]:
                 is_due = flow.eager and flow.has_routes and not flow.followed.get(stream) and stream not in flow.cursor
                 if is_due and flow.link is not source:
