@@ -186,7 +186,7 @@ class Fleet:
 
     def finish(self) -> None:
         """End all outages, and check the contract for the whole run."""
-        self.advance(max((end for end, _ in self.outages.values()), default=self.world.now) + LAPSE)
+        self.advance(max([self.world.now, *(end for end, _ in self.outages.values())]) + LAPSE)
         peers, limit = self.world.peers, self.world.now + SETTLE_LIMIT
         while (found := validity(self.world, peers)) and not self.violations and self.world.now < limit:
             self.world.run(5)
