@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from itertools import count, islice
 
@@ -210,7 +211,9 @@ def floor_liar(hostile: HostileFilter) -> None:
     def into(link: int, lines: Lines) -> Lines:
         left = Lines()
         for line in lines:
-            frame = wire.decode(line) if line.startswith(b'{"title":"#GRAFT"') else None
+            frame = None
+            with suppress(wire.BadFrame):  # Another attacker may have sent it.
+                frame = wire.decode(line) if line.startswith(b'{"title":"#GRAFT"') else None
             if isinstance(frame, Graft) and frame.streams:
                 floors = [
                     Floor(origin, epoch, asked, asked + FALSE_LEAD, asked + FALSE_LEAD)
@@ -235,7 +238,7 @@ def grafter(hostile: HostileFilter) -> None:
     def graft() -> None:
         for flow in hostile.flows:
             flow.grafts_sent += 1
-            streams = [(*stream, 1) for stream in hostile.peer.core.positions.streams()[:4_000]]  # a full frame
+            streams = [(*stream, 1) for stream in hostile.peer.core.positions.streams()]
             hostile.send(flow.link.id, Graft(streams, flow.grafts_sent))
 
     hostile.every(0.1, graft)
