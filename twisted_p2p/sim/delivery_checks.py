@@ -84,7 +84,8 @@ def no_silent_loss(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that every sequence number that is skipped in a stream is covered by a reported gap."""
     found: list[str] = []
     for peer in world.all_honest:
-        reported = {(gap.origin, gap.epoch, gap.first): gap.last for gap in peer.gaps}
+        reported = {(gap.origin, gap.epoch, gap.first): gap.last for gap in peer.gaps if gap.first <= gap.last}
+        found += [f"empty gap: {peer} reported {gap}" for gap in peer.gaps if gap.first > gap.last]
         last: dict[tuple[str, int], int] = {}
         for bundle in peer.received:
             stream = (bundle.origin, bundle.epoch)

@@ -334,3 +334,13 @@ class OwnStreamTests(SynchronousTestCase):
         for number in range(5):
             self.stage.befriend(Puppet(0x12 + number), (OWN, self.stage.core.eager_push.epoch + 1, 5))
         self.assertEqual(self.stage.core.eager_push.epoch, self.epoch + 6)
+
+
+class EmptyGapTests(OrderCase):
+    def test_search_that_ends_at_the_buffered_next_bundle_reports_no_gap(self) -> None:
+        """Seed 62000061: the stream was no longer held back, but its first bundle was still in the buffer."""
+        push, line = self.stage.core.eager_push, CAROL.bundle(1, epoch=NEW)
+        push.reorder_buffer.add(self.alice.number, wire.decode(line), line)
+        push.skip_to((CAROL.peer, NEW), 1)
+        self.stage.perform(self.stage.core.turn.take())
+        self.assertEqual((self.delivered, self.stage.gaps), ([(NEW, 1)], []))
