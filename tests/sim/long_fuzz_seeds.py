@@ -5,6 +5,7 @@ A change of the protocol's timing changes what a seed exercises, so each cause a
 
 from __future__ import annotations
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim import fuzz, result_checks
@@ -18,6 +19,11 @@ class SeedTests(SynchronousTestCase):
         self.assertEqual(
             list(fuzz.play(fuzz.generate_plan(seed, with_recovery=with_recovery)).violations), [], f"seed {seed}"
         )
+
+    def test_relayed_copy_of_a_request_arrives_after_its_direct_resend(self) -> None:
+        """The response stays on the direct link."""
+        plan = attrs.evolve(fuzz.generate_plan(62700089, 4), validation_steps=(), expulsion_steps=())
+        self.assertEqual(list(fuzz.play(plan).violations), [])
 
     def test_predecessors_take_the_wanted_streams_beyond_their_limit(self) -> None:
         """Their gap timeouts still end."""
