@@ -21,7 +21,7 @@ RESPONSE_TIMEOUT = 10.0
 """Virtual seconds within which every peer must respond to a receipt query or a poll."""
 _QUERIES_AT_ONCE = int(WAVE_RATE) // 5
 """How many simultaneous receipt queries stay well within the rate limit. Each repeats its wave twice a second."""
-_PEERS_PER_TIMEOUT = 25
+_PEERS_PER_TIMEOUT = 20
 """The network size for which one `RESPONSE_TIMEOUT` suffices for a receipt."""
 
 
