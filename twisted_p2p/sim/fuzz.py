@@ -192,6 +192,10 @@ def play(plan: FaultPlan, world_class: type[World] = World) -> FuzzResult:
                 peer.kill()
         broadcast_from(world.honest)
     unsettled = _wait_until_settled(world)
+    if unsettled and (returned := [peer for peer in world.running if peer.mask is not None]):
+        for peer in returned:  # They were down above, and have restarted since.
+            peer.kill()
+        unsettled = _wait_until_settled(world)
     if unsettled and playing.join_sole_survivor():
         unsettled = _wait_until_settled(world)
     found += unsettled

@@ -21,6 +21,8 @@ RESPONSE_TIMEOUT = 10.0
 """Virtual seconds within which every peer must respond to a receipt query or a poll."""
 _QUERIES_AT_ONCE = int(WAVE_RATE) // 5
 """How many simultaneous receipt queries stay well within the rate limit. Each repeats its wave twice a second."""
+_RESTART_FACTOR = 3
+"""A receipt may take this much longer if a peer restarts meanwhile. It then misses the first, frequent waves."""
 _PEERS_PER_TIMEOUT = 20
 """The network size for which one `RESPONSE_TIMEOUT` suffices for a receipt."""
 
@@ -65,10 +67,12 @@ def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def _incomplete_receipts(world: World, senders: Sequence[SimPeer], timeout: float) -> list[str]:
-    asked = {peer: peer.ask_who_has(peer.sent[-1][1], timeout) for peer in senders}
-    lives = {peer: peer.lives for peer in asked}
+    asked = {peer: peer.ask_who_has(peer.sent[-1][1], _RESTART_FACTOR * timeout) for peer in senders}
+    lives = {peer: peer.lives for peer in world.peers}
     found = list[str]()
-    for _ in range(ceil(timeout)):
+    for second in range(ceil(_RESTART_FACTOR * timeout)):
+        if second >= timeout and all(peer.lives == before for peer, before in lives.items()):
+            break
         world.run(1)
         # A commit failure that was scheduled earlier can still restart a peer, which ends its open `who_has` calls.
         receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items() if peer.lives == lives[peer]}
