@@ -16,6 +16,8 @@ BEFORE_1_2 = [release for release in RELEASES if release.name < "1.2"]
 """The releases without validators, streamed replies and member lists."""
 BEFORE_1_3 = [release for release in RELEASES if release.name < "1.3"]
 """The releases without bytes, groups and service calls, and without a declared public API."""
+BEFORE_1_4 = [release for release in RELEASES if release.name < "1.4"]
+"""The releases without routes, and without protection for unsent messages."""
 
 
 def unpack(archive: Path, folder: Path) -> Path:

@@ -5,7 +5,7 @@ from pathlib import Path
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import RELEASES
+from tests.released import BEFORE_1_4
 from tests.released.peers import add_released
 from tests.scale import sized
 from twisted_p2p.core.actions import BacklogDropped
@@ -248,7 +248,7 @@ class OutageTests(BacklogCase):
 
     def test_log_of_an_earlier_release_is_not_sent_again_after_a_rejoin(self) -> None:
         self.world = World(1, LAN)
-        self.hub = add_released(self.world, RELEASES[-1])
+        self.hub = add_released(self.world, BEFORE_1_4[-1])
         self.hub.start()
         self.hub.join([], genesis=True)
         self.sensor = self.world.newcomer(self.hub)
@@ -328,7 +328,7 @@ class ReleasedReceiverTests(BacklogCase):
 
     def test_release_receives_the_whole_backlog_after_forgetting_the_stream(self) -> None:
         """A release without tombstones also reports a gap for the bundles that it had delivered before."""
-        for release in sized(RELEASES[-1:], RELEASES):
+        for release in sized(BEFORE_1_4[-1:], BEFORE_1_4):
             self.outage(release, 4)
             self.world.run(120)
             self.assertEqual(self.received(self.hub), [message for _, message in self.sensor.sent])
