@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import LimitReached, SizeMismatch, SizeProblem
+from twisted_p2p.core.actions import BacklogDropped, LimitReached, SizeMismatch, SizeProblem
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.net.log_limits import BoundedLog
 
@@ -37,6 +37,10 @@ _SMALL_LOG = (
 _UNSENT_DROPPED = (
     "The log has dropped broadcasts that no other peer has confirmed (bundles since the start: {total:,}). Connect "
     "this peer to its network, or raise retention_bytes (--retention) and retention_count."
+)
+_OLD_BUNDLES_DROPPED = (
+    "This peer was stopped for so long that it rejoins as a new member, and discards the broadcasts that it made with "
+    "an earlier release (bundles: {total:,}). Any that had not reached another peer are lost."
 )
 _LIMIT_TEXTS = {
     "max_epochs": (
@@ -79,9 +83,10 @@ class SizeWarnings:
             # The user has limited the disk space on purpose, so `config_rules` does not correct this.
             _log.warn(_SMALL_LOG, message_max=config.message_max, retention_bytes=config.retention_bytes)
 
-    def record_loss(self, total: int, now: float) -> None:
-        """Log that the log has dropped unconfirmed bundles, `total` so far, unless that was logged recently."""
-        self._losses.emit(now, _UNSENT_DROPPED, "unsent", total=total)
+    def record_loss(self, dropped: BacklogDropped, now: float) -> None:
+        """Log that the log has dropped unconfirmed bundles, unless that was logged recently."""
+        text = _OLD_BUNDLES_DROPPED if dropped.is_uncertain else _UNSENT_DROPPED
+        self._losses.emit(now, text, text, total=dropped.total)
 
     def record(self, mismatch: SizeMismatch, now: float) -> None:
         """Log a mismatch, unless it is a repetition or exceeds the rate limit."""

@@ -416,7 +416,7 @@ class NodeComponents(LazyComponents):
         elif isinstance(event, LimitReached):
             log_limit(event)
         elif isinstance(event, BacklogDropped):
-            self._size_warnings.record_loss(event.total, self.shell.clock.seconds())
+            self._size_warnings.record_loss(event, self.shell.clock.seconds())
         else:
             self.delivery.on_fork(event)
         self._wake_readers()

@@ -128,6 +128,18 @@ class ConfirmationTests(BacklogCase):
         self.neighbour(3).send(wire.Frontier([(*self.own, 3)]))
         self.assertEqual(self.retained_after(AGE * 0.9), [1, 2])
 
+    def test_rejoin_with_the_log_of_an_earlier_release_reports_the_discarded_bundles_once(self):
+        for keep_unsent, published, reports in (1, 3, [BacklogDropped(3, True)]), (1, 0, []), (0, 3, []):
+            self.begin(keep_unsent=keep_unsent)
+            self.neighbour().send_lines(Puppet(0x70).bundle(1))
+            self.publish(published)
+            values = self.stage.log.saved.values
+            for name in [name for name in values if "backlog" in name]:
+                del values[name]
+            for expected in reports, []:
+                self.stage = Stage(self.config, log=self.stage.log, now=self.stage.now + 5 * 86_400)
+                self.assertEqual([each for each in self.stage.changes if isinstance(each, BacklogDropped)], expected)
+
 
 class RetentionTests(BacklogCase):
     def test_only_promptly_confirmed_bundles_expire(self):

@@ -96,11 +96,11 @@ class Backlog:
     """The counted blocks of unconfirmed bundles, by stream and first seq."""
     _is_counting: bool = False
 
-    def load(self, values: Mapping[str, int], streams: Iterable[Stream]) -> None:
+    def load(self, values: Mapping[str, int], positions: Mapping[Stream, int], has_returned: bool) -> None:
         """Restore the state from the log, before anything expires.
 
         Args:
-            streams: Those that may hold a backlog, if the log is from an earlier release.
+            has_returned: Whether a long downtime has ended our membership.
         """
         self.bundles = ProtectedBundles.from_values(values)
         self.bundles.origin = self.push.own[0]
@@ -110,10 +110,25 @@ class Backlog:
             self.log.protected = ProtectedBundles(self.bundles.origin)
         if _TRACKED_KEY not in values:
             self.log.keep(_TRACKED_KEY, 1)
-            for stream in streams:
-                if stream[0] == self.bundles.origin and (floor := self.log.floor(stream)):
-                    self._set_unconfirmed(stream, floor)
-                    self.bundles.stranded[stream] = OPEN_END
+            self._load_untracked(positions, has_returned)
+
+    def _load_untracked(self, positions: Mapping[Stream, int], has_returned: bool) -> None:
+        """Treat all our bundles in the log of an earlier release as unconfirmed.
+
+        After a long downtime they are reported instead, and left to be dropped. Receivers that have rejoined under an
+        earlier release have no tombstones, and would deliver them again.
+        """
+        discarded = 0
+        for stream, position in positions.items():
+            if stream[0] != self.bundles.origin or not (floor := self.log.floor(stream)):
+                continue
+            if has_returned:
+                discarded += position - floor
+            else:
+                self._set_unconfirmed(stream, floor)
+                self.bundles.stranded[stream] = OPEN_END
+        if discarded and self.turn.config.keep_unsent:
+            self.turn.notify(BacklogDropped(discarded, is_uncertain=True))
 
     # --- events
 
