@@ -73,6 +73,12 @@ def free_port() -> int:
                 return port
 
 
+def is_listening(port: int) -> bool:
+    """Return whether a local TCP port accepts connections."""
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
 def python_environment(folder: Path) -> dict[str, str]:
     """Return the environment for a child process, with this tree on PYTHONPATH and peer state under `folder`."""
     path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH", "")]))

@@ -6,14 +6,13 @@ import contextlib
 import http.client
 import json
 import re
-import socket
 import sys
 import urllib.request
 from typing import Any
 
 import pytest
 
-from tests.live.processes import ROOT, TIMEOUT, Peers, free_port, twisted_command, wait_until
+from tests.live.processes import ROOT, TIMEOUT, Peers, free_port, is_listening, twisted_command, wait_until
 from twisted_p2p import Network
 
 APPLICATION = """
@@ -69,12 +68,7 @@ def test_tac_example_has_a_page_and_metrics_and_obeys_the_p2p_command(peers: Pee
     ports = {"5050": port, "8080": str(web_port)}  # replaced in one pass, because `port` may be 18080
     (peers.folder / "peer.tac").write_text(re.sub("5050|8080", lambda found: ports[found[0]], source))
     peer = peers.process(*twisted_command("twistd", "-ny", "peer.tac"))
-
-    def is_listening() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", web_port)) == 0
-
-    peer.wait_for(is_listening, "the web port")
+    peer.wait_for(lambda: is_listening(web_port), "the web port")
     url = f"http://127.0.0.1:{web_port}/"
     for path, expected in (("", b"<html"), ("metrics", b"# TYPE")):
         with urllib.request.urlopen(f"http://127.0.0.1:{web_port}/{path}", timeout=TIMEOUT) as response:

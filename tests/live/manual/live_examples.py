@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.processes import ROOT, TIMEOUT, Peers, Process, free_port
+from tests.live.processes import ROOT, TIMEOUT, Peers, Process, free_port, is_listening
 from twisted_p2p import Network
 
 DOCS = ROOT / "docs"
@@ -130,7 +130,7 @@ def test_web_example_reloads_under_uvicorn_while_a_stream_is_open(peers: Peers) 
     port = free_port()
     command = ["uvicorn", "web:app", "--port", str(port), "--reload", *options.split()]
     web = peers.process(sys.executable, "-m", *command, name="uvicorn")
-    web.wait_output("Application startup complete")
+    web.wait_for(lambda: is_listening(port), "its port")  # with --reload, every log line precedes listen()
     with urllib.request.urlopen(f"http://127.0.0.1:{port}/messages", timeout=60):
         with (peers.folder / "web.py").open("a") as program:
             program.write("# changed")

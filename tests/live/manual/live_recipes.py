@@ -24,7 +24,7 @@ import psutil
 import pytest
 
 from tests.live.manual.live_examples import DOCS, page_block
-from tests.live.processes import TIMEOUT, Peers, Process, free_port, wait_until
+from tests.live.processes import TIMEOUT, Peers, Process, free_port, is_listening, wait_until
 from twisted_p2p import Network
 
 RECIPES = DOCS / "recipes"
@@ -202,6 +202,7 @@ class CacheServer:
         self.process.wait_for(
             lambda: self.process.stderr.count("startup complete") >= count, f"{count} starts", HEALTH_CHECK + TIMEOUT
         )
+        self.process.wait_for(lambda: is_listening(self.port), "its port")  # a worker logs that line before listen()
         return [*map(int, re.findall(r"Started server process \[(\d+)]", self.process.stderr))]
 
     def connect(self, pid: int, others: list[int]) -> None:

@@ -7,7 +7,6 @@ import datetime
 import http.client
 import json
 import shutil
-import socket
 import ssl
 import subprocess
 from collections.abc import Iterator
@@ -21,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from tests.live.browser import PROGRAM, Browser
-from tests.live.processes import TIMEOUT, Peers, TwistdPeer, free_port, wait_until
+from tests.live.processes import TIMEOUT, Peers, TwistdPeer, free_port, is_listening, wait_until
 from tests.live.web.live_page import page_of
 
 NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
@@ -109,7 +108,7 @@ def front(peers: Peers, tmp_path: Path) -> Iterator[ProxiedPeer]:
     command = [NGINX, "-p", tmp_path, "-c", tmp_path / "nginx.conf", "-e", tmp_path / "nginx.log", "-g", "daemon off;"]
     nginx = subprocess.Popen(command)
     try:
-        wait_until(lambda: nginx.poll() is not None or not socket.socket().connect_ex(("127.0.0.1", ports[0])), "nginx")
+        wait_until(lambda: nginx.poll() is not None or is_listening(ports[0]), "nginx")
         assert nginx.poll() is None, (tmp_path / "nginx.log").read_text()
         yield ProxiedPeer(peer, *ports)
     finally:
