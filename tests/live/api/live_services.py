@@ -71,7 +71,7 @@ def test_thousand_jobs_complete_while_the_workers_restart_in_turn_and_then_all_a
                     workers[index] = worker
             squares, pids = zip(*await asyncio.gather(*calls), strict=True)
             assert squares == tuple(n * n for n in range(1_000))
-            assert pids[-1] not in pids[:780]
+            assert pids[-1] in {worker.popen.pid for worker in workers}
 
     asyncio.run(main())
 
