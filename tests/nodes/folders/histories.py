@@ -34,13 +34,12 @@ class InjectedCrash(P2PError):
 
 
 @contextlib.contextmanager
-def crashing(calls: int) -> Iterator[None]:
-    """Make every system call that changes a file raise InjectedCrash, after the first `calls` of them."""
-    counter = count()
+def crashing_when(is_due: Callable[[], bool]) -> Iterator[None]:
+    """Make each system call that changes a file raise InjectedCrash if `is_due` returns true before it."""
 
     def wrap(function: Callable[..., Any]) -> Callable[..., Any]:
         def call(*arguments: Any, **keywords: Any) -> Any:
-            if next(counter) >= calls:
+            if is_due():
                 raise InjectedCrash()
             return function(*arguments, **keywords)
 
@@ -49,6 +48,12 @@ def crashing(calls: int) -> Iterator[None]:
     names = "link", "unlink", "rename", "replace", "mkdir", "rmdir", "write", "utime", "ftruncate"
     with mock.patch.multiple(os, **{name: wrap(getattr(os, name)) for name in names}):
         yield
+
+
+def crashing(calls: int) -> contextlib.AbstractContextManager[None]:
+    """Crash after a number of system calls. The point that this reaches depends on the platform and the umask."""
+    counter = count()
+    return crashing_when(lambda: next(counter) >= calls)
 
 
 class FolderHistory:
