@@ -1,10 +1,11 @@
-"""pytest configuration: the --full option, a shared bytecode cache, and seeds in failure reports."""
+"""pytest configuration: the choice of suites and sizes, a shared bytecode cache, and seeds in failure reports."""
 
 from __future__ import annotations
 
 import os
 import tempfile
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
@@ -13,9 +14,21 @@ from tests import scale
 from tests.seeding.hooks import is_seeded
 from tests.seeding.seed import reproduction_hint
 
+LIVE = Path(__file__).parent / "live"
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--full", action="store_true", help="run network, fault and property tests at full size")
+    parser.addoption("--long", action="store_true", help="run the long tests (long_*.py) instead of the others")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out the live and the long tests. pytest does not ask about a path that is named on its command line."""
+    if collection_path == LIVE:
+        return True
+    if collection_path.suffix == ".py" and collection_path.name.startswith("long_") != config.getoption("long"):
+        return True
+    return None
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -31,6 +44,18 @@ def pytest_configure(config: pytest.Config) -> None:
         folder = tempfile.TemporaryDirectory(prefix="bytecode-")
         os.environ["PYTHONPYCACHEPREFIX"] = folder.name
         config.add_cleanup(folder.cleanup)
+    _distribute_by_group(config)
+
+
+def _distribute_by_group(config: pytest.Config) -> None:
+    """With -n, send the tests in order to the next free worker, and those of one `xdist_group` to the same worker.
+
+    This equals `--dist loadgroup --no-loadscope-reorder`, which pytest would reject in `addopts` without pytest-xdist.
+    """
+    if hasattr(config, "workerinput"):
+        config.option.loadgroup = True
+    elif config.getoption("dist", "no") == "load":
+        config.option.dist, config.option.loadscopereorder = "loadgroup", False
 
 
 @pytest.hookimpl(wrapper=True)

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import gc
-import sys
 import weakref
 from collections.abc import Callable
 from typing import Any
 
 import attrs
 from twisted.internet.protocol import Factory, Protocol
-from twisted.trial.unittest import SkipTest, SynchronousTestCase
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Wire
 from tests.scale import sized
@@ -151,12 +150,6 @@ class TLSFreeingTests(FreedCase):
     """Connections with TLS."""
 
     plaintext = False
-
-    def setUp(self) -> None:
-        """Skip under pytest-twisted, where the frames of failures keep the connections alive."""
-        if "pytest_twisted" in sys.modules:
-            raise SkipTest("needs trial, or pytest with -p no:twisted")
-        super().setUp()
 
     def _connect_partially(self, first: bytes) -> Wire:
         """Connect a client that sends only `first`, and never completes the TLS handshake."""

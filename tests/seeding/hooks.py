@@ -10,6 +10,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from twisted.python.components import proxyForInterface
 from twisted.python.failure import Failure
+from twisted.python.monkey import MonkeyPatcher
 from twisted.python.reflect import safe_str
 from twisted.trial import _synctest
 from twisted.trial.itrial import IReporter
@@ -24,6 +25,8 @@ GC_THRESHOLD = 200_000
 """Allocations between garbage collections. With the default, simulations spend much of their time in the collector."""
 
 _run_unseeded = SynchronousTestCase.run
+_as_under_trial = MonkeyPatcher((Failure, "cleanFailure", Failure.cleanFailure))
+"""pytest-twisted disables this method, so that failures would keep their frames, and all objects in them, alive."""
 _frozen_modules = 0
 
 
@@ -65,7 +68,7 @@ def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
     if IReporter.providedBy(result) and not type(result).__module__.startswith("_pytest."):
         result = HintingReporter(result)
     with seeded(f"{SEED} {test.id()}"):
-        _run_unseeded(test, result)
+        _as_under_trial.runWithPatches(_run_unseeded, test, result)
 
 
 def _freeze_imports() -> None:

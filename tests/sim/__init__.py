@@ -1,1 +1,1 @@
-"""Tests on simulated networks, mostly small. Run them at full size with: python -m pytest tests/sim --full"""
+"""Tests on simulated networks, mostly small. For the full size, run `pytest tests/sim --full`, also with `--long`."""

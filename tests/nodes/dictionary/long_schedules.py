@@ -1,4 +1,4 @@
-"""Dictionaries under seeded fault schedules. `pytest --full` plays a thousand seeds."""
+"""Dictionaries under seeded fault schedules. `pytest --long --full` plays a thousand seeds."""
 
 from twisted.trial.unittest import SynchronousTestCase
 

@@ -1,0 +1,60 @@
+"""Which tests pytest runs, and on which worker: the project's configuration, applied to a tree of sample tests."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.live.processes import ROOT, TIMEOUT
+
+SAMPLES = "core/test_unit.py", "core/long_simulation.py", "quick/live_quick.py", "live/net/live_slow.py"
+GROUPED = """
+import pytest
+
+@pytest.mark.parametrize("number", range(20))
+@pytest.mark.xdist_group("shared")
+def test_sample(number):
+    pass
+"""
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Path:
+    for name in SAMPLES:
+        path = tmp_path / "tests" / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("def test_sample():\n    pass\n", encoding="utf-8")
+    shutil.copy(ROOT / "setup.cfg", tmp_path)
+    shutil.copy(ROOT / "tests/conftest.py", tmp_path / "tests")
+    return tmp_path
+
+
+def run_pytest(tree: Path, *arguments: str) -> str:
+    command = [sys.executable, "-m", "pytest", "-v", "-o", f"pythonpath={ROOT}", *arguments]
+    done = subprocess.run(command, cwd=tree, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ((), {"test_unit", "live_quick"}),
+        (("--long",), {"long_simulation"}),
+        (("tests/core/long_simulation.py", "tests/live"), {"long_simulation", "live_slow"}),
+    ],
+)
+def test_long_and_live_tests_run_only_when_named(tree: Path, arguments: tuple[str, ...], expected: set[str]) -> None:
+    output = run_pytest(tree, "-p", "no:xdist", *arguments)
+    assert set(re.findall(r"(\w+)\.py::test_sample PASSED", output)) == expected
+
+
+def test_tests_of_one_group_run_on_one_worker(tree: Path) -> None:
+    (tree / "tests/core/test_unit.py").write_text(GROUPED, encoding="utf-8")
+    workers = re.findall(r"\[(gw\d)\].* PASSED tests/core/test_unit", run_pytest(tree, "-n", "2"))
+    assert (len(workers), len(set(workers))) == (20, 1)

@@ -1,0 +1,1 @@
+"""A few quick pytest-twisted tests on loopback sockets. A plain `pytest` runs them, on every platform."""
