@@ -1,4 +1,4 @@
-"""Runs pip-audit on the installed packages, and exits with 1 if any has a known vulnerability.
+"""Runs pip-audit on the installed dependencies, and exits with 1 if any has a known vulnerability.
 
 If no vulnerability database is reachable, this prints a notice and succeeds.
 """
@@ -12,6 +12,8 @@ import sys
 COMMAND = ("-m", "pip_audit", "--format", "json", "--progress-spinner", "off", "--skip-editable")
 ACCEPTED: dict[str, str] = {}
 """The ids of vulnerabilities that do not affect this project, each with the reason."""
+BUNDLED = ("pip", "setuptools")
+"""These come with a virtual environment, in the versions of its Python. They are not our dependencies."""
 TIMEOUT = 300
 
 
@@ -21,7 +23,7 @@ def judge(report: str) -> tuple[list[str], int]:
         packages = json.loads(report)["dependencies"]
     except (ValueError, KeyError, TypeError):
         return [], 0
-    audited = [package for package in packages if "vulns" in package]
+    audited = [package for package in packages if "vulns" in package and package["name"] not in BUNDLED]
     vulnerabilities = [
         f"{package['name']} {package['version']}: {vuln['id']}, fixed in {', '.join(vuln['fix_versions']) or 'none'}"
         for package in audited
@@ -42,7 +44,7 @@ def main() -> int:
     for vuln in vulnerabilities:
         print(f"pip-audit: {vuln}")
     if not audited:
-        print("pip-audit: NOTHING WAS AUDITED, because no vulnerability database was reachable.")
+        print("SKIPPED the audit: no vulnerability database was reachable")
     else:
         print(f"pip-audit: {audited} packages audited, {len(vulnerabilities)} vulnerabilities.")
     return 1 if vulnerabilities else 0

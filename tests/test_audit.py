@@ -47,6 +47,10 @@ class AuditReportTests(SynchronousTestCase):
             self.patch(self.audit, "ACCEPTED", {name: "it does not concern us"})
             self.assertEqual(self.judged(package("bad", "PYSEC-1")), ([], 1))
 
+    def test_tools_that_come_with_the_environment_are_not_audited(self) -> None:
+        report = package("pip", "PYSEC-1"), package("setuptools", "PYSEC-2"), package("pip-api", "PYSEC-3")
+        self.assertEqual(self.judged(*report), (["pip-api 1.0: PYSEC-3, fixed in 2.0"], 1))
+
     def test_skipped_package_or_invalid_report_counts_as_not_audited(self) -> None:
         skipped = {"name": "ours", "skip_reason": "not found"}
         self.assertEqual(self.judged(skipped), ([], 0))
