@@ -1,16 +1,25 @@
-"""Prints the oldest runtime dependencies and pydantic that setup.cfg allows: `pip install $(python .ci/lowest.py)`."""
+"""Prints the oldest dependencies of the package and its tests: `pip install $(python .ci/lowest.py)`.
+
+After Python 3.11, some of those have no wheels, so the requirements are printed unpinned.
+"""
 
 import configparser
+import sys
 from pathlib import Path
 
 
-def lowest() -> list[str]:
-    """Return each requirement pinned to its lower bound."""
+def requirements() -> list[str]:
+    """Return the requirements of the package and the `test` extra, and those for pydantic and pytest-xdist."""
     config = configparser.ConfigParser()
-    config.read(Path(__file__).parents[1] / "setup.cfg")
-    pydantic = [line for line in config["options.extras_require"]["dev"].split() if line.startswith("pydantic>=")]
-    return [line.replace(">=", "==") for line in [*config["options"]["install_requires"].split(), *pydantic]]
+    config.read(Path(__file__).parents[1] / "setup.cfg", encoding="utf-8")
+    extras = config["options.extras_require"]
+    tools = [line for line in extras["dev"].split() if line.startswith(("pydantic>=", "pytest-xdist>="))]
+    return [*config["options"]["install_requires"].split(), *extras["test"].split(), *tools]
 
 
 if __name__ == "__main__":
-    print(*lowest())
+    if sys.version_info < (3, 12):
+        print(*(line.replace(">=", "==", 1) for line in requirements()))
+    else:
+        print("SKIPPED the oldest dependencies: they have no wheels for this Python", file=sys.stderr)
+        print(*requirements())
