@@ -16,7 +16,7 @@ from twisted_p2p.run.datadir_choice import DATA_DIR_VARIABLE
 from twisted_p2p.run.member_directories import member_label, members_started_with
 from twisted_p2p.run.options import PATH_OPTIONS, Options
 from twisted_p2p.store.datadir import default_data_dir
-from twisted_p2p.store.path_validation import full_path
+from twisted_p2p.store.path_validation import full_path, shown_path
 
 
 def find_configured_peer(options: Namespace) -> ControlClient:
@@ -63,7 +63,7 @@ def _read(name: str) -> tuple[str, dict[str, list[str]]]:
         path = full_path(name)
         return path, read_config_file(path, Options().known, PATH_OPTIONS).options
     except ValueError as error:
-        raise CommandLineError(f"{name}: {error}") from None
+        raise CommandLineError(f"{shown_path(name)}: {error}") from None
 
 
 def _implied_data_dir(path: str, found: dict[str, list[str]], port: int) -> Path | None:

@@ -12,6 +12,19 @@ _INVITATION = re.compile(
 """The prefix, followed by enough text to reveal a secret. Up to eight digits count as a mistyped port."""
 _KEY = re.compile(r"[0-9a-z]{32,}", re.IGNORECASE)
 """With both letters and digits, this is a network key or a line of a wrapped invitation."""
+_CREDENTIAL = re.compile(r"p2p:\s*[a-z2-7]{20}|://[^\s:/]*:[^\s/]+@", re.IGNORECASE)
+_BASE64 = re.compile(r"(?=.*[a-z])(?=.*[A-Z])(?:[\w-]{32}|[\w-]{43}|[\w+/\\-]{22,}==?)", re.ASCII)
+"""A token of 24 or 32 bytes, or a padded key, in Base64. In a path, Windows turns slashes into backslashes."""
+
+
+def is_credential(word: str) -> bool:
+    """Return whether an argument clearly contains an invitation or a URL with a password, unlike a name or path."""
+    return _CREDENTIAL.search(word) is not None
+
+
+def redact_name(name: str) -> str:
+    """Return a file name without the parts that could be an invitation, a password, a key or a token."""
+    return "<redacted>" if is_credential(name) or _BASE64.fullmatch(name.strip()) else redact_text(name)
 
 
 def redact(value: object) -> str:

@@ -20,7 +20,7 @@ from twisted_p2p.errors import NotRunning, P2PError
 from twisted_p2p.nodes.node import Node, internals_of
 from twisted_p2p.nodes.user_text import sanitise_text, shortened
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_SUCCESS
-from twisted_p2p.store.path_validation import full_path
+from twisted_p2p.store.path_validation import full_path, shown_path
 
 _log = Logger(namespace="p2p")
 _MAX_CAUSE_LENGTH = 300
@@ -59,7 +59,9 @@ class EntryPoint(NamedTuple):
             file = full_path(module if module.startswith("~") else os.path.join(folder, module))
             return cls(os.path.dirname(file), os.path.basename(file).removesuffix(".py"), function, file)
         if not all(name.isidentifier() for name in (*module.split("."), function)):
-            raise ValueError(f"{text!r} is neither MODULE:FUNCTION nor FILE.py:FUNCTION. Example: coin:setup.")
+            raise ValueError(
+                f"{shown_path(text)!r} is neither MODULE:FUNCTION nor FILE.py:FUNCTION. Example: coin:setup."
+            )
         return cls(full_path(folder), module, function)
 
     def load(self) -> Callable[[Node], object]:

@@ -13,7 +13,6 @@ _BASE32 = re.compile(r"(?<![a-z0-9])(?=[a-f2-7]*[g-z])[a-z2-7]{32,}(?![a-z0-9])"
 """A piece of an invitation without its prefix. Hexadecimal ids do not match."""
 _PASSWORD = re.compile(r"://[^\s:/]*:(.+)@|password\s*=\s*(.+)", re.DOTALL)
 """The password in a URL, or in the parameter `password` of a PostgreSQL connection string. It may contain spaces."""
-_CREDENTIAL = re.compile(r"p2p:[a-z2-7]{20}|://[^\s:/]*:[^\s/]+@")
 _JSON = re.compile(r'(--[a-z]+=)?\[*\{"')
 """Matches an argument that starts with a JSON object, whose colons do not separate a user from a password."""
 _MIN_UNIQUE_FRAGMENT = 12
@@ -43,11 +42,6 @@ def redact(message: str, words: Sequence[str]) -> str:
 def has_secret(word: str) -> bool:
     """Return whether an argument may contain an invitation or a password."""
     return any(_invitations([word.lower()])) or any(_passwords([word.lower()]))
-
-
-def is_credential(word: str) -> bool:
-    """Return whether an argument clearly contains an invitation or a URL with a password, unlike a name or path."""
-    return _CREDENTIAL.search(word.lower()) is not None
 
 
 def _invitations(words: Sequence[str]) -> Iterator[str]:

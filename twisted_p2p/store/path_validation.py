@@ -21,29 +21,62 @@ def full_path(path: AnyPath) -> str:
 
     Call this once, where the path enters the program, because the working directory may change later. A shell expands
     `~` only at the start of a word, so not in `--data-dir=~/x`. Systemd units and configuration files do not expand it.
+
+    An invitation or a URL with a password is refused unless that path exists, because logs and errors would show it.
     """
+    # The `p2p` command imports this module at start-up, when it must not load the core.
+    from twisted_p2p.core.redaction import is_credential
+
     text = os.fsdecode(path)
     if not text:
         raise BadPath("the path is empty; give the name of a file or folder.")
+    if is_credential(text) and is_credential(_missing_part(text)):
+        raise BadPath("the value is an invitation or a URL with a password, not a path.")
     if "\0" in text:
-        raise BadPath(f"{text!r} is not a valid path: it contains a null character.")
+        raise BadPath(f"{shown_path(text)!r} is not a valid path: it contains a null character.")
     # On Windows, Python only guesses the home folders of other users.
     is_other = sys.platform == "win32" and text[:1] == "~" and text[1:2] not in ("", "/", "\\")
     expanded = text if is_other else os.path.expanduser(text)
     # `~name` alone may be a file of that name, but `~name/x` must have meant a user's home folder.
     if expanded == text and text.startswith("~") and (text == "~" or os.path.dirname(text)):
-        user = text[1:].partition("/")[0]
+        user = shown_path(text[1:].partition("/")[0])
         cause = f"there is no user {user!r}" if user else "this user has no home folder"
-        raise BadPath(f"{text!r} cannot be resolved, because {cause}. Give {machine.ABSOLUTE_PATH_HINT}.")
+        raise BadPath(f"{shown_path(text)!r} cannot be resolved, because {cause}. Give {machine.ABSOLUTE_PATH_HINT}.")
     if sys.platform == "win32" and (part := invalid_windows_component(expanded)):
-        raise BadPath(f"{text!r} is not a valid path: Windows treats {part!r} as a device or an alternate data stream.")
+        name = repr(part) if shown_path(text) == text else "a part of it"
+        raise BadPath(
+            f"{shown_path(text)!r} is not a valid path: Windows treats {name} as a device or an alternate data stream."
+        )
     try:
         return os.path.abspath(expanded)
     except OSError:
         raise BadPath(
-            f"{text!r} cannot be resolved, because the working directory was removed. "
+            f"{shown_path(text)!r} cannot be resolved, because the working directory was removed. "
             f"Give {machine.ABSOLUTE_PATH_HINT}."
         ) from None
+
+
+def shown_path(path: AnyPath) -> str:
+    """Return a path for an error message. The part that does not exist is hidden if it could be a misplaced secret.
+
+    Do not chain the OSError to such a message, because it has the whole path.
+    """
+    from twisted_p2p.core.redaction import redact_name
+
+    text = os.fsdecode(path)
+    missing = _missing_part(text)
+    name = missing.replace("\0", "")  # UTF-16 that was read as UTF-8
+    return text if redact_name(name) == name else text.removesuffix(missing) + redact_name(name)
+
+
+def _missing_part(path: str) -> str:
+    """Return the rest of a path after the last component that exists."""
+    present = path
+    while not os.path.lexists(os.path.expanduser(present) if "\0" not in present else ""):
+        if os.path.dirname(present) == present:
+            return path
+        present = os.path.dirname(present)
+    return path[len(present) :].lstrip("/\\")
 
 
 def find_data_dir(path: AnyPath) -> str:
