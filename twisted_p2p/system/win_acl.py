@@ -10,8 +10,7 @@ import sys
 from collections.abc import Iterator
 from ctypes import wintypes
 from pathlib import Path
-
-import attrs
+from typing import NamedTuple
 
 assert sys.platform == "win32"  # makes the type checker skip this file on other systems
 
@@ -69,8 +68,7 @@ def make_folder(folder: Path) -> None:
             raise ctypes.WinError(ctypes.get_last_error())
 
 
-@attrs.frozen
-class AclEntry:
+class AclEntry(NamedTuple):
     """One entry of a file's ACL.
 
     Attributes:
