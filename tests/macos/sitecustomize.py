@@ -1,7 +1,8 @@
 """Emulates macOS on Linux: `PYTHONPATH=tests/macos:. python -m twisted_p2p run`.
 
 It sets `sys.platform`, removes the features that macOS lacks, and implements `kqueue` and the system calls that we use
-on top of their Linux counterparts. This runs the package's macOS code paths, but not the real kernel's behaviour.
+on top of their Linux counterparts. This runs the package's macOS code paths, but not the real kernel's behaviour. File
+names stay case-sensitive.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import os
 import select
 import sys
 import time
+import traceback
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -26,6 +28,8 @@ sys.modules["_scproxy"] = ModuleType("_scproxy")  # system proxy settings, for u
 sys.modules["_scproxy"].__dict__.update(_get_proxies=dict, _get_proxy_settings=dict)
 del time.CLOCK_BOOTTIME
 fcntl.F_FULLFSYNC = 51
+for name in ("getxattr", "setxattr", "listxattr", "removexattr", "fdatasync", "posix_fadvise", "posix_fallocate"):
+    delattr(os, name)
 
 # --- select
 
@@ -121,6 +125,7 @@ sys.platform = "darwin"
 # --- system calls
 
 _CDLL = ctypes.CDLL
+_BOOT_ID = Path("/proc/sys/kernel/random/boot_id").read_bytes().strip()
 
 
 class CDLL(_CDLL):
@@ -128,11 +133,34 @@ class CDLL(_CDLL):
 
     def sysctlbyname(self, name: bytes, text: Any, size: Any, new: None, new_size: ctypes.c_size_t) -> int:
         """Provide kern.bootsessionuuid, the only sysctl that the package reads. It changes with each boot."""
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip().encode()
-        if name != b"kern.bootsessionuuid" or size._obj.value <= len(boot):
+        if name != b"kern.bootsessionuuid" or size._obj.value <= len(_BOOT_ID):
             return -1
-        text.value, size._obj.value = boot, len(boot) + 1
+        text.value, size._obj.value = _BOOT_ID, len(_BOOT_ID) + 1
         return 0
 
 
 ctypes.CDLL = CDLL
+
+# --- file system
+
+_LINUX_PATHS = "/proc/", "/sys/", "/dev/full", "/dev/shm"
+
+
+def _check_path(event: str, arguments: tuple[Any, ...]) -> None:
+    """Refuse the paths that only Linux has, and new names that are not UTF-8, as APFS does."""
+    if event not in ("open", "os.mkdir", "os.listdir", "os.scandir") or arguments[0] is None:
+        return
+    path = "" if isinstance(arguments[0], int) else os.fsdecode(arguments[0])
+    if path.startswith(_LINUX_PATHS) and not _is_called_by_psutil():
+        raise OSError(errno.ENOENT, os.strerror(errno.ENOENT), path)
+    is_created = event == "os.mkdir" or (event == "open" and arguments[2] & os.O_CREAT)
+    if is_created and any("\udc80" <= char <= "\udcff" for char in path):
+        raise OSError(errno.EILSEQ, "Illegal byte sequence", path)
+
+
+def _is_called_by_psutil() -> bool:
+    """Its Linux version reads /proc, where the one for macOS makes system calls."""
+    return any(frame.f_globals.get("__package__") == "psutil" for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
+sys.addaudithook(_check_path)
