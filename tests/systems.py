@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import importlib.util
 import os
 import sys
@@ -9,7 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-from twisted_p2p.system import disk
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.system import disk, machine
 
 Test = TypeVar("Test", bound=Callable[..., Any])
 
@@ -40,6 +43,15 @@ def write_secret(path: Path, data: bytes, mode: int = 0o600) -> Path:
     finally:
         os.close(file)
     return path
+
+
+def fail_writes(case: SynchronousTestCase) -> Callable[[], None]:
+    """Make `machine.write` fail as on a full disk, until the test ends or calls the returned function."""
+
+    def write(file: int, data: bytes | memoryview) -> int:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    return case.patch(machine, "write", write).restore
 
 
 def is_importable_here(module: str) -> bool:

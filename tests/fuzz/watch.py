@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
-import os
-import resource
 import signal
+import sys
 import time
 import traceback
+from collections.abc import Iterator
 from pathlib import Path
 from types import FrameType
 
 import attrs
+import psutil
 
 from tests.fuzz.targets import Target
 
@@ -27,8 +29,34 @@ class TooSlow(Exception):
 
 def resident() -> float:
     """Return the resident memory of this process, in MiB."""
-    with open("/proc/self/statm", encoding="ascii") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
+    return psutil.Process().memory_info().rss / 2**20
+
+
+def peak_resident() -> float:
+    """Return the highest resident memory of this process so far, in MiB."""
+    if sys.platform == "win32":
+        return psutil.Process().memory_info().peak_wset / 2**20
+    import resource
+
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / (2**20 if sys.platform == "darwin" else 2**10)
+
+
+@contextlib.contextmanager
+def cpu_limit() -> Iterator[None]:
+    """Raise TooSlow in code that takes more than MAX_CPU_SECONDS. Windows has no CPU timer, and so no limit."""
+    if sys.platform == "win32":
+        yield
+        return
+    signal.signal(signal.SIGPROF, _on_timeout)
+    signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_PROF, 0)
+
+
+def _on_timeout(number: int, frame: FrameType | None) -> None:
+    raise TooSlow(f"more than {MAX_CPU_SECONDS:g} s of CPU")
 
 
 @attrs.define(eq=False)
@@ -44,20 +72,13 @@ class FuzzRunner:
     _early: float | None = None
     _last_report_at: float = attrs.field(factory=time.monotonic)
 
-    def __attrs_post_init__(self) -> None:
-        signal.signal(signal.SIGPROF, self._on_timeout)
-
-    def _on_timeout(self, number: int, frame: FrameType | None) -> None:
-        raise TooSlow(f"more than {MAX_CPU_SECONDS:g} s of CPU")
-
     def run(self, data: bytes) -> bool:
         """Run one input, and return whether to continue."""
-        signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)
         try:
-            self.target.call(data)
+            with cpu_limit():
+                self.target.call(data)
         except Exception:  # noqa: BLE001  # any exception is a finding
             self._save_finding(data)
-        signal.setitimer(signal.ITIMER_PROF, 0)
         self.done += 1
         if self._early is None and self.done * 10 >= self.runs:
             self._early = resident()
@@ -82,7 +103,7 @@ class FuzzRunner:
     def summary(self) -> str:
         """Return a line with the number of runs, their rate, and the memory use."""
         rate = self.done / max(1e-9, time.monotonic() - self._began)
-        peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+        peak = peak_resident()
         return (
             f"{self.target.name}: {self.done} runs, {rate:.0f}/s, peak RSS {peak:.0f} MiB, {self.growth:+.1f} MiB "
             "since the first tenth of the runs"

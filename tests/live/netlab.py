@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import atexit
 import contextlib
-import fcntl
 import heapq
 import os
 import random
@@ -184,6 +183,8 @@ def _host(name: str, number: int) -> Host:
 
 def _plug_in(namespace: str) -> int:
     """Create a TAP device as eth0 in the namespace, and return its non-blocking descriptor."""
+    import fcntl  # Windows lacks it, and the benchmarks' unit tests import this module
+
     tap = os.open(TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
         # The kernel replaces %d with a number.

@@ -27,7 +27,7 @@ class ConfigFileCase(SynchronousTestCase):
         self.file = self.folder / "peer.toml"
 
     def read(self, text: str, *arguments: str) -> Options:
-        self.file.write_text(text, encoding="utf-8")
+        self.file.write_bytes(text.encode())
         return parsed("--config", str(self.file), *arguments)
 
     def error(self, text: str, *arguments: str) -> str:
@@ -149,7 +149,7 @@ class ConfigFileTests(ConfigFileCase):
         self.assertIn("Did you mean --no-plaintext?", self.error("port = 0", "--no-plaintxt"))
 
     def test_negations_leave_abbreviations_unambiguous(self) -> None:
-        self.file.write_text("lan = true")
+        self.file.write_text("lan = true", encoding="utf-8")
         options = parsed("--con", str(self.file), "--no")
         self.assertEqual((options["lan"], options["no-console"]), (1, 1))
 

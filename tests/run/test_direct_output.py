@@ -7,7 +7,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.systems import posix_only
+from tests.systems import fail_writes
 from tests.threaded.test_thread_callbacks import Reactor
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.run.console import Console, ConsoleStyle
@@ -41,11 +41,11 @@ class DirectOutputTests(SynchronousTestCase):
     def test_message_is_in_the_events_file_when_it_is_reported(self) -> None:
         path = self.mktemp()
         self.assertTrue(self.is_written_by(self.events(path)))
-        self.assertIn("psst", Path(path).read_text())
+        self.assertIn("psst", Path(path).read_text(encoding="utf-8"))
 
-    @posix_only("Windows has no /dev/full")
     def test_full_disk_is_reported(self) -> None:
-        self.assertFalse(self.is_written_by(self.events("/dev/full")))
+        fail_writes(self)
+        self.assertFalse(self.is_written_by(self.events(self.mktemp())))
 
     def test_message_is_on_the_console_when_it_is_reported(self) -> None:
         path = self.mktemp()

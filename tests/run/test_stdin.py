@@ -2,7 +2,9 @@
 
 import os
 import queue
+import sys
 from collections.abc import Callable
+from unittest import skipIf
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -69,9 +71,8 @@ class StdinReaderTests(SynchronousTestCase):
         self.assertEqual(len(b"".join(self.chunks)), 20_000)
         self.assertLess(max(map(len, self.chunks)), 20_000)
 
-    @posix_only("Windows has no /dev/null")
     def test_dev_null_gives_immediate_eof(self) -> None:
-        with open("/dev/null", "rb") as file:
+        with open(os.devnull, "rb") as file:
             self.stdin(file.fileno()).request_chunk()
             self.reactor.run_one()
         self.assertEqual(self.chunks, [b""])
@@ -113,8 +114,8 @@ class StdinReaderTests(SynchronousTestCase):
         self.reactor.run_one()
         self.assertEqual(self.chunks[3:], [b""])
 
-    @posix_only("Windows has no pseudo-terminals")
-    def test_line_max_matches_terminal_truncation_and_is_none_for_a_pipe(self) -> None:
+    @skipIf(sys.platform != "linux", "only a Linux terminal cuts a long line and still accepts its newline")
+    def test_line_max_matches_terminal_truncation(self) -> None:
         person, terminal = os.openpty()
         self.addCleanup(os.close, person)
         self.addCleanup(os.close, terminal)
@@ -128,6 +129,15 @@ class StdinReaderTests(SynchronousTestCase):
             stdin.request_chunk()
             self.reactor.run_one()
         self.assertEqual([len(chunk) - 1 - stdin.line_max for chunk in self.chunks], [0, 1, 1])
+
+    @posix_only("Windows has no pseudo-terminals")
+    def test_line_max_of_a_terminal_is_at_least_the_posix_minimum(self) -> None:
+        person, terminal = os.openpty()
+        self.addCleanup(os.close, person)
+        self.addCleanup(os.close, terminal)
+        self.assertGreaterEqual(self.stdin(terminal).line_max, 255 - 1)  # _POSIX_MAX_CANON, without the newline
+
+    def test_line_max_is_none_for_a_pipe(self) -> None:
         reading, writing = self.pipe()
         self.addCleanup(os.close, writing)
         self.assertIsNone(self.stdin(reading).line_max)

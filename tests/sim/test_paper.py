@@ -126,6 +126,7 @@ class OutputTests(SynchronousTestCase):
     def test_too_few_peers_and_unwritable_file_are_reported(self) -> None:
         with mock.patch("sys.stderr"):
             self.assertRaises(SystemExit, main, ["paper", "--peers", "10"])
+        unwritable = str(Path(self.mktemp(), "missing", "tables.json"))
         with mock.patch.object(runner, "run", return_value=GOOD), mock.patch("builtins.print") as printed:
-            self.assertEqual(main(["paper", "--json", "/nowhere/at/all"]), 1)
-        self.assertIn("/nowhere/at/all", str(printed.call_args_list[-1].args[0]))
+            self.assertEqual(main(["paper", "--json", unwritable]), 1)
+        self.assertIn(unwritable, str(printed.call_args_list[-1].args[0]))

@@ -2,7 +2,6 @@
 
 import copy
 import gc
-import os
 import pickle
 import queue
 import threading
@@ -10,11 +9,12 @@ from typing import Any
 
 from tests.fakenode import THREAD_TIMEOUT, A, FakeNode, NetworkCase, message, threaded
 from tests.forked import in_child
-from tests.systems import posix_only
+from tests.systems import IS_WINDOWS, posix_only
 from twisted_p2p.core.actions import Fork, Gap
 from twisted_p2p.core.config import WAN
 from twisted_p2p.errors import BadAddress, CannotListen, NotRunning, P2PError
 from twisted_p2p.nodes.codec.messages import Message
+from twisted_p2p.system.resource_usage import process_usage
 from twisted_p2p.threaded.network import Network
 
 
@@ -111,16 +111,17 @@ class NetworkTests(NetworkCase):
 
     def test_repeated_start_and_stop_leaks_no_file_descriptors(self) -> None:
 
-        def descriptors() -> int:
+        def descriptors() -> float:
             self.nodes.clear()
             gc.collect()
-            return len(os.listdir("/dev/fd"))
+            return process_usage()["open_fds"]
 
         before = descriptors()
         for _ in range(10):
             self.peer.start()
             self.peer.stop()
-        self.assertEqual(descriptors(), before)
+        # Windows counts all handles, and opens a few by itself. A leak would add at least one in each round.
+        self.assertLessEqual(abs(descriptors() - before), 9 if IS_WINDOWS else 0)
 
     def test_calls_before_start_and_after_stop_raise_not_running(self) -> None:
         for _ in range(2):

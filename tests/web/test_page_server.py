@@ -171,9 +171,9 @@ class StaticFileTests(SynchronousTestCase):
     def test_every_static_file_is_referenced_and_served_with_its_type(self) -> None:
         kinds = {"js": "text/javascript", "css": "text/css", "svg": "image/svg+xml"}
         self.assertIn(b"<!doctype html>", self.ask("/").body)
-        found = {*re.findall(r'"static/([\w.]+)"', (STATIC / "index.html").read_text())}
+        found = {*re.findall(r'"static/([\w.]+)"', (STATIC / "index.html").read_text(encoding="utf-8"))}
         for script in STATIC.glob("*.js"):
-            found |= {*re.findall(r'from "\./([\w.]+)"', script.read_text())}
+            found |= {*re.findall(r'from "\./([\w.]+)"', script.read_text(encoding="utf-8"))}
         self.assertEqual(found | {"index.html"}, {file.name for file in STATIC.iterdir()})
         for name in found:
             answer = self.ask(f"/static/{name}")
@@ -192,7 +192,7 @@ class StaticFileTests(SynchronousTestCase):
 
     def test_scripts_never_turn_text_into_markup_or_code(self) -> None:
         for script in STATIC.glob("*.js"):
-            text = script.read_text()
+            text = script.read_text(encoding="utf-8")
             for danger in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "Function("):
                 self.assertNotIn(danger, text, script.name)
 
@@ -284,5 +284,5 @@ class TokenFileTests(SynchronousTestCase):
         with path.open("rb") as file:
             advice = permission_advice(file.fileno(), path)
         self.assertEqual(str(error), f"Other users can read the token in {path}: {advice}")
-        self.assertRegex(str(advice), r"\Amake it private with: ")
+        self.assertRegex(str(advice), r"\A(make it private with: chmod|restrict it to your user with: icacls) ")
         self.assertRaises(AccessError, read_token, "/nowhere")
