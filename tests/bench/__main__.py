@@ -62,7 +62,7 @@ def compare(options: argparse.Namespace) -> list[Row]:
         rows = [
             {**row, "system": name}
             for name in (first, second)
-            for row in json.loads(Path(name).read_text())["rows"]
+            for row in json.loads(Path(name).read_text(encoding="utf-8"))["rows"]
             if row["system"] == "ours"
         ]
     else:
@@ -130,7 +130,7 @@ def main(arguments: list[str] | None = None) -> int:
     if options.json:
         found: dict[str, Any] = {"machine": machine(), "commit": commit(ROOT), "rows": rows}
         found["options"] = {name: value for name, value in vars(options).items() if isinstance(value, int | float)}
-        options.json.write_text(json.dumps(found))
+        options.json.write_text(json.dumps(found), encoding="utf-8")
     if options.plot:
         plot(rows, options.plot)
     return 1 if any(row.get("lost") or row.get("wrong") for row in rows) else 0

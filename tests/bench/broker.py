@@ -74,7 +74,7 @@ class Broker:
             command += ["--tls", "--tlscert", str(self.certificate), "--tlskey", str(key)]
         if jetstream:
             command += ["--jetstream", "--store_dir", str(root)]
-        with log.open("w") as output:
+        with log.open("w", encoding="utf-8") as output:
             self.process = subprocess.Popen(command, stdout=output, stderr=output)
         try:
             self.port = self._wait_for_port(log)
@@ -86,10 +86,10 @@ class Broker:
     def _wait_for_port(self, log: Path) -> int:
         deadline = time.monotonic() + START_TIMEOUT
         while self.process.poll() is None and time.monotonic() < deadline:
-            if found := re.search(r"client connections on \S+:(\d+)\n", log.read_text()):
+            if found := re.search(r"client connections on \S+:(\d+)\n", log.read_text(encoding="utf-8")):
                 return int(found[1])
             time.sleep(0.02)
-        raise RuntimeError(f"nats-server did not start:\n{log.read_text()}")
+        raise RuntimeError(f"nats-server did not start:\n{log.read_text(encoding='utf-8')}")
 
     def __enter__(self) -> Broker:
         return self

@@ -57,7 +57,7 @@ def sshd(folder: Path) -> Iterator[list[str]]:
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / name], check=True)
     lines = [f"Port {port}", "ListenAddress 127.0.0.1", f"HostKey {folder}/host", "UsePAM no", "StrictModes no"]
     lines += [f"AuthorizedKeysFile {folder}/user.pub", "PidFile none", "Subsystem sftp internal-sftp"]
-    (folder / "sshd").write_text("\n".join(lines) + "\n")
+    (folder / "sshd").write_text("\n".join(lines) + "\n", encoding="utf-8")
     program = shutil.which("sshd") or "/usr/sbin/sshd"
     Path("/run/sshd").mkdir(exist_ok=True)
     server = subprocess.Popen([program, "-D", "-f", folder / "sshd", "-E", folder / "sshd.log"])
@@ -66,7 +66,7 @@ def sshd(folder: Path) -> Iterator[list[str]]:
     try:
         end = time.monotonic() + 10
         while subprocess.run(["ssh", *options, "127.0.0.1", "true"], capture_output=True).returncode:
-            assert time.monotonic() < end, (folder / "sshd.log").read_text()
+            assert time.monotonic() < end, (folder / "sshd.log").read_text(encoding="utf-8")
         yield options
     finally:
         server.send_signal(signal.SIGTERM)

@@ -104,10 +104,13 @@ class Servers:
         root, port = self._root, free_port()
         for name in ("host", "user"):
             run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", root / name)
-        (root / "known").write_text(f"[127.0.0.1]:{port} {(root / 'host.pub').read_text()}")
+        (root / "known").write_text(
+            f"[127.0.0.1]:{port} {(root / 'host.pub').read_text(encoding='utf-8')}", encoding="utf-8"
+        )
         (root / "sshd.conf").write_text(
             f"ListenAddress 127.0.0.1:{port}\nHostKey {root}/host\nAuthorizedKeysFile {root}/user.pub\nPidFile none\n"
-            f"StrictModes no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nSetEnv HOME={root}\n"
+            f"StrictModes no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nSetEnv HOME={root}\n",
+            encoding="utf-8",
         )
         if os.geteuid() == 0:
             os.makedirs("/run/sshd", exist_ok=True)  # Debian's sshd needs it, and only its service creates it.
@@ -144,7 +147,9 @@ class Servers:
 
     def cpu_seconds(self) -> float:
         """Return the CPU time of this process, the servers, and their finished children."""
-        fields = [Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split() for pid in self._pids]
+        fields = [
+            Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split() for pid in self._pids
+        ]
         return sum(os.times()[:4]) + sum(int(each) for row in fields for each in row[11:15]) / os.sysconf("SC_CLK_TCK")
 
     def measure(self, copy: Copy, source: Path, target: Path) -> Timing:
@@ -186,7 +191,7 @@ def measurements(root: Path, servers: Servers, files: int, rounds: int) -> Itera
 
 def loopback_bytes() -> int:
     """Return the bytes that have crossed the loopback interface, including TCP/IP headers."""
-    lines = (line.partition(":") for line in Path("/proc/net/dev").read_text().splitlines())
+    lines = (line.partition(":") for line in Path("/proc/net/dev").read_text(encoding="utf-8").splitlines())
     return next(int(counters.split()[0]) for name, _, counters in lines if name.strip() == "lo")
 
 

@@ -70,7 +70,9 @@ class PeerProcess(Worker):
 
     def received(self) -> int:
         """Return the bytes that the host has received, including all headers."""
-        return int(Path(f"/proc/{self.process.pid}/net/dev").read_text().partition("eth0:")[2].split()[0])
+        return int(
+            Path(f"/proc/{self.process.pid}/net/dev").read_text(encoding="utf-8").partition("eth0:")[2].split()[0]
+        )
 
     def stored(self) -> int:
         """Return the size of the log's segments, in all networks."""

@@ -184,7 +184,7 @@ def main() -> None:
     if options.write:
         write(options.write, table(rows))
     if options.json:
-        options.json.write_text(json.dumps(rows))
+        options.json.write_text(json.dumps(rows), encoding="utf-8")
     if options.plot:
         plot(rows, options.plot)
 

@@ -29,7 +29,7 @@ KINDS = ("plaintext", "tls")
 
 def resident() -> int:
     """Return the resident memory of this process, in bytes."""
-    return int(re.findall(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())[0]) * 1024
+    return int(re.findall(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text(encoding="utf-8"))[0]) * 1024
 
 
 def measure(count: int, is_plain: bool) -> dict[str, float]:

@@ -13,18 +13,21 @@ _INSIDE = "BENCH_ALONE"
 
 def cpu_seconds(pid: int) -> float:
     """Return a process's user and system CPU seconds, with a resolution of one clock tick (10 ms)."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def thread_seconds(pid: int) -> float:
     """Return the CPU seconds of a process's current threads, with nanosecond resolution."""
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
+    return (
+        sum(int(path.read_text(encoding="utf-8").split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+        / 1e9
+    )
 
 
 def memory(pid: int) -> float:
     """Return a process's proportional set size (PSS), in MiB."""
-    for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
+    for line in Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="utf-8").splitlines():
         if line.startswith("Pss:"):
             return int(line.split()[1]) / 1024
     raise ValueError("no Pss in smaps_rollup")
@@ -32,7 +35,7 @@ def memory(pid: int) -> float:
 
 def loopback_bytes() -> int:
     """Return the bytes sent over loopback in this network namespace, including headers and ACKs."""
-    for line in Path("/proc/self/net/dev").read_text().splitlines():
+    for line in Path("/proc/self/net/dev").read_text(encoding="utf-8").splitlines():
         name, _, numbers = line.partition(":")
         if name.strip() == "lo":
             return int(numbers.split()[8])
@@ -42,7 +45,7 @@ def loopback_bytes() -> int:
 def machine() -> str:
     """Return a description of this machine."""
     cores = len(os.sched_getaffinity(0))
-    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
     processor = model[1] if model else os.uname().machine
     return f"{cores} cores ({processor}), Python {sys.version.split()[0]}, Linux {os.uname().release}"
 

@@ -43,7 +43,7 @@ FRAMES = """(async () => {
 
 def used(peer: TwistdPeer) -> float:
     """Return the CPU seconds that a peer's process has used."""
-    return int(Path(f"/proc/{peer.popen.pid}/schedstat").read_text().split()[0]) / 1e9
+    return int(Path(f"/proc/{peer.popen.pid}/schedstat").read_text(encoding="utf-8").split()[0]) / 1e9
 
 
 def shares(peers: Sequence[TwistdPeer], seconds: float) -> list[float]:

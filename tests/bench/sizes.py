@@ -180,7 +180,7 @@ def resident(field: str) -> int:
 
     ru_maxrss is unsuitable, because a new process inherits it from its parent.
     """
-    for line in Path("/proc/self/status").read_text().splitlines():
+    for line in Path("/proc/self/status").read_text(encoding="utf-8").splitlines():
         if line.startswith(f"{field}:"):
             return int(line.split()[1]) * 1024
     raise ValueError(f"no {field} in status")

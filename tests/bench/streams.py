@@ -30,7 +30,11 @@ class Meter:
         self._memory, self._cpu = self._megabytes("VmRSS"), time.process_time()
 
     def _megabytes(self, field: str) -> float:
-        return int(re.findall(rf"{field}:\s*(\d+) kB", Path("/proc/self/status").read_text())[0]) * 1024 / 1e6
+        return (
+            int(re.findall(rf"{field}:\s*(\d+) kB", Path("/proc/self/status").read_text(encoding="utf-8"))[0])
+            * 1024
+            / 1e6
+        )
 
     def read(self) -> tuple[float, float]:
         """Return the added megabytes and the CPU seconds."""

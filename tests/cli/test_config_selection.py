@@ -23,7 +23,7 @@ class ConfigSelectionTests(SynchronousTestCase):
         self.patch(os, "environ", {**os.environ, "P2P_DATA_DIR": ""})
 
     def select(self, text: str, *words: str) -> Path:
-        self.file.write_text(text)
+        self.file.write_text(text, encoding="utf-8")
         return find_configured_peer(make_parser().parse_args(["--config", str(self.file), "id", *words])).folder
 
     def test_commands_select_the_directory_that_the_peer_uses(self) -> None:
@@ -33,7 +33,7 @@ class ConfigSelectionTests(SynchronousTestCase):
                 self.assertEqual(str(self.select(text, "--create")), parsed("--config", str(self.file))["data-dir"])
 
     def test_member_is_found_by_the_file_of_its_last_start(self) -> None:
-        self.file.write_text("lan = true")
+        self.file.write_text("lan = true", encoding="utf-8")
         options = parsed("--config", str(self.file), "--join", line(1))
         folder = Path(options["data-dir"])
         folder.mkdir()
@@ -48,7 +48,7 @@ class ConfigSelectionTests(SynchronousTestCase):
             self.assertRaisesRegex(CommandLineError, f"peer.toml.*{expected}", self.select, text)
 
     def test_doctor_takes_its_join_settings_from_the_file(self) -> None:
-        self.file.write_text('network = "shop"\nnetwork-key-file = "key"')
+        self.file.write_text('network = "shop"\nnetwork-key-file = "key"', encoding="utf-8")
         options = make_parser().parse_args(["doctor", "--join", "a:1", "--config", str(self.file)])
         apply_join_settings(options)
         self.assertEqual((options.network, options.network_key_file), ("shop", str(self.root / "key")))

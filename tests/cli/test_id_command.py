@@ -38,6 +38,6 @@ class IdTests(SynchronousTestCase):
 
     def test_damaged_key_is_reported_and_not_replaced(self) -> None:
         self.p2p_id("--create")
-        (self.folder / "key").write_text("x")
+        (self.folder / "key").write_text("x", encoding="utf-8")
         code, output = self.p2p_id("--create")
-        self.assertEqual((code, "damaged" in output, (self.folder / "key").read_text()), (1, True, "x"))
+        self.assertEqual((code, "damaged" in output, (self.folder / "key").read_text(encoding="utf-8")), (1, True, "x"))

@@ -23,7 +23,7 @@ CLASSES = Network, AsyncNetwork, Node
 
 def added_to(peer_class: type) -> set[str]:
     """Return the public names of the class and its instances that release 1.2.0 lacked."""
-    surface = json.loads((ROOT / "tests/released/1.2.0/surface.json").read_text())
+    surface = json.loads((ROOT / "tests/released/1.2.0/surface.json").read_text(encoding="utf-8"))
     old = surface["names"][f"twisted_p2p.{peer_class.__name__}"]
     instance = MemoryNetwork().node(start=False) if peer_class is Node else peer_class()
     names = {name for name in dir(instance) if not name.startswith("_")}

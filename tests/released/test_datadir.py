@@ -33,7 +33,7 @@ class ReleasedDataDirTests(SynchronousTestCase):
     def open(self, release: Path) -> None:
         """Unpack a copy of the data directory, and load the events that the peer had reported."""
         self.folder = unpack(release / "left.tar.xz", Path(self.mktemp()))
-        self.events = [json.loads(line) for line in (self.folder / "events").read_text().splitlines()]
+        self.events = [json.loads(line) for line in (self.folder / "events").read_text(encoding="utf-8").splitlines()]
         self.net = Net()
         self.net.reactor.rightNow = self.events[-1]["at"] + 1.0
 

@@ -24,7 +24,7 @@ class EntryPointTests(SynchronousTestCase):
         self.addCleanup(sys.modules.pop, "sample_app", None)
 
     def load(self, text: str, source: str = "def setup(node): return 7", name: str = "sample_app") -> Any:
-        (self.folder / f"{name}.py").write_text(source)
+        (self.folder / f"{name}.py").write_text(source, encoding="utf-8")
         return EntryPoint.parse(text, str(self.folder)).load()
 
     def test_module_is_found_in_the_folder(self) -> None:

@@ -20,7 +20,7 @@ class PrivateGroupOptionTests(SynchronousTestCase):
 
     def test_configuration_file_declares_a_private_group(self) -> None:
         file = Path(self.mktemp())
-        file.write_text('data-dir = "data"\ngroup = ["chat", "staff:private"]\n')
+        file.write_text('data-dir = "data"\ngroup = ["chat", "staff:private"]\n', encoding="utf-8")
         self.assertEqual(self.groups("--config", str(file)), {"chat": {}, "staff": {"private": True}})
 
     def test_mistyped_kind_and_missing_data_directory_are_refused(self) -> None:

@@ -163,7 +163,7 @@ class MemberDirectoryTests(SynchronousTestCase):
     def test_application_or_file_of_the_last_start_resumes_the_member(self) -> None:
         self.root.mkdir()
         file = self.root / "peer.toml"
-        file.write_text('lan = true\nretention = "16M"')
+        file.write_text('lan = true\nretention = "16M"', encoding="utf-8")
         folder = self.join(line(1), "--config", str(file), "--no-lan", "--app", "a:b")
         for words in ([], ["--app", "a:b"], ["--config", str(file), "--no-lan"]):
             options = parsed(*words)
@@ -182,7 +182,7 @@ class MemberDirectoryTests(SynchronousTestCase):
     def test_damaged_options_prevent_the_start_and_the_error_names_the_remedy(self) -> None:
         file = Path(self.join(line(1))) / "options"
         for text in ("", "[]", '{"options": {"web": 1}}'):
-            file.write_text(text)
+            file.write_text(text, encoding="utf-8")
             self.assertRaisesRegex(UsageError, "options.*Delete the file", parsed)
         file.unlink()
         self.assertEqual(parsed()["data-dir"], str(file.parent))

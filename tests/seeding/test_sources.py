@@ -120,7 +120,7 @@ class SeededTests(SynchronousTestCase):
         before = draw("a", draw_examples)
         with tempfile.TemporaryDirectory() as folder:  # Hypothesis ignores paths that contain "tests"
             path = Path(folder, "literals.py")
-            path.write_text(f"VALUES = {[*range(7_000, 7_500), *(f'word{n}' for n in range(500))]}")
+            path.write_text(f"VALUES = {[*range(7_000, 7_500), *(f'word{n}' for n in range(500))]}", encoding="utf-8")
             module = sys.modules["literals"] = ModuleType("literals")
             self.addCleanup(sys.modules.pop, "literals")
             module.__file__ = str(path)

@@ -138,5 +138,7 @@ class OutputTests(SynchronousTestCase):
                 self.assertEqual(main(words), code)
             text = [str(call.args[0]) for call in printed.call_args_list if not call.kwargs]
             self.assertIn(last, text[-1])
-        self.assertEqual(set(json.loads((folder / "f.json").read_text())), {table.name for table in GOOD})
+        self.assertEqual(
+            set(json.loads((folder / "f.json").read_text(encoding="utf-8"))), {table.name for table in GOOD}
+        )
         self.assertIn("hyparview_healing_cycles_until_healed.svg", [path.name for path in (folder / "plots").iterdir()])

@@ -154,7 +154,9 @@ class GroupMessaging(Messaging):
             group.on_fork(self._record_fork)
         invitation = self.directory.invitation(self.name)
         with self.watchdog.watch("join_network", JOIN_TIMEOUT):
-            group.join_network(invitation.read_text() if invitation.exists() else None, timeout=JOIN_TIMEOUT)
+            group.join_network(
+                invitation.read_text(encoding="utf-8") if invitation.exists() else None, timeout=JOIN_TIMEOUT
+            )
         self.history.record("joined")
         invitation.unlink(missing_ok=True)
         if is_private:
@@ -225,7 +227,7 @@ class Application(Messaging):
         record("start", id=peer.peer)
         invitation = self.directory.invitation(self.name)
         if invitation.exists():
-            peer.join_network(invitation.read_text(), timeout=None)
+            peer.join_network(invitation.read_text(encoding="utf-8"), timeout=None)
             record("joined")
             invitation.unlink()
         self.table = peer.dictionary("table")

@@ -80,7 +80,7 @@ class Cluster:
         for group in GROUPS:
             directory.group(group).root.mkdir()
         self._archive_config = directory.root / "archive.toml"
-        self._archive_config.write_text(f"[protocol]\nretention_age = {RETENTION}\n")
+        self._archive_config.write_text(f"[protocol]\nretention_age = {RETENTION}\n", encoding="utf-8")
 
     def _add(self, host: str, command: tuple[str, ...], edge: tuple[str, ...], address: str) -> None:
         self.machines[host] = Machine(host, host, command, edge, address, Disk(self.directory.disks / host))
@@ -125,10 +125,10 @@ class Cluster:
         """Start a machine's peer. Without a new invitation, it resumes from its data directory."""
         invitation = self.directory.invitation(machine.name)
         if invite:
-            invitation.write_text(self.run_at_founder("invite", machine.name, "--yes"))
+            invitation.write_text(self.run_at_founder("invite", machine.name, "--yes"), encoding="utf-8")
             if machine.host in GROUPS[PRIVATE_GROUP]:
                 line = self.run_at_founder("invite", machine.name, "--yes", group=PRIVATE_GROUP)
-                self.directory.group(PRIVATE_GROUP).invitation(machine.name).write_text(line)
+                self.directory.group(PRIVATE_GROUP).invitation(machine.name).write_text(line, encoding="utf-8")
         program = self._archive_program(machine, invite) if machine.host == ARCHIVE else self._program(machine)
         command = [*machine.command, "sh", "-c", _WITH_BOOT_ID, machine.disk.boot_id, *program]
         log_name = f"{machine.name}-{next(self._starts)}"

@@ -29,7 +29,7 @@ def run(*command: str | Path, stdin: str = "") -> str:
 
 def unsynced_seconds() -> float:
     """Return how long this kernel may keep written data in memory only, with a margin for the write-back itself."""
-    return int(Path("/proc/sys/vm/dirty_expire_centisecs").read_text()) / 100 + 15
+    return int(Path("/proc/sys/vm/dirty_expire_centisecs").read_text(encoding="utf-8")) / 100 + 15
 
 
 class Disk:
@@ -49,7 +49,7 @@ class Disk:
 
     def _boot(self) -> None:
         run("mount", "-o", "loop", self._image, self.path)
-        self.boot_id.write_text(f"{uuid.uuid4()}\n")
+        self.boot_id.write_text(f"{uuid.uuid4()}\n", encoding="utf-8")
 
     def cut_power(self) -> None:
         """Discard all writes that have not reached the disk. Every access fails until `reboot`."""

@@ -250,7 +250,7 @@ class Nemesis:
 
         def heal() -> None:
             draft = group.root / "draft"
-            draft.write_text(line)
+            draft.write_text(line, encoding="utf-8")
             draft.rename(group.invitation(machine.name))
 
         return heal

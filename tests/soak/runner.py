@@ -92,7 +92,9 @@ def wait_for_convergence(cluster: Cluster, options: argparse.Namespace) -> None:
     while time.monotonic() < end:
         time.sleep(2)
         cluster.restart_crashed()
-        cluster.directory.snapshot.write_text(json.dumps(attrs.asdict(take_snapshot(cluster, options.plant))))
+        cluster.directory.snapshot.write_text(
+            json.dumps(attrs.asdict(take_snapshot(cluster, options.plant))), encoding="utf-8"
+        )
         found = check_directory(cluster.directory).violations
         if options.plant and not any(finding.kind == "private file" for finding in found):
             continue

@@ -55,7 +55,7 @@ class BansFileTests(FileCase):
         """A user may remove a line with any editor."""
         ban = Banned("192.0.2.1", FAR, "bad-frame")
         self.file.write([ban])
-        text = self.file.path.read_text()
+        text = self.file.path.read_text(encoding="utf-8")
         for data in (text.replace("\n", "\r\n").encode("utf-8-sig"), text.encode("utf-16")):
             self.file.path.write_bytes(data)
             self.assertEqual(self.file.read(), [ban])
@@ -66,7 +66,9 @@ class BansFileTests(FileCase):
         """Released versions refuse to start if a line has more than three words."""
         ban = Banned(PEER, FAR, "dépense double + 100%")
         self.file.add(ban, 0.0, 1000)
-        self.assertEqual((self.file.read(), len(self.file.path.read_text().splitlines()[1].split())), ([ban], 3))
+        self.assertEqual(
+            (self.file.read(), len(self.file.path.read_text(encoding="utf-8").splitlines()[1].split())), ([ban], 3)
+        )
 
     def test_lift_accepts_any_notation(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding"), Banned("2001:db8::1", FAR, "bad-frame")])
@@ -81,7 +83,7 @@ class BansFileTests(FileCase):
         self.assertEqual([ban.subject for ban in self.file.read()], ["192.0.2.1"])
 
     def test_comments_are_skipped_and_invalid_lines_are_reported_by_number(self) -> None:
-        self.file.path.write_text(f"# mine\n\n{PEER} 2096-10-02T07:06:40+00:00 manual\n")
+        self.file.path.write_text(f"# mine\n\n{PEER} 2096-10-02T07:06:40+00:00 manual\n", encoding="utf-8")
         self.assertEqual(self.file.read(), [Banned(PEER, FAR, "manual")])
         last, foreign = f"{PEER} 9999-12-31T23:59:59-14:00 flooding", "é 2096-10-02T07:06:40+00:00 manual"
         wrong = ("x", "a b c", f"{PEER} tomorrow flooding", f"{PEER} 9999-99-99 flooding", "\xff \xff \xff")
@@ -146,7 +148,7 @@ class BansCommandTests(FileCase):
         )
 
     def test_damaged_file_and_missing_data_directory_give_one_line_errors(self) -> None:
-        self.file.path.write_text("x\n")
+        self.file.path.write_text("x\n", encoding="utf-8")
         code, _, err = self.run_command()
         self.assertEqual((code, err), (1, f"Line 1 of {self.file.path} is not a valid ban. Remove or correct it.\n"))
         self.folder = Path(self.mktemp()).absolute()

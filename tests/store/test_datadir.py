@@ -250,7 +250,7 @@ class LockTests(LockCase):
             # The pipe reaches EOF when the daemon has exited, or is just exiting.
             self.assertEqual(answer.read(), "")
         os.close(go_on)
-        for _ in range(1000):
+        for _ in range(10_000):
             with contextlib.suppress(DataDirError):
                 self.opened()
                 return

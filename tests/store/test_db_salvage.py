@@ -121,7 +121,7 @@ class DamagedOffersTests(SynchronousTestCase):
         self.offers = []
         with contextlib.closing(SharedFilesDatabase(self.path)) as kept:
             for number in range(100):
-                (folder / f"file{number:03}").write_text(str(number))
+                (folder / f"file{number:03}").write_text(str(number), encoding="utf-8")
                 self.offers.append(hashed(folder / f"file{number:03}"))
                 kept.add(self.offers[-1])
         self.data = bytearray(self.path.read_bytes())

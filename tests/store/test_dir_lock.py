@@ -15,7 +15,7 @@ class HolderTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = Path(self.mktemp())
         self.folder.mkdir()
-        (self.folder / "lock").write_text("4711\n")
+        (self.folder / "lock").write_text("4711\n", encoding="utf-8")
 
     def opened(self) -> int:
         """Open another descriptor of the lock file."""

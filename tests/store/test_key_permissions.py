@@ -17,7 +17,7 @@ class AdviceTests(SynchronousTestCase):
 
     def advice_and_mode(self, mode: int, owner: int | None = None, user: int | None = None) -> tuple[str, int]:
         path = Path(self.mktemp())
-        path.write_text("secret")
+        path.write_text("secret", encoding="utf-8")
         if owner is not None:
             if os.geteuid() != 0:
                 raise SkipTest("only root can change the owner of a file")

@@ -38,7 +38,7 @@ class LocalPeerRegistryTests(SynchronousTestCase):
     def test_unlocked_file_of_killed_peer_is_removed(self) -> None:
         one = self.enter(1)
         left = self.folder / "p2p-7-00000000"
-        left.write_text("127.0.0.1 7 m")
+        left.write_text("127.0.0.1 7 m", encoding="utf-8")
         self.assertEqual(one.find_peers("p2p", ["m"]), [])
         self.assertFalse(left.exists())
 
@@ -49,7 +49,7 @@ class LocalPeerRegistryTests(SynchronousTestCase):
 
     def test_unusable_folder_acts_as_empty_registry(self) -> None:
         self.folder.parent.mkdir(parents=True, exist_ok=True)
-        self.folder.write_text("in the way")
+        self.folder.write_text("in the way", encoding="utf-8")
         self.assertEqual(self.enter(1).find_peers("p2p", ["m"]), [])
 
     @posix_only("Windows has no fork")

@@ -28,7 +28,7 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
 
     def offer(self, name: str) -> FileOnDisk:
         path = self.folder / name
-        path.write_text(name)
+        path.write_text(name, encoding="utf-8")
         return hashed(path)
 
     def names(self) -> list[str]:
@@ -62,7 +62,7 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
         if IS_WINDOWS:  # Windows names are always Unicode
             return False
         try:
-            Path(os.fsdecode(os.fsencode(self.folder / "1") + b"\xff")).write_text("odd")
+            Path(os.fsdecode(os.fsencode(self.folder / "1") + b"\xff")).write_text("odd", encoding="utf-8")
         except OSError:
             return False
         return True

@@ -61,7 +61,7 @@ class FallbackTests(SynchronousTestCase):
     def test_private_directory_holds_the_token(self) -> None:
         """This needs no home folder."""
         token = self.start()
-        self.assertIn(token, (self.stick / SOCKET).read_text())
+        self.assertIn(token, (self.stick / SOCKET).read_text(encoding="utf-8"))
         self.assertFalse(self.home.exists())
         self.stop()
 
@@ -71,6 +71,6 @@ class FallbackTests(SynchronousTestCase):
         token = self.start()
         self.assertEqual(os.listdir(self.stick), [])
         [file] = self.home.rglob(SOCKET)
-        self.assertIn(token, file.read_text())
+        self.assertIn(token, file.read_text(encoding="utf-8"))
         self.assertEqual(file.stat().st_mode & 0o077, 0)
         self.stop()

@@ -301,7 +301,7 @@ class EventStreamTests(StreamCase):
             connection.lose()
             self.assertEqual((headers["content-type"], headers["x-accel-buffering"]), ("text/event-stream", "no"))
         # Any new stream must use the same helper function.
-        sources = [path for path in WEB.glob("**/*.py") if "text/event-stream" in path.read_text()]
+        sources = [path for path in WEB.glob("**/*.py") if "text/event-stream" in path.read_text(encoding="utf-8")]
         self.assertEqual(sources, [Path(inspect.getfile(start_event_stream))])
 
     def test_last_event_id_overrides_the_starting_position_parameters(self) -> None:

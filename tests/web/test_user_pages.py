@@ -23,11 +23,11 @@ class UserPagesTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.folder = Path(self.mktemp())
         (self.folder / "sub dir").mkdir(parents=True)
-        (self.folder / "sub dir" / "index.html").write_text("below")
+        (self.folder / "sub dir" / "index.html").write_text("below", encoding="utf-8")
         (self.folder / "empty").mkdir()
         for name in ("index.html", "dash.js", "data", ".env", "a&b.html"):
-            (self.folder / name).write_text(name)
-        (self.folder.parent / "beside").write_text("not served")
+            (self.folder / name).write_text(name, encoding="utf-8")
+        (self.folder.parent / "beside").write_text("not served", encoding="utf-8")
 
     def ask(self, path: str) -> HttpResponse:
         page = WebPage(MemoryReactorClock(), Resource(), folder=str(self.folder))

@@ -162,7 +162,7 @@ def _paper(options: argparse.Namespace) -> int:
     print("\n" + ("\n".join(f"NOT REACHED {what}" for what in found) or "All results meet their targets."))
     try:
         if options.json is not None:
-            options.json.write_text(papers.as_json(tables) + "\n")
+            options.json.write_text(papers.as_json(tables) + "\n", encoding="utf-8")
         if options.plots is not None:
             for path in draw(tables, options.plots):
                 progress(f"wrote {path}")

@@ -54,7 +54,7 @@ class Worker:
         """Return the current PSS and the peak RSS, in MiB."""
         found = {}
         for file, name, ours in (("smaps_rollup", "Pss:", "pss_mib"), ("status", "VmHWM:", "peak_mib")):
-            for line in Path(f"/proc/{self.process.pid}/{file}").read_text().splitlines():
+            for line in Path(f"/proc/{self.process.pid}/{file}").read_text(encoding="utf-8").splitlines():
                 if line.startswith(name):
                     found[ours] = int(line.split()[1]) / 1024
         return found

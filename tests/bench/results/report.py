@@ -119,11 +119,11 @@ def write(place: str, text: str) -> None:
     """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document. `place` is FILE:NAME."""
     name, _, mark = place.rpartition(":")
     path, begin, end = Path(name), f"<!-- {mark}: begin -->\n", f"<!-- {mark}: end -->\n"
-    before, _, rest = path.read_text().partition(begin)
+    before, _, rest = path.read_text(encoding="utf-8").partition(begin)
     _, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{path} has no markers for {mark}")
-    path.write_text(f"{before}{begin}\n{wrapped(text).strip()}\n\n{end}{after}")
+    path.write_text(f"{before}{begin}\n{wrapped(text).strip()}\n\n{end}{after}", encoding="utf-8")
 
 
 def plot(rows: Sequence[Row], path: str | os.PathLike[str]) -> None:

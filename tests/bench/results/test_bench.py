@@ -80,10 +80,12 @@ class ReportTests(SynchronousTestCase):
     def test_write_replaces_the_text_between_markers_idempotently(self) -> None:
         with TemporaryDirectory() as folder:
             page = Path(folder) / "page.md"
-            page.write_text("before\n<!-- this: begin -->\nold\n<!-- this: end -->\nafter\n")
+            page.write_text("before\n<!-- this: begin -->\nold\n<!-- this: end -->\nafter\n", encoding="utf-8")
             for _ in range(2):
                 write(f"{page}:this", "new\n")
-            self.assertEqual(page.read_text(), "before\n<!-- this: begin -->\n\nnew\n\n<!-- this: end -->\nafter\n")
+            self.assertEqual(
+                page.read_text(encoding="utf-8"), "before\n<!-- this: begin -->\n\nnew\n\n<!-- this: end -->\nafter\n"
+            )
             self.assertRaises(ValueError, write, f"{page}:that", "new\n")
 
 

@@ -76,7 +76,7 @@ class RestartTests(RosterCase):
 
     def test_stored_invitation_has_no_ticket_and_release_1_1_can_read_it(self):
         self.add("bob")
-        line = (self.folders["bob"] / "invitation").read_text()
+        line = (self.folders["bob"] / "invitation").read_text(encoding="utf-8")
         self.assertIsNone(read_invitation(line).ticket)
         old = released(next(each for each in RELEASES if each.name == "1.1.0"), "core.invitation")
         self.assertEqual(old.read_invitation(line).founder, read_invitation(line).founder)

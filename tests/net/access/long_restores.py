@@ -205,5 +205,5 @@ class FounderRoleTests(MachinesCase):
         self.assert_no_founder(self.ann, "ann", eve.peer)
         self.stop(self.ann)
         denied = self.folder()
-        denied.write_text(f"{eve.peer}\n")
+        denied.write_text(f"{eve.peer}\n", encoding="utf-8")
         self.assertTrue(self.run_peer("ann", deny_file=denied).invite(name="carl"))

@@ -69,6 +69,6 @@ class BanListTests(SynchronousTestCase):
         self.assertEqual(bans.active_bans(0.0), [A])
 
     def test_corrupt_file_raises_an_error_that_names_the_line(self) -> None:
-        self.file.path.write_text("nonsense\n")
+        self.file.path.write_text("nonsense\n", encoding="utf-8")
         error = self.assertRaises(DataDirError, BanList, self.file, 9)
         self.assertIn("Line 1 of", str(error))

@@ -73,7 +73,7 @@ class InvitedTests(SynchronousTestCase):
         self.assertTrue(again.core.has_company)
         self.stop(again)
 
-        (folder / "invitation").write_text("p2p:nonsense")
+        (folder / "invitation").write_text("p2p:nonsense", encoding="utf-8")
         self.assertRaises(DataDirError, self.net.service, 5051, data_dir=folder)
         (folder / "invitation").unlink()
         self.net.service(5051, data_dir=folder)  # the lock is free

@@ -64,7 +64,7 @@ class OtherNetworkTests(MemberCase):
             self.assert_apart([self.club], [self.family, self.member])
             self.assert_delivers(self.family, self.member, 1)
         self.assertEqual(read_invitation(self.member.invite()).key, read_invitation(self.line).key)
-        self.assertEqual((self.data / "invitation").read_text().strip(), self.line)
+        self.assertEqual((self.data / "invitation").read_text(encoding="utf-8").strip(), self.line)
 
     def test_other_key_file_links_with_no_unknown_peer_in_either_direction(self):
         self.restart(network_key_file=self.club_key, lan=True, join=[self.club.address])
@@ -77,7 +77,7 @@ class OtherNetworkTests(MemberCase):
     def test_directory_of_release_1_1_0_is_bound_by_its_stored_invitation(self):
         self.stop(self.member)
         (self.data / "network.json").unlink()
-        (self.data / "invitation").write_text(without_ids(self.line))
+        (self.data / "invitation").write_text(without_ids(self.line), encoding="utf-8")
         self.restart(network_key_file=self.club_key, join=[self.club.address])
         self.assert_apart([self.club], [self.family, self.member])
 
@@ -91,7 +91,7 @@ class OtherNetworkTests(MemberCase):
             self.assertIn("--network-key-file", str(self.assertRaises(JoinError, again.join_network, each)))
 
     def test_key_in_place_of_its_file_is_not_printed(self):
-        for secret in (self.family_key.read_text().strip(), self.line):
+        for secret in (self.family_key.read_text(encoding="utf-8").strip(), self.line):
             error = self.assertRaises(AccessError, self.create, self.laptop, network_key_file=secret)
             self.assertNotIn(secret[10:30], f"{error} {error.__cause__}")
 
@@ -132,7 +132,7 @@ class SameNetworkTests(MemberCase):
         self.family.reload()
         line = self.family.invite()
         self.assertTrue(self.join(self.member, line))
-        self.assertEqual((self.data / "invitation").read_text().strip(), line)
+        self.assertEqual((self.data / "invitation").read_text(encoding="utf-8").strip(), line)
 
     def test_unchanged_command_with_the_retired_key_keeps_the_new_key(self):
         self.rotate()

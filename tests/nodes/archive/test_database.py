@@ -183,7 +183,7 @@ class DatabaseTests(SynchronousTestCase):
     def test_sqlite_queries_in_the_manual_return_the_expected_rows(self) -> None:
         self.database.store_metadata({ANN: {"nick": "Ann"}})
         self.database.write(US, [bundle(1, {"price": 99}, {"price": 101}, topic="orders")], 9)
-        manual = (Path(__file__).parents[3] / "docs" / "guides/archive.md").read_text()
+        manual = (Path(__file__).parents[3] / "docs" / "guides/archive.md").read_text(encoding="utf-8")
         [query] = re.findall(r"-- SQLite\n(.*?)```", manual, re.DOTALL)
         self.assertEqual(self.query(query), [("Ann", 101)])
         [sheet] = re.findall(r'query="(.*)"', manual)

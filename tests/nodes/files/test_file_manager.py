@@ -327,7 +327,7 @@ class RestartTests(RestartCase):
         node = self.start()
         for number in range(3):
             path = self.folder / f"{number}"
-            path.write_text(f"{number}")
+            path.write_text(f"{number}", encoding="utf-8")
             self.network.result(node.share(path))
         with capturedLogs() as logged:
             (self.folder / "0").unlink()

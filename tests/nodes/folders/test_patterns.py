@@ -56,7 +56,7 @@ class PatternTests(SynchronousTestCase):
         git(root, "init", "-q")
         mixed = [[rng.choice(["", "!"]) + each for each in rng.sample(PATTERNS, 5)] for _ in range(sized(30, 1000))]
         for lines in [*([each] for each in PATTERNS + READ_DIFFERENTLY), *mixed]:
-            (root / ".gitignore").write_text("\n".join(lines))
+            (root / ".gitignore").write_text("\n".join(lines), encoding="utf-8")
             patterns = PatternList(parse_patterns((root / ".gitignore").read_bytes()), is_lenient=True)
             selected = {path for path in tree if any(patterns.decide(at, tree[at] is None) for at in ancestry(path))}
             ignored = ignored_by_git(root, [*tree])

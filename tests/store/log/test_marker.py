@@ -54,11 +54,11 @@ class MarkerTests(SynchronousTestCase):
         self.assertTrue(self.starts_as_copy())
 
     def test_copy_over_the_files_of_the_same_run_is_a_restore(self):
-        (self.folder / "members").write_text("old")
+        (self.folder / "members").write_text("old", encoding="utf-8")
         backup = self.back_up()
         written = (self.folder / "members").stat().st_mtime_ns
         while disk.birth_time(self.folder / "members") <= max(written, disk.birth_time(self.marker)):
-            (self.folder / "members.new").write_text("new")
+            (self.folder / "members.new").write_text("new", encoding="utf-8")
             os.replace(self.folder / "members.new", self.folder / "members")
         shutil.copytree(backup, self.folder, dirs_exist_ok=True)
         self.assertTrue(self.starts_as_copy())

@@ -156,7 +156,7 @@ class WarningTests(FindingsCase):
         self.assertIn("None of the 2 other known peers is responding. They have stopped, or ", warning["text"])
 
     def test_web_page_handles_every_warning_code(self) -> None:
-        page = (Path(warnings.__file__).parents[1] / "static" / "reasons.js").read_text()
+        page = (Path(warnings.__file__).parents[1] / "static" / "reasons.js").read_text(encoding="utf-8")
         told = page.partition("CAUSES = {")[2].partition("const describePeers")[0]
         self.assertEqual(
             {code for code in WARNING_DELAYS if f"  {code}: [" not in told and f'"{code}"' not in told}, set()
@@ -272,8 +272,8 @@ class MetricsTests(FindingsCase):
         self.refuse(RefusalReason.DENIED)
         self.vitals.disk.free = 1
         known = {name[0] for name in self.metrics()}
-        alerts = (DOCS / "alerts.yml").read_text()
-        panels = json.loads((DOCS / "dashboard.json").read_text())["panels"]
+        alerts = (DOCS / "alerts.yml").read_text(encoding="utf-8")
+        panels = json.loads((DOCS / "dashboard.json").read_text(encoding="utf-8"))["panels"]
         asked = [alerts, *(target["expr"] for panel in panels for target in panel["targets"])]
         names = {name for expression in asked for name in re.findall(r"\b(?:p2p|process)_\w+", expression)}
         self.assertGreater(len(names), 15)
