@@ -42,7 +42,8 @@ def transfer(servers: Servers, copy: Copy, source: Path, target: Path) -> str:
 def peak_memory(data_dir: Path) -> str:
     """Return the peak resident memory of the peer with a data directory."""
     (peer,) = (each for each in psutil.Process().children() if str(data_dir) in each.cmdline())
-    return f"{int(Path(f'/proc/{peer.pid}/status').read_text(encoding='utf-8').split('VmHWM:')[1].split()[0]) * 1024 / 1e6:.0f} MB"
+    status = Path(f"/proc/{peer.pid}/status").read_text(encoding="utf-8")
+    return f"{int(status.split('VmHWM:')[1].split()[0]) * 1024 / 1e6:.0f} MB"
 
 
 def main() -> None:

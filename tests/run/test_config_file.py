@@ -128,7 +128,7 @@ class ConfigFileTests(ConfigFileCase):
             self.assertIn(f"Set {key} above the first table", message)
         self.assertEqual(self.read('about.app = "coin"')["about"], {"app": "coin"})
 
-    @posix_only("file modes")
+    @posix_only("Windows has access lists instead of modes")
     def test_invitation_that_other_users_can_read_causes_a_warning(self) -> None:
         invitation = Invitation([("192.0.2.7", 1)], key=b"a" * 32).line()
         self.file.touch()
