@@ -87,7 +87,7 @@ class KeyFileTests(FileCase):
         self.assertEqual(read_keys(self.file(SECRET + b"\n" + new), "p2p", known), [SECRET, new])
         self.assertEqual(self.logged(read_keys, self.file(SECRET)), "")
 
-    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    @posix_only("Windows has access lists instead of modes: see test_win_acl")
     def test_world_accessible_key_file_is_refused_with_chmod_advice(self) -> None:
         for mode in (0o604, 0o644, 0o601, 0o777):
             path = self.file(SECRET, mode)

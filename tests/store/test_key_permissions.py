@@ -11,7 +11,7 @@ from twisted_p2p.store.key_permissions import permission_advice
 OURS, OTHER = 12345, 12346
 
 
-@posix_only("Windows has access lists instead of modes: see test_winrights")
+@posix_only("Windows has access lists instead of modes: see test_win_acl")
 class AdviceTests(SynchronousTestCase):
     """The advice and the resulting mode, for each owner and mode."""
 
