@@ -11,13 +11,13 @@ from twisted_p2p.store.key_permissions import permission_advice
 OURS, OTHER = 12345, 12346
 
 
-@posix_only("Windows has access lists instead of modes: see test_winrights")
+@posix_only("Windows has access lists instead of modes: see test_win_acl")
 class AdviceTests(SynchronousTestCase):
     """The advice and the resulting mode, for each owner and mode."""
 
     def advice_and_mode(self, mode: int, owner: int | None = None, user: int | None = None) -> tuple[str, int]:
         path = Path(self.mktemp())
-        path.write_text("secret")
+        path.write_text("secret", encoding="utf-8")
         if owner is not None:
             if os.geteuid() != 0:
                 raise SkipTest("only root can change the owner of a file")
