@@ -43,6 +43,7 @@ def fuzz_data_dir(data: bytes) -> None:
         while choices.left:
             name, size, times = choices.pick(NAMES), choices.byte(), choices.pick((1, 1, 1, 1, 40, 400))
             file = folder / name
+            file.unlink(missing_ok=True)  # It may be read-only.
             file.write_bytes(choices.take(size) * times)
             file.chmod(choices.pick((0o600, 0o600, 0o600, 0o644, 0o400)))
         try:

@@ -9,6 +9,7 @@ from typing import Any
 
 import attrs
 from twisted.internet.protocol import Factory, Protocol
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Wire
@@ -21,6 +22,8 @@ from twisted_p2p.store.identity import Ed25519Signer
 NETWORK, NONCE = "p2p", "0" * 32
 SIGNER = Ed25519Signer.from_seed(bytes(range(32)))
 CONNECTIONS, TLS_CONNECTIONS = sized(50, 1000), sized(10, 100)
+INIT_FAILURE = Failure.__init__
+"""During a test, pytest replaces this method of Twisted before 25 with one that keeps the traceback alive."""
 """The number of connections per test. It is lower with TLS, whose handshake takes milliseconds."""
 
 
@@ -59,6 +62,7 @@ class FreedCase(SynchronousTestCase):
 
     def setUp(self) -> None:
         """Start the genesis, and disable the garbage collector."""
+        self.patch(Failure, "__init__", INIT_FAILURE)
         self.net = Net()
         often = attrs.evolve(LAN, arrivals_burst=1_000_000)
         self.service = self.net.service(5050, config=often, plaintext=self.plaintext)

@@ -5,9 +5,18 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest_twisted
-from twisted.internet.threads import deferToThread
+from twisted.internet import reactor
+from twisted.internet.task import deferLater
 
-from tests.live.processes import Process, free_port, twisted_command
+from tests.live.processes import POLL, TIMEOUT, Process, free_port, twisted_command
+
+
+async def printed(process: Process, text: str) -> None:
+    """Run the reactor until a process has printed the text."""
+    end = reactor.seconds() + TIMEOUT
+    while text not in process.output:
+        assert process.popen.poll() is None and reactor.seconds() < end, f"no {text!r} in:\n{process.output}"
+        await deferLater(reactor, POLL)
 
 
 @pytest_twisted.ensureDeferred
@@ -19,12 +28,12 @@ async def test_second_twistd_finds_the_genesis_and_typed_lines_cross_both_ways(t
 
     first_port, second_port = free_port(), free_port()
     genesis = twistd("genesis", "--genesis", "--port", str(first_port))
-    await deferToThread(genesis.wait_output, "as a genesis peer")
+    await printed(genesis, "as a genesis peer")
     second = twistd("second", "--port", str(second_port))
-    await deferToThread(genesis.wait_output, f"joined (127.0.0.1:{second_port})")
-    await deferToThread(second.wait_output, f"joined (127.0.0.1:{first_port})")
+    await printed(genesis, f"joined (127.0.0.1:{second_port})")
+    await printed(second, f"joined (127.0.0.1:{first_port})")
 
     genesis.say("hello from the genesis")
-    await deferToThread(second.wait_output, "hello from the genesis")
+    await printed(second, "hello from the genesis")
     second.say("hello back")
-    await deferToThread(genesis.wait_output, "hello back")
+    await printed(genesis, "hello back")

@@ -84,6 +84,8 @@ class AtEndTests(SynchronousTestCase):
     def test_after_threads_waits_only_for_non_daemon_threads(self) -> None:
         gate, stopped = threading.Event(), threading.Event()
         self.addCleanup(gate.set)
+        earlier, all_threads = set(threading.enumerate()), threading.enumerate  # of the test runner or of other tests
+        self.patch(threading, "enumerate", lambda: [thread for thread in all_threads() if thread not in earlier])
         threading.Thread(target=gate.wait, daemon=True).start()
         after_threads(stopped.set)
         self.assertTrue(stopped.is_set())

@@ -97,6 +97,6 @@ def unpack(text: object) -> Rows:
         for row in page.rows:
             value = b"" if row.value is msgspec.UNSET else canonical(row.value)
             rows.append((check(row.key, row.stamp, value), Entry(row.stamp, writers[row.writer], value)))
-    except (zlib.error, IndexError, RecursionError) as error:
+    except (zlib.error, msgspec.DecodeError, IndexError, RecursionError) as error:
         raise ValueError(f"Cannot decode the page: {error}") from None
     return rows
