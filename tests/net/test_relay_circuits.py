@@ -136,45 +136,117 @@ class InnerProtocol(Protocol):
         self.is_lost = True
 
 
-class ReceiveWindowTests(SynchronousTestCase):
-    """The relay's socket for a sender that is 90 ms away."""
+class LinuxSocket:
+    """The receive buffer of a socket on Linux 5.15, as in `net/core/sock.c` and `net/ipv4/tcp.c`. It never autotunes.
 
-    skip = None if sys.platform == "linux" else "needs SO_BUF_LOCK"
+    Attributes:
+        size: `sk_rcvbuf`, of which half is for overhead.
+        clamp: `window_clamp`, which `SO_RCVBUF` does not change.
+        locks: `sk_userlocks`: 1 for the send buffer, and 2 for the receive buffer.
+        sizes: Each value that `size` has had.
+    """
 
-    def setUp(self) -> None:
-        self.clock, self.size, self.highest, self.is_locked = Clock(), 2**22, 2**22, False
-        self.window = ReceiveWindow(SimpleNamespace(socket=self), self.clock)
+    BUF_LOCK, WINDOW_CLAMP, TCP_RMEM = 72, 10, 6 * 2**20
+
+    def __init__(self, window: int = 2**21, rmem_max: int = 2**22, rtt: float = 0.09, has_lock: bool = True) -> None:
+        self.size, self.clamp, self.locks, self.low_water = 2 * window, window, 0, 1
+        self.rmem_max, self.rtt, self.has_lock, self.sizes = rmem_max, rtt, has_lock, list[int]()
+
+    @property
+    def window(self) -> int:
+        return min(self.clamp, self.size // 2)
 
     def getsockopt(self, level: int, option: int, size: int = 0) -> Any:
-        if level == socket.SOL_SOCKET:
-            return self.size
-        return struct.pack("68xI", 90_000) if option == socket.TCP_INFO else 1_448
+        if level == socket.IPPROTO_TCP:
+            info = struct.pack("68xI", round(self.rtt * 1e6))
+            return {socket.TCP_INFO: info, socket.TCP_MAXSEG: 1_448, self.WINDOW_CLAMP: self.clamp}[option]
+        if option == self.BUF_LOCK and not self.has_lock:
+            raise OSError("Protocol not available")
+        return {self.BUF_LOCK: self.locks, socket.SO_RCVBUF: self.size}[option]
 
     def setsockopt(self, level: int, option: int, value: int) -> None:
-        self.is_locked = option == socket.SO_RCVBUF
-        if self.is_locked:
-            self.size = 2 * min(value, self.highest)
+        if option == self.BUF_LOCK:
+            self.locks = value
+        elif option == socket.SO_RCVBUF:
+            self.size, self.locks = 2 * min(value, self.rmem_max), self.locks | 2
+        elif option == socket.SO_RCVLOWAT:
+            self.low_water = min(value, self.TCP_RMEM // 2)
+            if not self.locks & 2 and 2 * self.low_water > self.size:
+                self.size, self.clamp = 2 * self.low_water, self.low_water
+        self.sizes.append(self.size)
 
-    def relay(self, is_paused: bool) -> None:
-        """Relay 1 MB/s for two seconds."""
-        for _ in range(16):
+
+class ReceiveWindowTests(SynchronousTestCase):
+    """The relay's socket for a sender that is 90 ms away, unless stated otherwise."""
+
+    skip = None if sys.platform == "linux" else "needs SO_BUF_LOCK"
+    DEFAULT_RMEM_MAX = 212_992
+
+    def begin(self, **options: Any) -> None:
+        self.clock, self.socket = Clock(), LinuxSocket(**options)
+        self.window = ReceiveWindow(SimpleNamespace(socket=self.socket), self.clock)
+
+    def relay(self, is_paused: bool, rate: int = 1_000_000, seconds: float = 2) -> tuple[int, bool]:
+        """Relay `rate` bytes per second. Return the window, and whether its size is fixed."""
+        for _ in range(round(8 * seconds)):
             self.window.set_paused(is_paused)
             self.clock.advance(0.125)
             self.window.set_paused(False)
-            self.window.on_read(125_000)
+            self.window.on_read(rate // 8)
+            self.assertEqual(self.socket.low_water, 1, "small messages would wait for more data")
+        return self.socket.window, bool(self.socket.locks & 2)
 
-    def test_buffer_is_limited_only_while_the_relay_is_the_bottleneck(self) -> None:
-        self.relay(is_paused=False)
-        self.assertEqual((self.size, self.is_locked), (2**22, False))
-        self.relay(is_paused=True)
-        self.assertEqual((self.size, self.is_locked), (400_000, True))
-        self.relay(is_paused=False)
-        self.assertFalse(self.is_locked)
+    def test_window_is_limited_only_while_the_relay_is_the_bottleneck(self) -> None:
+        for rmem_max in (2**22, self.DEFAULT_RMEM_MAX, 50_000):
+            self.begin(rmem_max=rmem_max)
+            self.assertEqual(self.relay(is_paused=False), (2**21, False))
+            self.assertEqual(self.relay(is_paused=True, rate=800_000), (160_000, True))
+            self.assertEqual(self.relay(is_paused=False, rate=800_000), (2**21, False))
 
-    def test_kernel_sizes_the_buffer_if_the_system_allows_too_little(self) -> None:
-        self.highest = 50_000
+    def test_limit_for_a_long_round_trip_exceeds_the_default_rmem_max(self) -> None:
+        self.begin(rmem_max=self.DEFAULT_RMEM_MAX, rtt=0.29)
+        self.assertEqual(self.relay(is_paused=True), (600_000, True))
+
+    def test_limit_follows_a_rate_that_rises_again(self) -> None:
+        self.begin(window=2**16, rmem_max=self.DEFAULT_RMEM_MAX)
+        self.assertEqual(self.relay(is_paused=True, rate=100_000), (20_000, True))
+        self.assertEqual(self.relay(is_paused=True, rate=4_000_000), (800_000, True))
+
+    def test_restored_window_exceeds_the_peak_throughput_under_the_limit(self) -> None:
+        """The relay was the bottleneck before the kernel had grown the buffer."""
+        self.begin(window=2**16)
         self.relay(is_paused=True)
-        self.assertFalse(self.is_locked)
+        self.relay(is_paused=True, rate=100_000)
+        self.assertEqual(self.relay(is_paused=False, rate=100_000), (500_000, False))
+
+    def test_repeated_congestion_does_not_inflate_the_window(self) -> None:
+        self.begin(window=600_000)
+        for _ in range(3):
+            self.relay(is_paused=True)
+            self.assertEqual(self.relay(is_paused=False), (600_000, False))
+
+    def test_window_is_at_most_halved_at_a_time(self) -> None:
+        self.begin(rmem_max=self.DEFAULT_RMEM_MAX)
+        self.assertEqual([self.relay(is_paused=True, seconds=0.25)[0] for _ in range(3)], [2**20, 2**19, 2**18])
+
+    def test_steady_limit_above_rmem_max_never_shrinks_the_buffer(self) -> None:
+        """Linux drops the segments that arrive while the buffer is too small."""
+        self.begin(rmem_max=self.DEFAULT_RMEM_MAX, rtt=0.29)
+        self.relay(is_paused=True)
+        self.socket.sizes.clear()
+        self.relay(is_paused=True, rate=900_000)
+        self.assertEqual({*self.socket.sizes}, {1_200_000})
+
+    def test_lock_of_the_send_buffer_is_preserved(self) -> None:
+        self.begin()
+        self.socket.locks = 1
+        self.relay(is_paused=True)
+        self.relay(is_paused=False)
+        self.assertEqual(self.socket.locks, 1)
+
+    def test_buffer_is_left_alone_before_linux_5_15(self) -> None:
+        self.begin(has_lock=False)
+        self.assertEqual((self.relay(is_paused=True), self.socket.sizes), ((2**21, False), []))
 
 
 class TunnelTests(SynchronousTestCase):
