@@ -229,6 +229,11 @@ class ReceiveWindowTests(SynchronousTestCase):
         self.begin(rmem_max=self.DEFAULT_RMEM_MAX)
         self.assertEqual([self.relay(is_paused=True, seconds=0.25)[0] for _ in range(3)], [2**20, 2**19, 2**18])
 
+    def test_brief_relief_relaxes_the_limit_without_lifting_it(self) -> None:
+        self.begin()
+        self.relay(is_paused=True, rate=100_000)
+        self.assertEqual(self.relay(is_paused=False, rate=100_000, seconds=0.25), (80_000, True))
+
     def test_steady_limit_above_rmem_max_never_shrinks_the_buffer(self) -> None:
         """Linux drops the segments that arrive while the buffer is too small."""
         self.begin(rmem_max=self.DEFAULT_RMEM_MAX, rtt=0.29)
