@@ -1,0 +1,136 @@
+"""Former peers: the addresses of some peers that the directory has dropped, to end an outage of any length.
+
+A peer cannot tell whether the departed peers have gone for good, or whether it is cut off from them, alone or with a
+few neighbours. It therefore keeps some of their records without a time limit. They are not part of the directory: they
+are never sent to other peers, so directories still converge.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+import attrs
+import msgspec
+
+from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.peer_entry import ALIVE, LEFT
+from twisted_p2p.core.directory.reachability_format import parse_reachability
+from twisted_p2p.core.interfaces import IMessageLog
+from twisted_p2p.core.invitation import group_of
+from twisted_p2p.core.links.link_manager import LinkManager
+from twisted_p2p.core.overlay.active_view import Overlay
+from twisted_p2p.core.turn_context import TurnContext
+from twisted_p2p.core.wire import Record
+
+MAX_FORMER_PEERS = 32
+"""How many publicly reachable peers are kept, and how many behind NAT. A guess: an isolated peer dials them all within
+about five minutes.
+"""
+_PREFIX = "former "
+"""Log key prefix: when a former peer departed, in ms since 1970. Its record follows, as JSON."""
+
+
+def _log_key(record: Record) -> str:
+    return _PREFIX + msgspec.json.encode(record).decode()
+
+
+@attrs.frozen
+class FormerPeer:
+    """The last record of a peer, and when it departed, in ms since 1970."""
+
+    record: Record
+    departed_at: int
+
+
+@attrs.define(eq=False, repr=False)
+class FormerPeers:
+    """Selects and stores the former peers, and chooses the next one to probe."""
+
+    turn: TurnContext
+    membership: Membership
+    links: LinkManager
+    overlay: Overlay
+    log: IMessageLog
+    peers: dict[str, FormerPeer] = attrs.field(factory=dict)
+    _round: list[str] = attrs.field(factory=list)
+    """The peers that have yet to be probed in this round, with the next one last."""
+
+    def load(self, values: Mapping[str, int]) -> None:
+        """Restore the former peers from the log's values."""
+        for name in sorted(name for name in values if name.startswith(_PREFIX)):
+            record = msgspec.json.decode(name.removeprefix(_PREFIX), type=Record)
+            self.peers[record.peer] = FormerPeer(record, values[name])
+
+    def review(self, is_member: bool) -> None:
+        """Take over the entries that the directory has dropped, and discard those that are needless or too many.
+
+        Args:
+            is_member: Whether the directory is final. A peer that is still joining may discard it again.
+        """
+        dropped, now = self.membership.take_dropped(), max(0, int(self.turn.date * 1000))
+        if group_of(self.membership.network):
+            return  # A group finds its members through the main network.
+        found = self.peers | {
+            entry.record.peer: FormerPeer(entry.record, now if entry.status == ALIVE else int(entry.departed_at * 1000))
+            for entry in dropped
+        }
+        has_reachable_neighbour = bool(self.overlay.view)
+        reachable, hidden = dict[tuple[str, int], FormerPeer](), list[FormerPeer]()
+        for each in sorted(found.values(), key=lambda each: abs(now - each.departed_at)):
+            record = each.record
+            # A peer that has left may have restarted, and we would have learned of that unless we are cut off.
+            if (is_member and self._is_superseded(record)) or (record.state == LEFT and has_reachable_neighbour):
+                continue
+            if parse_reachability(record.more).is_hidden:
+                hidden.append(each)
+            else:
+                reachable.setdefault((record.ip_addr, record.port), each)
+        self._store([*_select([*reachable.values()], now), *_select(hidden, now)])
+
+    def _is_superseded(self, record: Record) -> bool:
+        """Return whether the directory has this peer again, or another live peer at its address."""
+        if record.peer in self.membership.entries:
+            return True
+        own, address = self.membership.own, (record.ip_addr, record.port)
+        is_taken = address == (own.ip_addr, own.port) or bool(self.membership.live_peers.at(*address))
+        return is_taken and not parse_reachability(record.more).is_hidden
+
+    def _store(self, kept: Iterable[FormerPeer]) -> None:
+        before, self.peers = self.peers, {each.record.peer: each for each in kept}
+        for peer, each in before.items():
+            if self.peers.get(peer) != each:
+                self.log.keep(_log_key(each.record), None)
+        for peer, each in self.peers.items():
+            if before.get(peer) != each:
+                self.log.keep(_log_key(each.record), each.departed_at)
+
+    def absent(self) -> dict[str, Record]:
+        """Return the records of the former peers that have not returned to the directory, by peer."""
+        return {peer: each.record for peer, each in self.peers.items() if peer not in self.membership.entries}
+
+    def next_to_probe(self) -> Record | None:
+        """Return the former peer to probe in this interval, if any.
+
+        Connected peers share the work: together they send about one probe per interval, however many they are.
+        """
+        records = {peer: record for peer, record in self.absent().items() if self.links.may_dial(record)}
+        if not records or (self.overlay.active and self.turn.rng.randrange(self.membership.living + 1)):
+            return None
+        self._round = [peer for peer in self._round if peer in records]
+        if not self._round:
+            self._round = self.turn.rng.sample([*records], len(records))
+        return records[self._round.pop()]
+
+
+def _select(peers: list[FormerPeer], now: int) -> list[FormerPeer]:
+    """Return the peers to keep, of `peers`, which are sorted with the most recent departure first.
+
+    Half are the most recent, so that old entries cannot keep out those of a new outage. The rest have had the longest
+    uptime for the length of their absence, so that short-lived programs cannot displace the servers during an outage.
+    """
+
+    def worth(each: FormerPeer) -> float:
+        return (each.departed_at - each.record.incarnation) / (abs(now - each.departed_at) + 1)
+
+    half = MAX_FORMER_PEERS // 2
+    return peers[:half] + sorted(peers[half:], key=worth, reverse=True)[:half]
