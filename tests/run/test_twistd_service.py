@@ -78,6 +78,8 @@ class FakeNode:
         self.joined: Deferred[None] = Deferred()
         self.stopped: Deferred[None] = Deferred()
         self.change: list[Any] = []
+        self._Node__parts = self.wait = self
+        self.discarded = 0
         self.error: Exception | None = None
 
     def about(self, peer: str) -> dict[str, str]:

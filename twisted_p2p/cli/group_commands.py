@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
-from twisted_p2p.cli.admin_commands import report_departure
+from twisted_p2p.cli.admin_commands import await_departure, report_departure
 from twisted_p2p.cli.client import ControlClient, GroupMissing, PeerUnavailable, RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.user_text import count, sanitise_text
@@ -51,6 +51,7 @@ def group(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     if options.action == "join":
         return _join(peer, screen, options)
     options.group = options.name
+    await_departure(peer, screen, options.name)
     return report_departure(_request(peer, "DELETE", options.name, None, _LEAVE_TIMEOUT), screen, options)
 
 

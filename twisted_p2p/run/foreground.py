@@ -1,4 +1,4 @@
-"""Implements `p2p run`: runs a peer in the foreground, and exits with 0 after the peer has left.
+"""Implements `p2p run`: runs a peer in the foreground, and exits with 0 after the peer has left without a loss.
 
 twistd instead exits by the signal that stopped it (status 143), which systemd, Docker and Kubernetes report as an
 error.

@@ -33,6 +33,8 @@ class SignalHandlers:
 
     def __init__(self, reload: Callable[[], object] | None = None) -> None:
         self._reload = reload
+        self.is_leaving = False
+        """Whether the shutdown has begun, so that further signals must not stop the reactor again."""
         self._old: dict[signal.Signals, Any] = {}
 
     def install(self) -> None:
@@ -66,17 +68,16 @@ class SignalHandlers:
         """Ignore every shutdown signal after the first, and unblock the signals held during start-up.
 
         Call this once the reactor is running. The reactor would print a traceback on a second Ctrl-C or SIGTERM.
+        A stopping node adds its own handler, with which Ctrl-C ends its wait for unsent messages.
         """
         if threading.current_thread() is not threading.main_thread():
             return
         handlers = {number: signal.getsignal(number) for number in _SHUTDOWN_SIGNALS}
-        is_leaving = False
 
         def end(number: int, frame: FrameType | None) -> None:
-            nonlocal is_leaving
             handler = handlers[signal.Signals(number)]
-            if not is_leaving and callable(handler):
-                is_leaving = True
+            if not self.is_leaving and callable(handler):
+                self.is_leaving = True
                 handler(number, frame)
 
         for number, handler in handlers.items():

@@ -23,16 +23,19 @@ _was_interrupted = False
 """Whether Ctrl-C was pressed while a peer was being stopped at exit."""
 
 
-def call_at_exit(stop: Callable[[], object]) -> Callable[[], object]:
+def call_at_exit(stop: Callable[[], object], end_wait: Callable[[], object] = bool) -> Callable[[], object]:
     """Register `stop` to be called when the process exits.
 
     It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` always end with
     `os._exit`, but they run finalizers of their own, which call `stop`.
 
+    Args:
+        end_wait: a quick substitute for `stop`, which is called if a signal has interrupted this or an earlier `stop`.
+
     Returns:
         A function that unregisters `stop`.
     """
-    finalizer = weakref.finalize(_process, _stop, stop)
+    finalizer = weakref.finalize(_process, _stop, stop, end_wait)
     if "multiprocessing.util" in sys.modules:
         from multiprocessing import parent_process, util
 
@@ -70,11 +73,14 @@ def after_threads(stop: Callable[[], object]) -> None:
     stop()
 
 
-def _stop(stop: Callable[[], object]) -> None:
+def _stop(stop: Callable[[], object], end_wait: Callable[[], object]) -> None:
     """Call `stop`, unless the user has pressed Ctrl-C during an earlier stop and so does not want to wait."""
     global _was_interrupted  # process-wide, since a process exits only once
     if not _was_interrupted:
         try:
             stop()
-        except KeyboardInterrupt:
+        except (KeyboardInterrupt, SystemExit):
             _was_interrupted = True
+    if _was_interrupted:
+        with contextlib.suppress(KeyboardInterrupt):
+            end_wait()

@@ -87,7 +87,7 @@ def _describe_operation(route: ApiRoute[Any], schemas: _SchemaCollector) -> _Jso
     if route.body is None:
         return operation
     content = {JSON: {"schema": schemas.add(route.body)}} | ({OCTET_STREAM: {}} if route.takes_bytes else {})
-    return operation | {"requestBody": {"required": True, "content": content}}
+    return operation | {"requestBody": {"required": not route.is_body_optional, "content": content}}
 
 
 def _parameters_beside_bytes(route: ApiRoute[Any]) -> Iterator[Parameter]:
