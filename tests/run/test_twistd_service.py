@@ -10,7 +10,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, succeed, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -177,6 +177,14 @@ class PeerProcessTests(SynchronousTestCase):
         self.node.stopped.callback(None)
         self.successResultOf(stopped)
         self.assertEqual(self.steps[2:], ["console close", "events close"])
+
+    def test_stop_that_discards_messages_sets_the_exit_code(self) -> None:
+        for discarded, before, code in (0, 0, 0), (2, 0, 1), (2, 7, 7):
+            service = self.service()
+            service.startService()
+            service.exit_code, self.node.discarded, self.node.stopped = before, discarded, succeed(None)
+            self.successResultOf(service.stopService())
+            self.assertEqual(service.exit_code, code)
 
     def test_control_socket_listens_before_the_banner_and_the_ready_event(self) -> None:
         """A script may run a `p2p` command as soon as it sees either."""

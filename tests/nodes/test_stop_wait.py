@@ -1,0 +1,78 @@
+"""A node without a data directory waits for its unsent messages when it stops, and logs what it discards."""
+
+from twisted.logger import LogLevel
+
+from tests.logs import logged
+from tests.net.machines import MachinesCase
+from twisted_p2p.nodes.node import internals_of
+
+WAITING = "This peer is stopping, and waits until another peer has its last 2 messages. Ctrl-C ends the wait."
+DISCARDED = "has stopped, and discarded 2 messages that no other peer has confirmed: the wait was ended."
+
+
+class StopWaitTests(MachinesCase):
+    plaintext = True
+
+    def setUp(self) -> None:
+        super().setUp()
+        machine = self.machine()
+        self.hub = self.start(machine, genesis=True)
+        self.node = self.start(machine, join=[self.hub.address])
+        self.net.run(1)
+
+    def send_into_the_void(self, node) -> None:
+        for wire in self.net.wires:
+            wire.cut = True
+        node.broadcast_all(["a", "b"])
+
+    def test_delivered_messages_are_not_reported(self) -> None:
+        self.node.broadcast("last")
+        stopped = self.node.stopService(timeout=60)
+        self.net.run(0.5)
+        self.successResultOf(stopped)
+        self.assertEqual((self.received[self.hub], internals_of(self.node).wait.discarded), (["last"], 0))
+        self.assertEqual([call for call in self.net.reactor.getDelayedCalls() if "StopWait" in repr(call.func)], [])
+
+    def test_timeout_ends_the_wait_with_a_warning(self) -> None:
+        events = logged(self)
+        self.send_into_the_void(self.node)
+        stopped = self.node.stopService(timeout=4)
+        self.net.run(3.9)
+        self.assertEqual(self.logged[-1], WAITING)
+        self.net.run(0.3)
+        self.assertEqual((self.logged[-1], events[-1]["log_level"]), (f"This peer {DISCARDED}", LogLevel.warn))
+        self.net.run(2.1)
+        self.successResultOf(stopped)
+
+    def test_second_call_shortens_the_wait(self) -> None:
+        self.send_into_the_void(self.node)
+        self.node.stopService()
+        self.net.run(1)
+        self.node.stopService(timeout=0)
+        self.net.run(0.2)
+        self.assert_logged(DISCARDED)
+
+    def test_invalid_timeout_leaves_the_node_running(self) -> None:
+        self.assertRaises((TypeError, ValueError), self.node.stopService, timeout="soon")
+        self.assert_delivers(self.node, self.hub, seconds=1)
+
+    def stop_with_unsent_group_messages(self, ephemeral: bool) -> None:
+        for node in (self.hub, self.node):
+            group = node.group("photos", ephemeral=ephemeral)
+            group.startService()
+            joined = group.join_network()
+            self.net.run(5)
+            self.successResultOf(joined)
+        self.send_into_the_void(group)
+        self.node.stopService(timeout=1)
+        self.net.run(1.2)
+        self.assert_logged(f"The group photos {DISCARDED}")
+        self.net.run(5)
+
+    def test_timeout_of_the_peer_covers_its_groups(self) -> None:
+        self.stop_with_unsent_group_messages(ephemeral=False)
+        self.assertEqual(internals_of(self.node).wait.discarded, 2)
+
+    def test_ephemeral_messages_are_logged_but_fail_no_command(self) -> None:
+        self.stop_with_unsent_group_messages(ephemeral=True)
+        self.assertEqual(internals_of(self.node).wait.discarded, 0)
