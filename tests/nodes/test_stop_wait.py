@@ -67,7 +67,8 @@ class StopWaitTests(MachinesCase):
         self.node.stopService(timeout=1)
         self.net.run(1.2)
         self.assert_logged(f"The group photos {DISCARDED}")
-        self.net.run(5)
+        self.hub.stopService()
+        self.net.run(6)
 
     def test_timeout_of_the_peer_covers_its_groups(self) -> None:
         self.stop_with_unsent_group_messages(ephemeral=False)
