@@ -267,11 +267,13 @@ class Checker:
     def _check_completeness(self, name: str, history: Sequence[Record]) -> None:
         """A member reads each due message since its first join, without a gap.
 
-        A long absence empties the log. Its reader gets a gap without an origin, even if only dictionary writes followed
-        its cursor.
+        Each long absence empties the log. Its reader then gets one gap without an origin, even if only dictionary
+        writes followed its cursor.
         """
-        absent = min((each["t"] for each in self._rollbacks[name] if each["cause"] == "absence"), default=math.inf)
-        gaps = [gap for gap in select(history, "gap") if gap["origin"] or gap["t"] < absent]
+        gaps = select(history, "gap")
+        for absence in (each["t"] for each in self._rollbacks[name] if each["cause"] == "absence"):
+            caused = next((gap for gap in gaps if not gap["origin"] and gap["t"] >= absence), None)
+            gaps = [gap for gap in gaps if gap is not caused]
         self._add("gap", name, [(gap["origin"], gap["epoch"], gap["first"], gap["last"]) for gap in gaps])
         if name not in self._replaced:
             joined = min((record["t"] for record in select(history, "joined")), default=-math.inf)

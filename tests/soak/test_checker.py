@@ -224,6 +224,20 @@ class CompletenessTests(CheckerTestCase):
         self.record("cat", "gap", origin="a", epoch=1, first=2, last=3)
         self.assert_violations(("gap", "cat", ("a", 1, 2, 3)))
 
+    def test_each_long_absence_excuses_one_later_gap_without_an_origin(self):
+        def gap(origin, first):
+            self.record("cat", "gap", origin=origin, epoch=0, first=first, last=first)
+
+        gap("", 1)
+        for first in 2, 5:
+            self.record(NEMESIS, "rollback", name="cat", cause="absence")
+            gap("a", first)
+            gap("", first + 1)
+            gap("", first + 2)
+        self.assert_violations(
+            ("gap", "cat", ("", 0, 1, 1), ("", 0, 4, 4), ("", 0, 7, 7), ("a", 0, 2, 2), ("a", 0, 5, 5))
+        )
+
     def test_archive_has_no_duplicates_or_gaps(self):
         self.send("ann", 1)
         self.read("bob cat", "ann", 1)

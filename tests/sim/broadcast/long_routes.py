@@ -183,6 +183,7 @@ class SmallNetworkTests(RoutesCase):
         sender, write = self.leaf(), self.world.write
         slow = sender.core.overlay.active[self.lazy_neighbour(sender).peer].id
         self.assertEqual(hops_to_last(self.world, [sender]), [1])
+        self.world.run(1)  # so that the first message does not wait behind the one that counted the hops
 
         def delay(peer: SimPeer, action: WriteLines) -> None:
             self.world.latency = (0.2, 0.2) if peer is sender and action.link == slow else (HOP, HOP)
@@ -191,8 +192,8 @@ class SmallNetworkTests(RoutesCase):
         self.patch(self.world, "write", delay)
         delays = Delays(self.world)
         delays.talk([sender], REFRESH_BUNDLES / 2 + 2)
-        self.assertAlmostEqual(delays.to_last()[0], 0.2, 1)
-        self.assertAlmostEqual(delays.to_last()[-1], 2 * HOP, delta=HOP / 2)
+        self.assertAlmostEqual(delays.to_last()[0], 0.2, 3)
+        self.assertAlmostEqual(delays.to_last()[-1], 2 * HOP, 3)
 
 
 class FailureDetectionTests(RoutesCase):
