@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import random
 
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.puppet import BEGINNING
+from tests.core.puppet import BEGINNING, Puppet, Stage
+from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.downtime import DowntimeEstimator
 from twisted_p2p.core.turn_context import TurnContext
@@ -124,3 +126,15 @@ class DowntimeEstimatorTests(SynchronousTestCase):
         self.pass_time(absence, 60)
         absence.clock_set(0.0)
         self.assertEqual(absence.seconds_since_heartbeat(1e6 + 60 + 5 * HOUR), 5 * HOUR)
+
+
+class ConfirmationTests(SynchronousTestCase):
+    def test_clock_that_is_further_ahead_does_not_confirm_a_long_downtime(self) -> None:
+        """A peer whose clock has jumped keeps its old record, and accepts the records of other fast clocks."""
+        for downtime, ahead, reason in (2 * DAY, 2 * DAY, Reason.WRONG_CLOCK), (2 * DAY, 0, None), (60, 2 * DAY, None):
+            stage = Stage()
+            stage.befriend(Puppet(0x10))
+            stage = Stage(log=stage.log, now=stage.now + downtime)
+            line = stage.connect(Puppet(0x10))
+            line.send(replace(line.hello(), date=int((stage.now + ahead) * 1000)))
+            self.assertEqual(line.ended and line.ended.reason, reason)
