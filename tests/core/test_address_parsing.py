@@ -3,7 +3,7 @@
 import ipaddress
 
 import msgspec
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -79,6 +79,8 @@ class HostTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(st.text(max_size=20) | st.from_regex(r"[0-9a-fx.:%\[\]_-]{1,20}", fullmatch=True))
+    @example("[2001:DB8:0::1]")
+    @example("Peer.Example")
     def test_any_accepted_host_is_valid_on_the_wire_and_canonical(self, text: str) -> None:
         try:
             plain = read_host(text)
@@ -153,6 +155,9 @@ class AddressTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(st.text(max_size=20), st.booleans())
+    @example("[::1]:65535", True)
+    @example("peer:65536", True)
+    @example("peer", False)
     def test_any_text_is_parsed_or_raises_bad_address(self, text: str, port_needed: bool) -> None:
         try:
             host, port = read_address(text, port_needed)

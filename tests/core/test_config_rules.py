@@ -6,7 +6,7 @@ import math
 from typing import Any
 
 import attrs
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -67,6 +67,7 @@ class CorrectionTests(SynchronousTestCase):
         self.assertIn("message_max=8,388,608 exceeds retention_bytes=1,048,576", warning)
 
     @given(st.dictionaries(st.sampled_from(_NAMES), st.sampled_from([0, 1, 2, 10**9]), min_size=40))
+    @example(dict.fromkeys(_NAMES, 0))
     def test_corrected_settings_need_no_further_correction(self, settings: dict[str, int]) -> None:
         config, _ = correct(**settings)
         self.assertEqual(corrected(config), (config, []))

@@ -6,7 +6,7 @@ import base64
 import random
 import textwrap
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -51,6 +51,7 @@ class InvitationTests(SynchronousTestCase):
         st.sampled_from([b"", FOUNDER]),
         st.integers(0, 65_535),
     )
+    @example([("10.0.0.1", 1), ("2001:db8::1", 65_535), ("peer.example", 5050)], "net", KEY, FOUNDER, 65_535)
     def test_any_invitation_round_trips(
         self, addresses: list[tuple[str, int]], network: str, key: bytes, founder: bytes, day: int
     ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import attrs
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -87,6 +87,12 @@ steps = st.one_of(
     st.tuples(st.just("broadcast"), st.integers(1, 5), st.none()),
 )
 scripts = st.lists(steps, min_size=20, max_size=40)
+SCRIPT_WITH_A_HOLE = [
+    ("bundles", 0, [PUPPETS[0].bundle(seq) for seq in (1, 2, 5)]),
+    ("say", 1, [wire.Frontier([(*PUPPETS[0].stream, 9)])]),
+    ("time", 1.0, False),
+    ("bundles", 1, [PUPPETS[0].bundle(3)]),
+]
 
 
 class ArbitraryInputTests(SynchronousTestCase):
@@ -163,6 +169,7 @@ class ArbitraryInputTests(SynchronousTestCase):
         return stage
 
     @given(scripts, st.booleans(), st.integers(0, 3))
+    @example(SCRIPT_WITH_A_HOLE, False, 2)
     def test_any_script_keeps_limits_and_delivers_streams_contiguously(
         self, script: list[tuple[str, Any, Any]], small: bool, friends: int
     ) -> None:
@@ -194,6 +201,7 @@ class ArbitraryInputTests(SynchronousTestCase):
             self.assertIn(stage.core.positions.of(stream), {position, *forgotten})
 
     @given(scripts, st.integers(0, 3))
+    @example(SCRIPT_WITH_A_HOLE, 2)
     def test_no_requests_or_link_timers_remain_a_minute_after_all_peers_are_gone(
         self, script: list[tuple[str, Any, Any]], friends: int
     ) -> None:

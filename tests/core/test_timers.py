@@ -1,6 +1,6 @@
 """Timers fire once and in order, and failure timeouts exclude local stalls."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -152,6 +152,7 @@ class TimerHeapTests(SynchronousTestCase):
             max_size=40,
         )
     )
+    @example([*(("set", delay, 0) for delay in (3.0, 1.0, 2.0, 1.0, 9.0)), ("cancel", 0.0, 2), ("wake", 3.0, 0)])
     def test_any_sequence_fires_each_uncancelled_timer_once_when_due(self, steps: list[tuple[str, float, int]]) -> None:
         timers, fired = TimerHeap(), list[int]()
         made = []

@@ -7,7 +7,7 @@ import contextlib
 import unicodedata
 from typing import Any
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -47,6 +47,7 @@ def accents(count: int) -> str:
 
 class NormalisationTests(SynchronousTestCase):
     @given(st.lists(st.text("ae/\u00e9\u0301\u0316\u1100\u1161\u11a8\uff41", max_size=200), max_size=8))
+    @example(["e\u0301\u0316", "\u00e9\uff41", "\u1100\u1161\u11a8"])
     def test_path_is_normalised_exactly(self, names: list[str]) -> None:
         path = "/".join(["padding" * 40, *names])
         for form in ("NFC", "NFD", "NFKC"):

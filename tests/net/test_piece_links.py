@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
@@ -89,6 +89,7 @@ class PieceLinkTests(SynchronousTestCase):
     """Requests and responses on one piece link."""
 
     @given(st.lists(st.integers(1, 3 * CHUNK_SIZE), min_size=1, max_size=4), st.integers(50_000, CHUNK_SIZE))
+    @example([2 * CHUNK_SIZE + 1, 1, CHUNK_SIZE], 50_001)
     def test_responses_are_complete_and_match_their_requests_for_any_read_size(
         self, sizes: list[int], cut: int
     ) -> None:

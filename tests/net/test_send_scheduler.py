@@ -1,6 +1,6 @@
 """Tests that small lines overtake a large write, on a link and in a trunk, and that the receiver restores all lines."""
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -111,6 +111,7 @@ class LinkTests(SlowLinkCase):
         st.lists(st.tuples(st.sampled_from("abc"), st.sampled_from([1, 5_000, 30_000]), st.booleans()), max_size=12),
         st.integers(500, 20_000),
     )
+    @example([("a", 30_000, False), ("a", 30_000, False), ("b", 5_000, False), ("a", 1, True), ("c", 1, False)], 777)
     def test_every_line_arrives_once_and_in_the_order_of_its_lane(self, writes, read_size) -> None:
         self.setUp()
         lines = [bundle(origin, size, seq) for seq, (origin, size, _) in enumerate(writes, 1)]

@@ -3,7 +3,7 @@
 import threading
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -181,6 +181,7 @@ class BacklogTests(SynchronousTestCase):
         limit=st.integers(1, 10),
         batch=st.integers(1, 5),
     )
+    @example(turns=[[A, B, A], [B, B], [A, A, B, A], [B]], limit=3, batch=2)
     def test_messages_and_gaps_cover_every_seq_once_and_in_order(
         self, turns: list[list[str]], limit: int, batch: int
     ) -> None:

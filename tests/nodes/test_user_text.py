@@ -2,7 +2,7 @@
 
 import unicodedata
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -46,6 +46,7 @@ class SanitiseTextTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(st.text())
+    @example("".join(map(chr, [*range(0x100), *range(0x2000, 0x2070)])))
     def test_no_control_line_break_or_bidi_character_survives(self, text: str) -> None:
         for character in sanitise_text(text):
             self.assertNotIn(unicodedata.category(character), ("Cc", "Zl", "Zp"))

@@ -4,17 +4,24 @@ from __future__ import annotations
 
 import json
 
-from hypothesis import given
+from hypothesis import example, given
+from msgspec import Raw
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core import frames
+from tests.core.wire.test_frames import CLAIM, PEER, RECORD, SIG, for_every_kind
 from tests.released import RELEASES
 from tests.released.peers import released
 from twisted_p2p.core import wire
 
+BUNDLE = wire.Broadcast(origin=PEER, epoch=1, seq=2, sig=SIG, messages=Raw(b'[{"a":1}]'))
+
 
 class WireTests(SynchronousTestCase):
     @given(frames.frames | frames.bundles)
+    @for_every_kind()
+    @example(BUNDLE)
     def test_every_frame_round_trips_through_each_release(self, frame: wire.Frame) -> None:
         for release in RELEASES:
             old = released(release, "core.wire")
@@ -30,6 +37,7 @@ class WireTests(SynchronousTestCase):
             self.assertEqual(old.encode(old.decode(wire.encode(ours))), back)
 
     @given(frames.networks, frames.records, frames.claims, frames.bundles, frames.hexadecimal(32))
+    @example("p2p", replace(RECORD, more="p2p=7"), CLAIM, BUNDLE, "0123456789abcdef" * 2)
     def test_each_release_signs_the_same_bytes(
         self, network: str, record: wire.Record, claim: wire.Claim, bundle: wire.Broadcast, nonce: str
     ) -> None:

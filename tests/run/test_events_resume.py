@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -59,6 +59,7 @@ class LinesBackwardsTests(FileCase):
 
     @settings(deadline=None)
     @given(lines=st.lists(st.binary(max_size=9).map(lambda line: line.replace(b"\n", b"")), max_size=9))
+    @example(lines=[b"one", b"", b"7 bytes", b"6bytes", b"end"])
     def test_lines_do_not_depend_on_the_block_size(self, lines: list[bytes]) -> None:
         data = b"\n".join(lines)
         fd = self.open(data)

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from pathlib import Path
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -319,6 +319,9 @@ class DefaultPathTests(SynchronousTestCase):
         self.assertEqual(default_data_dir(".", 1).name, "%2e-1")
 
     @given(st.lists(st.tuples(NAMES, st.integers(0, 65535)), min_size=2, max_size=2, unique=True))
+    @example([("Net", 1), ("net", 1)])
+    @example([("../a", 1), ("/" * 64, 1)])
+    @example([("a-1", 2), ("a", 12)])
     def test_different_networks_or_ports_never_share_a_directory(self, peers: list[tuple[str, int]]) -> None:
         """Each is a direct child of the state directory."""
         one, two = (default_data_dir(*peer) for peer in peers)

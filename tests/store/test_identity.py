@@ -4,7 +4,7 @@ import base64
 from pathlib import Path
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from nacl.signing import SigningKey
 from twisted.python.failure import Failure
@@ -163,13 +163,15 @@ class IdentityTests(SynchronousTestCase):
         self.assertFalse(self.verifier.verify(two.peer, b"hello", signature))
 
     @settings(max_examples=30)
-    @given(st.binary(max_size=100), st.data())
-    def test_flipped_bit_in_id_data_or_signature_fails_verification(self, text: bytes, data: st.DataObject) -> None:
+    @given(st.binary(min_size=1, max_size=100), st.integers(0, 2), st.integers(0, 799))
+    @example(b"text", 0, 255)
+    @example(b"text", 1, 0)
+    @example(b"text", 2, 511)
+    def test_flipped_bit_in_id_data_or_signature_fails_verification(self, text: bytes, which: int, bit: int) -> None:
         signer, verifier = Ed25519Signer(), Ed25519Verifier()
         parts = [bytes.fromhex(signer.peer), text, bytes.fromhex(signer.sign(text))]
         self.assertTrue(verifier.verify(parts[0].hex(), parts[1], parts[2].hex()))
-        which = data.draw(st.sampled_from([number for number in range(3) if parts[number]]))
-        bit = data.draw(st.integers(0, 8 * len(parts[which]) - 1))
+        bit %= 8 * len(parts[which])
         changed = bytearray(parts[which])
         changed[bit // 8] ^= 1 << bit % 8
         parts[which] = bytes(changed)
@@ -182,6 +184,9 @@ class IdentityTests(SynchronousTestCase):
         self.assertRaises(ValueError, Ed25519Signer.from_seed, b"short")
 
     @given(st.text(max_size=140), st.text(max_size=140))
+    @example("g" * 64, "g" * 128)
+    @example("f" * 64, "f" * 128)
+    @example(PUBLIC[:-2], SIGNED_EMPTY[:-2])
     def test_malformed_id_or_signature_is_rejected_without_exception(self, peer: str, signature: str) -> None:
         verifier = Ed25519Verifier()
         self.assertIs(verifier.verify(peer, b"", signature), False)

@@ -56,6 +56,7 @@ class SafeNameTests(SynchronousTestCase):
     @example("com1:")
     @example("a/.. /")
     @example(". .con")
+    @example("\u00e9" * NAME_MAX + ".txt")
     def test_any_name_becomes_one_path_component_and_is_stable(self, name: str) -> None:
         safe = safe_name(name, "other")
         self.assertEqual(os.path.normpath(os.path.join(os.sep, "folder", safe)), os.sep + os.path.join("folder", safe))

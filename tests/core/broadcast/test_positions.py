@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -71,6 +71,7 @@ class StreamPositionsTests(SynchronousTestCase):
         self.assertLess(compared, 10)
 
     @given(st.lists(st.tuples(st.integers(0, 3), st.integers(1, 2), st.integers(1, 9)), max_size=20))
+    @example([(2, 1, 3), (1, 1, 5), (2, 2, 1), (2, 1, 7)])
     def test_digests_are_equal_exactly_if_positions_are_equal(self, moves: list[tuple[int, int, int]]) -> None:
         one, two = StreamPositions(), StreamPositions()
         for origin, epoch, position in moves:

@@ -1,6 +1,8 @@
 """Tests that digests are equal for equal maps, and differ exactly in the buckets where the maps differ."""
 
-from hypothesis import given
+import random
+
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -27,6 +29,7 @@ class DigestTests(SynchronousTestCase):
     """Comparing two maps by their hashes."""
 
     @given(maps, orders)
+    @example({"0100": 1, "0101": 2, "0102": 0, "0300": 3}, random.Random(1))
     def test_digest_is_independent_of_insertion_order(self, entries: Map, rng) -> None:  # type: ignore[no-untyped-def]
         order = list(entries)
         rng.shuffle(order)
@@ -37,6 +40,8 @@ class DigestTests(SynchronousTestCase):
         self.assertEqual(list(one.hashes()), list(two.hashes()))
 
     @given(maps, maps)
+    @example({"0100": 1, "0200": 1}, {"0100": 1, "0200": 2})
+    @example({"0100": 1, "0200": 1}, {"0200": 1, "0100": 1})
     def test_hashes_differ_exactly_where_the_maps_differ(self, mine: Map, theirs: Map) -> None:
         one, _ = digest_of(mine)
         two, _ = digest_of(theirs)
@@ -45,6 +50,7 @@ class DigestTests(SynchronousTestCase):
         self.assertEqual(differing(one.hashes(), two.hashes()), sorted(changed))
 
     @given(maps, st.lists(st.tuples(keys, st.none() | st.integers(0, 3)), max_size=10))
+    @example({"0100": 1, "0101": 1}, [("0100", 2), ("0101", None), ("0200", 0), ("0100", None)])
     def test_incremental_digest_equals_a_fresh_digest_after_every_change(
         self, entries: Map, changes: list[tuple[str, int | None]]
     ) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -15,6 +15,7 @@ class PresenceTests(SynchronousTestCase):
     """Peers join and leave between broadcasts."""
 
     @given(st.lists(st.sampled_from([*PEERS, "say"]), max_size=30))
+    @example(["a", "say", "a", "b", "say", "a", "c", "c", "say"])
     def test_members_at_each_broadcast_are_known_for_any_order_of_events(self, steps: list[str]) -> None:
         presence, there, then = PresenceHistory(), set[str](), list[set[str]]()
         for step in steps:

@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 import msgspec
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -134,6 +134,15 @@ claims = st.builds(
     st.integers(0, 1),
 )
 facts = st.lists(records | claims, max_size=10)
+CONFLICTS: list[MembershipUpdate] = [
+    claim(ALICE, BOB.peer, NOW_MS + 2),
+    claim(CAROL, BOB.peer, NOW_MS + 2, BEGINNING + 1),
+    claim(BOB, ALICE.peer, NOW_MS + 1),
+    claim(BOB, CAROL.peer, NOW_MS + 1),
+    *(record(puppet, NOW_MS + life) for puppet in (ALICE, BOB) for life in (2, 1)),
+    *(record(CAROL, NOW_MS + 1, state) for state in ("left", "alive")),
+]
+"""Two claims that apply, one to an earlier incarnation, one to a peer that has left, and competing records."""
 
 
 def settled(offers: Sequence[Sequence[MembershipUpdate]], everything: Sequence[MembershipUpdate]) -> Directory:
@@ -154,6 +163,7 @@ class MergeTests(SynchronousTestCase):
     """Merging keeps the highest of all offered updates."""
 
     @given(facts, st.randoms(use_true_random=False), st.lists(st.integers(1, 4), max_size=10))
+    @example(CONFLICTS, random.Random(1), [1, 3, 2])
     def test_merge_is_independent_of_order_grouping_and_repetition(
         self, everything: list[MembershipUpdate], rng: random.Random, sizes: list[int]
     ) -> None:
@@ -172,6 +182,7 @@ class MergeTests(SynchronousTestCase):
         )
 
     @given(facts)
+    @example(CONFLICTS)
     def test_two_directories_converge_by_exchanging_their_entries(self, everything: list[MembershipUpdate]) -> None:
         one, two = settled([], everything[::2]), settled([], everything[1::2])
         for _ in range(3):
@@ -181,6 +192,7 @@ class MergeTests(SynchronousTestCase):
         self.assertEqual(one.state(), two.state())
 
     @given(facts)
+    @example(CONFLICTS)
     def test_known_updates_cause_no_flooding_events_or_signature_checks(
         self, everything: list[MembershipUpdate]
     ) -> None:
@@ -196,6 +208,7 @@ class MergeTests(SynchronousTestCase):
         )
 
     @given(facts)
+    @example(CONFLICTS)
     def test_record_with_the_highest_order_wins(self, everything: list[MembershipUpdate]) -> None:
         directory = settled([], everything)
         for puppet in SUBJECTS:
@@ -204,6 +217,7 @@ class MergeTests(SynchronousTestCase):
             self.assertEqual(held.record if held else None, max(of_it, key=record_order, default=None))
 
     @given(facts)
+    @example(CONFLICTS)
     def test_claim_applies_only_to_an_alive_record_of_the_same_incarnation(
         self, everything: list[MembershipUpdate]
     ) -> None:

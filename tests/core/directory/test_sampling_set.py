@@ -3,7 +3,7 @@
 import random
 from collections import Counter
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -16,6 +16,7 @@ class DrawSetTests(SynchronousTestCase):
     """`DrawSet` behaves as a set, and samples uniformly."""
 
     @given(st.lists(st.tuples(st.booleans(), names)), st.randoms(use_true_random=False))
+    @example([(True, "a"), (True, "b"), (True, "c"), (False, "a"), (True, "b"), (False, "c")], random.Random(1))
     def test_matches_a_builtin_set_after_any_operations(
         self, steps: list[tuple[bool, str]], rng: random.Random
     ) -> None:

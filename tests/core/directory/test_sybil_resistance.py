@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -64,6 +64,7 @@ class RangeIndexTests(SynchronousTestCase):
         self.assertEqual(RangeIndex().oversized_group(0), [])
 
     @given(changes)
+    @example([(0, HOSTS[0]), (1, HOSTS[0]), (2, "a.example"), (1, "2001:db8::1"), (2, None)])
     def test_index_after_any_changes_equals_a_fresh_index(self, changes: list[tuple[int, str | None]]) -> None:
         ranges, left = RangeIndex(), dict[str, str]()
         for number, host in changes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from pathlib import Path
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -43,6 +43,8 @@ class ManifestTests(SynchronousTestCase):
             self.assertEqual((piece_size(size), piece_count(size)), (length, count))
 
     @given(st.integers(0, 40 * MIN_PIECE_SIZE))
+    @example(3 * MIN_PIECE_SIZE)
+    @example(3 * MIN_PIECE_SIZE + 1)
     def test_pieces_cover_the_file_without_gaps_or_overlaps(self, size: int) -> None:
         manifest, end = Manifest(size, bytes(HASH_SIZE * piece_count(size))), 0
         for number in range(manifest.count):
@@ -64,6 +66,7 @@ class ManifestTests(SynchronousTestCase):
         self.assertFalse(manifest.is_piece(0, b"y"))
 
     @given(st.sets(st.integers(0, 99)))
+    @example({0, 7, 8, 99})
     def test_bitfield_round_trips_and_ignores_bits_beyond_the_last_piece(self, pieces: set[int]) -> None:
         bits = sum(1 << number for number in pieces)
         self.assertEqual(bits_from_bytes(bits_to_bytes(bits, 100), 100), bits)

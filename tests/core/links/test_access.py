@@ -7,7 +7,7 @@ from itertools import product
 
 import attrs
 import msgspec
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -471,6 +471,9 @@ class AccessListTests(AccessCase):
             self.assertEqual(line.ended.reason if line.ended else None, Reason.NOT_ADMITTED)
 
     @given(st.lists(st.ip_addresses(network="10.0.0.0/24") | st.ip_addresses(v=6)), st.integers(0, 8))
+    @example(
+        [*map(ipaddress.ip_address, ["10.0.0.8", "10.0.0.15", "2001:db8::8", "10.0.0.16", "::9", "2001:db8::f"])], 3
+    )
     def test_list_matches_exactly_the_hosts_in_its_ranges(
         self, hosts: list[ipaddress.IPv4Address | ipaddress.IPv6Address], shorter: int
     ) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 
 import attrs
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -30,6 +30,7 @@ def line_with(invitation: Invitation, *sections: tuple[int, bytes]) -> str:
 
 class EncodingTests(SynchronousTestCase):
     @given(st.integers(1, 2**32 - 1), st.sampled_from(TicketKind), st.binary(min_size=32, max_size=32))
+    @example(0x01020304, [*TicketKind][-1], bytes(range(32)))
     def test_sections_3_and_133_follow_the_specification(self, version: int, kind: TicketKind, key: bytes) -> None:
         invitation = attrs.evolve(BASE, list_version=version, ticket=Ticket(kind, key))
         line = line_with(BASE, (133, version.to_bytes(4, "big")), (3, bytes([kind]) + key))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import combinations, permutations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
@@ -74,6 +74,7 @@ class VerificationTests(ListCase):
 
 class HistoryTests(ListCase):
     @given(st.lists(steps | st.just(("floor", 0)), max_size=6))
+    @example([("remove", 0), ("floor", 0), ("single", 0), ("redeem", 3), ("remove", 1)])
     def test_difference_turns_any_ancestor_above_the_floor_into_the_list(self, schedule: list[Step]) -> None:
         *ancestors, newest = perform(self.founder(), schedule)
         for old in ancestors:
@@ -107,6 +108,7 @@ class ConflictTests(ListCase):
         self.assertFalse(founder.roster_with(expelling, longer).admits(EVE))
 
     @given(st.lists(st.lists(steps, min_size=1, max_size=3), min_size=2, max_size=3))
+    @example([[("remove", 0), ("multi", 0)], [("redeem", 3), ("remove", 1)]])
     def test_merger_does_not_depend_on_the_order_and_keeps_expulsions(self, schedules: list[list[Step]]) -> None:
         founder = self.founder()
         founder.invite(key_of("shared"))

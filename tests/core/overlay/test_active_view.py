@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 import msgspec
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -530,6 +530,7 @@ class CrossingRequestTests(CrossingRequestCase):
         self.assertGreater(every_order(lambda: self.crossing(0x10, 0x20, True), check), 300)
 
     @given(st.lists(st.integers(0, 3), max_size=40), st.booleans())
+    @example([2, 3, 0, 1, 3, 2, 1, 0, 2, 3], False)
     def test_broadcasts_during_crossing_arrive_once_and_in_order(self, order: list[int], swapped: bool) -> None:
         pair = self.crossing(0x20, 0x10, True) if swapped else self.crossing(0x10, 0x20, True)
         for number in order:

@@ -2,7 +2,7 @@
 
 import json
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -45,12 +45,12 @@ class CanonicalTests(SynchronousTestCase):
             self.assertFalse(self.is_good(line[:place] + b" " + line[place:]))
         self.assertFalse(self.is_good(line + b" "))
 
-    @given(st.data())
-    def test_any_replaced_byte_range_is_rejected(self, data: st.DataObject) -> None:
+    @given(st.integers(0, 500), st.integers(0, 500), st.binary(max_size=10))
+    @example(-7, 1, b"other")
+    def test_any_replaced_byte_range_is_rejected(self, begin: int, length: int, replacement: bytes) -> None:
         line = Puppet(0xAB, NETWORK).bundle(3)
-        begin = data.draw(st.integers(0, len(line)))
-        end = data.draw(st.integers(begin, len(line)))
-        changed = line[:begin] + data.draw(st.binary(max_size=10)) + line[end:]
+        begin %= len(line) + 1
+        changed = line[:begin] + replacement + line[begin + length :]
         if changed != line:
             self.assertFalse(self.is_good(changed))
 

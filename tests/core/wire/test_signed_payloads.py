@@ -3,7 +3,7 @@
 from typing import Any
 
 import msgspec
-from hypothesis import given
+from hypothesis import example, given
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core import frames
@@ -86,6 +86,8 @@ class SignedBytesTests(SynchronousTestCase):
         self.assert_distinct(*(text.split(b"\n", 1)[0] for text in (bundle, record, claim, proof)))
 
     @given(frames.networks, frames.networks, frames.bodies, frames.bodies)
+    @example("a", "a", b"[1]", b"[2]")
+    @example("a", "b", b"[1]", b"[1]")
     def test_different_bundles_never_have_the_same_signed_bytes(
         self, network: str, other: str, body: bytes, other_body: bytes
     ) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.address import IPv4Address
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
@@ -40,6 +40,7 @@ class DetectProtocolTests(SynchronousTestCase):
             self.assertEqual(detect_protocol(first), "")
 
     @given(st.text(" \t\r\n", max_size=12), st.text(max_size=20))
+    @example(" \r\n", "GET / HTTP/1.1")
     def test_start_of_a_frame_is_never_detected_as_another_protocol(self, before: str, rest: str) -> None:
         self.assertEqual(detect_protocol(before.encode()), "")
         self.assertEqual(detect_protocol(f"{before}{{{rest}".encode()), "")

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes.archive.bundle_ranges import BundlePosition, BundleRange, are_within, without
 
 PLACES = st.sets(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers(1, 12))).map(sorted)
+WANTED = [("a", 1, 1), ("a", 1, 2), ("a", 1, 3), ("a", 1, 5), ("a", 2, 6), ("b", 2, 7)]
 
 
 def places_in(ranges: list[BundleRange]) -> list[BundlePosition]:
@@ -26,6 +27,8 @@ class RangesTests(SynchronousTestCase):
     """Ranges are checked against sets of positions as a model."""
 
     @given(PLACES, PLACES)
+    @example(WANTED, [WANTED[1]])
+    @example(WANTED, [WANTED[0], *WANTED[2:5]])
     def test_without_equals_the_ordered_set_difference(
         self, wanted: list[BundlePosition], found: list[BundlePosition]
     ) -> None:
@@ -34,6 +37,10 @@ class RangesTests(SynchronousTestCase):
         self.assertEqual(places_in(list(without(ranges, found))), [place for place in wanted if place not in found])
 
     @given(PLACES, st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers(0, 13)), max_size=4))
+    @example(WANTED, WANTED[1:5])
+    @example(WANTED, [WANTED[1], WANTED[1]])
+    @example(WANTED, [WANTED[4], WANTED[0]])
+    @example(WANTED, [WANTED[0], ("a", 1, 4)])
     def test_are_within_rejects_outside_duplicate_and_unordered_positions(
         self, wanted: list[BundlePosition], found: list[BundlePosition]
     ) -> None:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import msgspec
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -70,6 +70,7 @@ class EncodeTests(SynchronousTestCase):
         self.encoder = MessageEncoder(LIMIT, ROOM)
 
     @given(st.lists(json_values, max_size=5))
+    @example([{"a": [1, 1.0, True, None]}, "\u00e9\n", []])
     def test_any_json_value_round_trips_with_its_id(self, values: list[Any]) -> None:
         encoder = MessageEncoder(1_000_000, ROOM)
         prepared = [encoder.prepare(value, 1.5) for value in values]
@@ -277,6 +278,7 @@ class DecodeTests(SynchronousTestCase):
             self.assertEqual(decode(Bundle(ORIGIN, 7, 3, msgspec.Raw(body))), [])
 
     @given(st.lists(json_values, max_size=4))
+    @example([{"id": "0" * 64, "time": 1.5, "values": 1}, {"id": 1, "time": "now", "values": [1]}, {"values": []}])
     def test_decode_never_raises_for_any_json_content(self, values: list[Any]) -> None:
         encoded = [json.dumps(value).encode() for value in values]
         messages = decode(bundle(*encoded, part(b'"good"')))

@@ -8,7 +8,7 @@ import json
 import math
 from typing import Any
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -87,5 +87,6 @@ class PlainJSONTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(VALUES)
+    @example({"a": [1, 0.5, {"b": None}], "c": "text"})
     def test_plain_value_is_returned_without_copying(self, value: Any) -> None:
         self.assertIs(to_plain_json(value), value)

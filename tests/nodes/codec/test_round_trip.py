@@ -7,6 +7,7 @@ import datetime
 import decimal
 import itertools
 import math
+import random
 import uuid
 import warnings
 from importlib.util import find_spec
@@ -15,7 +16,7 @@ from unittest import skipUnless
 
 import attrs
 import msgspec
-from hypothesis import given, reject
+from hypothesis import example, given, reject
 from hypothesis import strategies as st
 
 from tests.logs import logged
@@ -77,12 +78,12 @@ class Generator:
         is_tame: whether all values match their declarations, and the classes have no hooks.
     """
 
-    def __init__(self, data: st.DataObject, is_tame: bool, with_pydantic: bool) -> None:
-        self._data, self._is_tame, self._with_pydantic = data, is_tame, with_pydantic
+    def __init__(self, rng: random.Random, is_tame: bool, with_pydantic: bool) -> None:
+        self._rng, self._is_tame, self._with_pydantic = rng, is_tame, with_pydantic
         self._numbers = itertools.count()
 
     def choose(self, options: Any) -> Any:
-        return options[self._data.draw(st.integers(0, len(options) - 1))]
+        return options[self._rng.randrange(len(options))]
 
     def is_wild(self) -> bool:
         return not self._is_tame and self.choose([False, False, True])
@@ -172,18 +173,23 @@ class GeneratedClassTests(ValueTestCase):
         else:
             self.assertEqual(outline(restored), outline(value))
 
-    @given(st.data())
-    def test_record_with_hooks_and_stray_values_arrives_equal_or_is_refused(self, data: st.DataObject) -> None:
-        self.assert_equal_or_refused(Generator(data, is_tame=False, with_pydantic=False).record(2))
+    @given(st.randoms(use_true_random=False))
+    @example(random.Random(5))  # arrives
+    @example(random.Random(2))  # is refused, because a hook changes it
+    def test_record_with_hooks_and_stray_values_arrives_equal_or_is_refused(self, rng: random.Random) -> None:
+        self.assert_equal_or_refused(Generator(rng, is_tame=False, with_pydantic=False).record(2))
 
-    @given(st.data())
-    def test_record_that_matches_its_declaration_is_never_refused(self, data: st.DataObject) -> None:
-        self.assert_round_trip(Generator(data, is_tame=True, with_pydantic=bool(find_spec("pydantic"))).record(2))
+    @given(st.randoms(use_true_random=False))
+    @example(random.Random(9))  # has nested records
+    def test_record_that_matches_its_declaration_is_never_refused(self, rng: random.Random) -> None:
+        self.assert_round_trip(Generator(rng, is_tame=True, with_pydantic=bool(find_spec("pydantic"))).record(2))
 
     @needs_pydantic
-    @given(st.data())
-    def test_model_with_hooks_and_stray_values_arrives_equal_or_is_refused(self, data: st.DataObject) -> None:
-        generator = Generator(data, is_tame=False, with_pydantic=True)
+    @given(st.randoms(use_true_random=False))
+    @example(random.Random(2))  # arrives
+    @example(random.Random(1))  # is refused, because a hook changes it
+    def test_model_with_hooks_and_stray_values_arrives_equal_or_is_refused(self, rng: random.Random) -> None:
+        generator = Generator(rng, is_tame=False, with_pydantic=True)
         self.assert_equal_or_refused(generator.record(2, libraries=["model", "model dataclass"]))
 
 

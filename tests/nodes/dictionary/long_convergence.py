@@ -1,6 +1,6 @@
 """Tests that replicas converge under random faults."""
 
-from hypothesis import HealthCheck, given, note, settings
+from hypothesis import HealthCheck, example, given, note, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -51,6 +51,18 @@ class ConvergenceTests(SynchronousTestCase):
 
     @settings(max_examples=sized(15, 2_000), deadline=None, suppress_health_check=[*HealthCheck])
     @given(st.lists(STEPS, min_size=5, max_size=30), st.integers(0, 100_000))
+    @example(
+        [
+            ("set", 0, "a"),
+            ("wait", 1.0),
+            ("cut", {0}),
+            ("clock", 1, -4e4),
+            ("set", 1, "a"),
+            ("delete", 0, "b"),
+            ("kill", 2),
+        ],
+        0,
+    )
     def test_replicas_converge_under_random_faults(self, steps, seed):
         """No overwritten value ever wins, regardless of clock skew."""
         play = DictionaryCluster(4, seed)

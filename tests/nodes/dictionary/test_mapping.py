@@ -2,7 +2,7 @@
 
 import threading
 
-from hypothesis import given
+from hypothesis import example, given
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.codec.test_plain_json import VALUES
@@ -111,6 +111,7 @@ class MappingTests(SynchronousTestCase):
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
 
     @given(VALUES)
+    @example({"b": {"\u00e9": 1.0, "a": [2**60]}, "a": 1e22})
     def test_value_encoding_is_canonical(self, value):
         """Peers need identical bytes to agree on an entry's hash."""
         play = DictionaryCluster(1)

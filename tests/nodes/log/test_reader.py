@@ -7,7 +7,7 @@ from typing import Any
 
 import attrs
 import msgspec
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
@@ -465,6 +465,7 @@ class CrashTests(CrashCase):
         bundles=st.lists(st.integers(1, 4), min_size=1, max_size=6),
         lives=st.lists(st.tuples(st.integers(1, 3), st.booleans(), st.booleans()), min_size=1, max_size=25),
     )
+    @example(bundles=[3, 1, 4], lives=[(2, True, False), (1, False, True), (3, True, True)])
     def test_each_message_is_processed_once_in_order_despite_any_crashes(
         self, bundles: list[int], lives: list[tuple[int, bool, bool]]
     ) -> None:

@@ -7,7 +7,7 @@ import random
 import zlib
 from typing import Any
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -39,6 +39,8 @@ def depth_of(value: Any) -> int:
 
 class ReplyTests(SynchronousTestCase):
     @given(VALUES, st.integers(0, 4))
+    @example({'\\"[': ["[{\\", "{["]}, 2)
+    @example(["]}", '\\"]', [[]]], 2)
     def test_depth_ignores_brackets_and_escapes_in_strings(self, value: Any, limit: int) -> None:
         """The check agrees with the depth of the decoded value."""
         self.assertEqual(is_deeper_than(json.dumps(value).encode(), limit), depth_of(value) > limit)

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -68,6 +68,8 @@ class RecordTests(SynchronousTestCase):
                 self.assertEqual([record.damaged for record in found], [set(), {1 if at < end - 6 else 2}, set()])
 
     @given(st.binary(max_size=300))
+    @example(encode_record(turn_of(9, b"one"), [b"one"])[0][:30])
+    @example(encode_record(turn_of(9, b"one"), [b"one"])[0][:6])
     def test_parser_resynchronises_after_arbitrary_garbage(self, data: bytes) -> None:
         self.assertEqual(numbers_in(data + self.whole)[-3:], [1, 2, 3])
         self.assertLessEqual(len(numbers_in(data + self.whole)), 4)
