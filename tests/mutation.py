@@ -42,8 +42,8 @@ from tests.seeding import hooks, seed
 
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "twisted_p2p"
-CRITICAL = ["core/broadcast", "core/memberlist", "store/log"]
-CRITICAL += ["nodes/services", "nodes/groups", "nodes/files", "nodes/folders"]
+CRITICAL = ["core/broadcast", "core/memberlist", "net", "store/log"]
+CRITICAL += ["nodes/archive", "nodes/services", "nodes/groups", "nodes/files", "nodes/folders"]
 """The code that protects data and access."""
 MORE_TESTS = {
     "core/broadcast": [
@@ -56,6 +56,14 @@ MORE_TESTS = {
         *("core/links/test_inbound_throttle.py", "nodes/test_large_messages.py"),
     ],
     "core/memberlist": ["nodes/members"],
+    "net": [
+        *(f"nodes/log/test_{name}.py" for name in ("log_limits", "restored_log")),
+        *("nodes/test_wiring.py", "run/test_nat_status.py", "test_faults.py", "test_regressions.py"),
+    ],
+    "nodes/archive": [
+        *(f"released/test_{name}.py" for name in ("archive", "archive_protocol")),
+        *(f"run/test_archive_{name}.py" for name in ("command", "passwords")),
+    ],
     "nodes/files": ["nodes/test_wiring.py"],
     "store/log": ["nodes/log/test_restored_log.py"],
 }

@@ -189,6 +189,14 @@ class RetentionTests(BacklogCase):
             self.confirm(self.neighbour(1), 3)
             self.assertEqual(self.retained_after(LATER), kept)
 
+    def test_confirmation_is_late_if_the_only_neighbour_was_still_syncing_at_the_broadcast(self):
+        line = self.stage.meet(Puppet(0x70), baseline=False)
+        self.assertTrue(line.become_neighbour())
+        self.publish(2)
+        line.go_live()
+        self.confirm(line, 3)
+        self.assertEqual((self.unconfirmed(), self.retained_after(LATER)), ([], [1, 2]))
+
     def test_confirmation_is_late_if_neighbours_have_ignored_the_bundles_for_a_whole_review(self):
         for position, kept in (1, [1, 2, 3, 5]), (2, [5]):
             self.begin()

@@ -135,6 +135,16 @@ class NetworkTests(AudienceCase):
         self.network.advance(IDLE_INTERVAL)
         self.assertEqual((writer.is_withheld(), self.ends), (False, []))
 
+    def test_history_of_a_network_with_a_key_is_not_served_after_the_key_is_removed(self) -> None:
+        self.use_keys(self.ann, b"a" * 32)
+        running = self.archive(self.ann)
+        self.ann.broadcast("history")
+        self.network.advance(1)
+        self.use_keys(self.ann)
+        self.network.advance(IDLE_INTERVAL)
+        self.assert_refused(running, "a network with the key")
+        self.assert_refused(self.archive(self.ann), "a network with the key")
+
     def test_database_without_an_audience_needs_a_peer_of_its_history_or_the_operator(self) -> None:
         self.fill(self.ann)
         for node in (self.ann, self.bob):
