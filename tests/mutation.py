@@ -63,6 +63,7 @@ MORE_TESTS = {
     "nodes/archive": [
         *(f"released/test_{name}.py" for name in ("archive", "archive_protocol")),
         *(f"run/test_archive_{name}.py" for name in ("command", "passwords")),
+        *("nodes/members/test_expelled_peer.py", "nodes/test_sender_order.py"),
     ],
     "nodes/files": ["nodes/test_wiring.py"],
     "store/log": ["nodes/log/test_restored_log.py"],

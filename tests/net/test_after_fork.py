@@ -8,11 +8,12 @@ import weakref
 from pathlib import Path
 from typing import Any
 
+from twisted.internet.testing import MemoryReactor
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.forked import in_child
 from tests.systems import posix_only
-from twisted_p2p.net.after_fork import leak_object, register_fork_hook
+from twisted_p2p.net.after_fork import leak_object, register_fork_hook, stays_with_parent
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -52,6 +53,12 @@ class ForkHookTests(SynchronousTestCase):
         del other
         self.assertEqual(in_child(lambda: list(seen), lambda: in_child(lambda: list(seen))), [[True], [[True, True]]])
         self.assertEqual(seen, [])
+
+    def test_reactor_continues_in_the_child_only_if_it_has_not_started_as_in_a_daemon(self) -> None:
+        reactor = MemoryReactor()
+        self.assertFalse(stays_with_parent(reactor))
+        reactor.running = True
+        self.assertTrue(stays_with_parent(reactor))
 
     def test_leaked_object_survives_garbage_collection(self) -> None:
         found = []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import queue
+import threading
 from collections.abc import Callable
 
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
@@ -122,6 +124,25 @@ class ClockStepWatcherTests(SynchronousTestCase):
         watch.run(0.0)
         self.assertEqual(told, [reactor.on_clock_step] * 2)
         self.assertEqual(slept, [CHECK_INTERVAL] * 6)
+
+    def test_one_thread_runs_while_any_reactor_is_registered_and_starts_again_later(self) -> None:
+        threads, may_check = queue.Queue[threading.Thread](), threading.Semaphore(0)
+
+        def sleep(seconds: float) -> None:
+            threads.put(threading.current_thread())
+            may_check.acquire(timeout=60)
+
+        watch = ClockStepWatcher(lambda: 0.0, sleep)
+        reactors = [MonotonicReactor(MemoryReactorClock()) for _ in range(2)]
+        for _ in range(2):
+            for reactor in reactors:
+                watch.register(reactor)
+            thread = threads.get(timeout=60)
+            for reactor in reactors:
+                watch.unregister(reactor)
+            may_check.release()
+            thread.join(60)
+            self.assertEqual((thread.daemon, thread.is_alive(), threads.empty()), (True, False, True))
 
 
 class ClockSelectionTests(SynchronousTestCase):

@@ -148,6 +148,15 @@ class DialerTests(SynchronousTestCase):
         self.refuse(1, ConnectError(errno.EADDRNOTAVAIL, "no IPv6 here"))
         self.assertEqual(self.failed, [(1, Reason.UNREACHABLE)])
 
+    def test_dial_waits_for_a_slow_attempt_after_the_last_one_has_failed(self) -> None:
+        self.names["peers"] = ["10.0.0.1", "10.0.0.2"]
+        self.dial(1, "peers")
+        self.reactor.advance(ATTEMPT_DELAY)
+        self.refuse(1)
+        self.assertEqual(self.failed, [])
+        self.refuse(0)
+        self.assertEqual(self.failed, [(1, Reason.UNREACHABLE)])
+
     def test_each_dial_resolves_the_name_again(self) -> None:
         """Its address may have changed."""
         for number, host in enumerate(["10.0.0.1", "10.0.0.2"]):

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.token_buckets import OverdraftBucket
-from twisted_p2p.errors import AskError, PeerLost
+from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
 from twisted_p2p.net.piece_links import (
     CHUNK_SIZE,
     DISK_TIMEOUT,
@@ -23,6 +23,7 @@ from twisted_p2p.net.piece_links import (
     MAX_IGNORED_LINES,
     MAX_QUEUED_REQUESTS,
     MIN_REQUEST_WINDOW,
+    OPEN_TIMEOUT,
     READY,
     RESPONSE_TIMEOUT,
     UNUSED_TIMEOUT,
@@ -311,3 +312,27 @@ class PieceLinkOpeningTests(SynchronousTestCase):
         self.failureResultOf(opening, CancelledError)
         clock.advance(0)
         self.assertTrue(link.has_ended)
+
+    def test_link_that_is_not_opened_fails_its_caller_and_may_be_tried_again(self) -> None:
+        clock, dials = Clock(), list[object]()
+        links = PieceLinks(dials.append, clock)
+        opening = links.open(FILE)
+        self.failureResultOf(links.open(FILE), PeerAway)
+        links.on_handover(HandOver(1, FILE, give=True, is_ours=True), None)
+        self.assertNoResult(opening)
+        links.on_handover(HandOver(2, FILE, give=False, is_ours=True), None)
+        self.failureResultOf(opening, PeerAway)
+        for _ in range(2):
+            awaited = links.open(FILE, is_dialled=False)
+            self.assertNoResult(awaited)
+            clock.advance(OPEN_TIMEOUT)
+            self.failureResultOf(awaited, PeerAway)
+        self.assertEqual(len(dials), 1)
+
+    def test_link_cannot_be_opened_while_the_log_has_failed(self) -> None:
+        def run(call: object) -> None:
+            raise LogError("The disk is full.")
+
+        links = PieceLinks(run, Clock())
+        self.failureResultOf(links.open(FILE), PeerAway)
+        self.assertNoResult(links.open(FILE, is_dialled=False))

@@ -48,6 +48,15 @@ class StartTests(ServiceCase):
         for words in ("127.0.0.1 port 5050", "Address already in use", "Choose another port"):
             self.assertIn(words, str(error))
 
+    def test_metadata_is_published_whether_it_is_set_before_or_after_the_start(self) -> None:
+        self.one.describe("nick=ann")
+        self.join()
+        self.two.describe("nick=bob")
+        self.net.run(1)
+        for service, nick in (self.one, "nick=bob"), (self.two, "nick=ann"):
+            [record] = service.core.membership.others()
+            self.assertIn(nick, record.more)
+
     def test_two_services_in_one_process_are_independent_peers(self) -> None:
         self.one.start()
         self.two.start()

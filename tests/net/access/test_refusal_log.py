@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted.logger import formatEvent
+from twisted.logger import LogLevel, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
@@ -38,6 +38,10 @@ class RefusalLogTests(SynchronousTestCase):
                 "No link with an unidentified peer at 192.0.2.8: it is not on the allow list.",
             ],
         )
+
+    def test_refusal_is_a_warning(self) -> None:
+        self.refuse(1, 0)
+        self.assertEqual([event["log_level"] for event in self.events], [LogLevel.warn])
 
     def test_line_of_a_group_names_the_group(self) -> None:
         RefusalLog("p2p-group/staff").record(AdmissionRefused("a1" * 32, "", RefusalReason.DENIED), 0)

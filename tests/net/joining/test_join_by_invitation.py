@@ -100,6 +100,12 @@ class InvitedTests(SynchronousTestCase):
         self.assertRaises(JoinError, self.ann.adopt, Invitation([("127.0.0.1", 1)]))
         self.ann.adopt(invitation)
 
+    def test_peer_with_a_key_file_refuses_an_unknown_key_before_it_starts(self) -> None:
+        file = Path(self.mktemp())
+        write_secret(file, b"fedcba9876543210" * 4)
+        bob = self.net.service(5051, network="chat", network_key_file=file)
+        self.assertRaises(JoinError, bob.adopt, self.ann.invitation(0, True))
+
     def test_invitation_accepted_before_the_start_is_joined(self) -> None:
         """`p2p run --join` accepts an invitation before the peer listens."""
         bob = self.net.service(5051)

@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import logged, texts
 from twisted_p2p.core.address_parsing import PORT
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.lan_discovery import (
@@ -181,7 +182,8 @@ class LanDiscoveryTests(SynchronousTestCase):
             b'["x","\xc3\xa9"]',
             right + b" " * MAX_DATAGRAM_BYTES,
         )
-        for data in (wrong, *others):
+        odd = [json.dumps([each, discovery_mac(KEY, "who", each)]).encode() for each in (nonce[1:], nonce + "0")]
+        for data in (wrong, *odd, *others):
             outsider.write(data, ("192.168.7.3", PORT))
         self.assertEqual(received, [])
         outsider.write(right, ("192.168.7.3", PORT))
@@ -228,6 +230,34 @@ class LanDiscoveryTests(SynchronousTestCase):
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
         self.assertEqual(self.successResultOf(around.discover()), [("127.0.0.1", 8)])
+
+    def test_discovery_logs_only_its_first_failed_query_and_can_be_restarted(self) -> None:
+        machine, events = Machine(self.air, "192.168.7.2"), logged(self)
+        around = PeerDiscovery(LocalPeerRegistry(Path(self.mktemp()).absolute()))
+        around.register("p2p", lambda: (KEY,), ("127.0.0.1", 7))
+        around.start_lan_discovery(machine, 7)
+        self.addCleanup(around.stop)
+
+        def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+            raise CannotListenError("", port, OSError("too many open files"))
+
+        machine.listenMulticast = refuse  # type: ignore[method-assign]
+        for _ in range(2):
+            around.discover()
+        self.assertEqual(sum("Cannot send a LAN discovery query" in text for text in texts(events)), 1)
+        around.stop()
+        around.start_lan_discovery(Machine(self.air, machine.host), 8)
+        around.set_hosts([machine.host])
+        found = self.peer(3).find()
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
+        self.assertEqual(self.successResultOf(found), [(machine.host, 8)])
+
+    def test_reply_is_used_only_if_its_port_is_valid(self) -> None:
+        for number, port in enumerate((0, 1, 65_535, 65_536), 3):
+            self.peer(number, port=port)
+        found = self.peer(2).find()
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
+        self.assertEqual(sorted(port for _, port in self.successResultOf(found)), [1, 65_535])
 
     def test_peer_finds_others_when_another_program_holds_the_discovery_port(self) -> None:
         self.peer(3)
@@ -290,7 +320,10 @@ class LanDiscoveryTests(SynchronousTestCase):
             raise CannotListenError("", port, OSError("taken"))
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
+        events = logged(self)
         LanDiscovery(machine, lambda: (KEY,), 7).set_hosts([machine.host])
+        self.air.clock.advance(RECONCILE_INTERVAL)
+        self.assertEqual(sum(f"Cannot open UDP port {PORT}" in text for text in texts(events)), 1)
         del machine.listenMulticast
         self.air.clock.advance(RECONCILE_INTERVAL)
         found = self.peer(2).find()

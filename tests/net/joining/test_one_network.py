@@ -222,6 +222,18 @@ class TransactionTests(MachinesCase):
         self.assertFalse(self.open.is_joining)
         self.assertTrue(self.join(self.user, *self.open.address))
 
+    def test_seeds_are_not_dialled_during_the_join_and_are_used_again_after_it_has_failed(self):
+        late = self.machine()
+        self.user.shell.join([(late.host, 5050)])
+        self.net.settle()
+        joined = self.user.join_network(self.line)
+        seed = self.start(late, lan=True, genesis=True, port=5050)
+        self.net.run(5)
+        self.assertEqual(self.net.wires, [])
+        joined.addErrback(lambda failure: None).cancel()
+        self.net.run(5)
+        self.assertTrue(self.knows(self.user, seed))
+
     def test_broadcast_during_the_join_stays_in_the_invited_network(self):
         joined = self.user.join_network(self.line)
         self.user.broadcast("for the chat")

@@ -174,6 +174,11 @@ class ResolverTests(SynchronousTestCase):
         self.assertNoResult(found)
         self.assertNoResult(late)
 
+    def test_link_local_address_keeps_its_zone(self) -> None:
+        found = [("fe80::1", 0, 0, 3), ("fe80::2%eth0", 0, 0, 3), ("2001:db8::7", 0, 0, 0), ("192.0.2.7", 0)]
+        self.patch(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", address) for address in found])
+        self.assertEqual(addresses_of("peer.example"), ["fe80::1%3", "fe80::2%eth0", "2001:db8::7", "192.0.2.7"])
+
     def test_system_resolver_returns_each_address_once(self) -> None:
         self.assertIn("127.0.0.1", addresses_of("127.0.0.1"))
         found = addresses_of("localhost")

@@ -90,6 +90,16 @@ class DiscoveryTests(MachinesCase):
             self.join(node, seconds=4)
             self.assert_delivers(node, first, 1)
 
+    def test_stranger_at_the_address_of_a_peer_on_another_lan_with_our_subnet_is_refused(self):
+        server = self.start(self.machine(INTERNET), lan=True, genesis=True)
+        stranger = self.start(self.machine(HOME, 20), lan=False, interface="0.0.0.0", genesis=True, port=5050)
+        away = self.start(self.machine(CAFE, 20), lan=True, join=[server.address], port=5050)
+        self.net.run(1)
+        here = self.start(self.machine(HOME, 30), lan=True, join=[server.address])
+        self.net.run(5)
+        self.assertTrue(self.knows(here, away))
+        self.assert_apart([stranger], [here, away, server])
+
     def test_node_logs_why_it_cannot_join(self):
         seed = self.start(self.machine(), lan=True, genesis=True, network="coin", port=5050)
         self.start(self.machine(), join=[seed.address])

@@ -79,6 +79,15 @@ class GroupTests(AudienceCase):
         self.assertEqual((writer.is_withheld(), self.ends), (False, []))
         self.assertRegex(self.sql("SELECT audience FROM p2p_archive")[0], "^founder:")
 
+    def test_history_of_a_lone_public_group_is_not_served_once_the_group_is_private(self) -> None:
+        public = self.join(self.bob)
+        writer = self.archive(public)
+        public.broadcast("history")
+        self.network.advance(1)
+        public.invite(name="cat")
+        self.network.advance(IDLE_INTERVAL)
+        self.assert_refused(writer, "a public group")
+
     def test_moved_database_without_an_audience_creates_no_group(self) -> None:
         founder = self.join(self.ann, private=True)
         self.fill(founder)

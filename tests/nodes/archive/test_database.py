@@ -245,6 +245,16 @@ class DatabaseTests(SynchronousTestCase):
             self.opened().cursor_of(US)
 
     @posix_only("Windows does not rename what SQLite has open")
+    def test_connection_that_the_server_closed_while_idle_is_replaced_without_an_outage(self) -> None:
+        driver = attrs.evolve(sqlite_driver(self.path), is_closed=lambda connection: True)
+        reconnecting = ArchiveDatabase(driver, "p2p")
+        self.addCleanup(reconnecting.close)
+        for each in (reconnecting, self.database):
+            each.is_new()
+            each._connection.close()
+        self.assertEqual(reconnecting.add([bundle(1, "one")]), 1)
+        self.assertRaises(DatabaseUnavailable, self.database.is_new)
+
     def test_unavailable_database_is_retried_at_the_next_call(self) -> None:
         folder = Path(self.mktemp())
         database = open_sqlite(str(folder / "archive"), "p2p")

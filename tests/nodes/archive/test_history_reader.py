@@ -77,6 +77,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertGreater(len(progress_reports), 5)
         self.assertEqual(progress_reports, sorted(progress_reports, key=lambda each: each.done))
         self.assertEqual(str(HistoryProgress(1500, 3000)), "1,500 of 3,000 (50%)")
+        self.assertEqual([str(HistoryProgress(n, n)) for n in (0, 1)], ["0 of 0 (0%)", "1 of 1 (100%)"])
         cursor = collector.reader.cursor
         self.send(80, 83)
         again = newcomer.messages(after=cursor)
@@ -90,6 +91,14 @@ class NewcomerTests(SynchronousTestCase):
         collector = HistoryCollector(self.network.node().all_messages())
         self.network.advance(10)
         self.assertEqual(collector.items, [b"a", "YQ==", *range(50)])
+
+    def test_archived_dictionary_updates_are_not_delivered_as_messages(self) -> None:
+        self.ann.dictionary("prices")["tea"] = 3
+        self.network.advance(1)
+        self.send(0, 8)
+        collector = HistoryCollector(self.network.node().all_messages())
+        self.network.advance(3)
+        self.assertEqual((collector.items, self.database.page(0, 1).total), ([*range(8)], 9))
 
     def test_reader_waits_for_an_archive_that_lags(self) -> None:
         self.send(0, 20)

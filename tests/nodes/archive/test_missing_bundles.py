@@ -44,6 +44,13 @@ class RangeTests(ArchiveCase):
         seqs: list[int] = self.network.result(collect(), limit)
         return seqs
 
+    def test_ranges_are_requested_in_small_steps_from_a_slow_archive_unless_it_lacks_them(self) -> None:
+        source, client = self.sender.puller.source(JOB, self.mock().peer), ArchiveClient(self.sender)
+        self.patch(ArchiveClient, "_page_count", lambda client, source: 2)
+        found, left = self.network.result(client.part(source, [self.whole]))
+        self.assertEqual(([bundle.seq for _, bundle in found], left), ([1, 2], [self.whole._replace(first=3)]))
+        self.assertEqual(self.network.result(client.part(source, [BundleRange("0" * 64, 1, 1, 2**40)])), ([], []))
+
     def test_bundle_beyond_the_unfinished_range_is_rejected(self) -> None:
         """The position of such a bundle must not move the start of the unfinished range."""
 

@@ -1,8 +1,10 @@
 """PostgreSQL URLs: validation without a server, and keeping the password out of every message."""
 
+import importlib
 import traceback
 from importlib.util import find_spec
 from unittest import skipUnless
+from unittest.mock import Mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -58,3 +60,14 @@ class PasswordTests(SynchronousTestCase):
     def test_error_names_the_mistake_if_the_url_has_no_password(self) -> None:
         """A misspelt parameter is quoted."""
         self.assertIn('"hots"', displayed("postgresql://ann@db/shop?hots=x"))
+
+
+@skipUnless(find_spec("psycopg"), "psycopg is not installed; it is part of the dev extra.")
+class ConnectionTests(SynchronousTestCase):
+    def test_database_that_does_not_use_utf8_is_refused_and_its_connection_closed(self) -> None:
+        connection = Mock()
+        connection.execute.return_value.fetchone.return_value = ("LATIN1",)
+        self.patch(importlib.import_module("psycopg"), "connect", lambda **settings: connection)
+        error = self.assertRaises(WrongDatabase, open_database("postgresql://db/shop", "p2p").is_new)
+        self.assertIn("does not use UTF-8", str(error))
+        connection.close.assert_called_once_with()

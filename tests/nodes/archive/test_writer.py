@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import sqlite3
 from collections.abc import Callable
 from typing import Any
@@ -15,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p import LAN
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, open_sqlite
 from twisted_p2p.nodes.archive.drivers import sqlite_driver
-from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.archive.writer import MAX_RETRY_DELAY, ArchiveWriter
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -83,6 +84,13 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
 
+    def test_restarted_writer_reports_only_the_unarchived_bundles_as_waiting(self) -> None:
+        self.send("one", "two")
+        self.writer.stop()
+        writer = self.begin()
+        self.network.advance(1)
+        self.assertEqual(writer.waiting, 0)
+
     def test_log_buffers_messages_during_a_database_outage(self) -> None:
         """The outage and the recovery are each logged once."""
         self.send("one")
@@ -97,6 +105,22 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "two", "three"])
         self.assertIn("The archive's database is available again.", self.logged)
+
+    def test_unavailable_database_is_retried_with_a_bounded_exponential_backoff(self) -> None:
+        self.network.advance(1)
+        times = list[float]()
+        self.writer.call = lambda function: (times.append(self.network.world.seconds()), self.call(function))[1]
+        self.is_unavailable = True
+        self.send("one")
+        self.network.advance(62)
+        delays = [round(later - earlier) for earlier, later in itertools.pairwise(times)]
+        self.assertEqual(delays, [1, 2, 4, 8, 16, MAX_RETRY_DELAY])
+
+    def test_unexpected_error_stops_the_archive_instead_of_leaving_it_idle(self) -> None:
+        self.network.advance(1)
+        self.writer.call = lambda function: fail(ZeroDivisionError())
+        self.send("one")
+        self.assertEqual((len(self.flushLoggedErrors(ZeroDivisionError)), len(self.ends)), (1, 1))
 
     def test_peer_table_follows_nicknames_and_retains_departed_peers(self) -> None:
 
