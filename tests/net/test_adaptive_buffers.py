@@ -101,6 +101,11 @@ class SliceSizeTests(BufferCase):
         self.assertEqual((self.factors, self.below.bufferSize), ([8], MAX_BUFFER_SIZE))
         self.assertGreater(self.below.SEND_LIMIT, MAX_BUFFER_SIZE)
 
+    def test_one_quick_slice_does_not_grow_the_slices(self) -> None:
+        self.buffer.completes_slice(MIN_BUFFER_SIZE)
+        self.buffer.check_room()
+        self.assertEqual(self.buffer.slice_size, MIN_BUFFER_SIZE)
+
     def test_idle_time_does_not_shrink_the_slices(self) -> None:
         for _ in range(20):
             self.clock.advance(10)

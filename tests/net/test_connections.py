@@ -115,6 +115,16 @@ class ConnectionLifecycleTests(ServiceCase):
 class PieceHandoverTests(ServiceCase):
     """A link becomes a piece link."""
 
+    def test_uploader_can_dial_a_downloader_that_waits_for_it(self) -> None:
+        self.join()
+        self.one.pieces.serve(lambda file, number: ServedPart(3, lambda begin, most: succeed(b"abc")))
+        opening = self.two.pieces.open(self.one.peer, is_dialled=False)
+        self.one.pieces.dial_to_upload(self.two.peer)
+        self.net.run(0.1)
+        asked = self.successResultOf(opening).get("", 0, 3)
+        self.net.run(0.1)
+        self.assertEqual(self.successResultOf(asked), b"abc")
+
     def test_link_congested_before_or_during_the_handover_sends_no_piece_until_drained(self) -> None:
         self.join()
         piece = bytes(4 * CHUNK_SIZE)

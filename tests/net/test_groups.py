@@ -4,11 +4,19 @@ from tests.net.machines import MachinesCase
 from twisted_p2p import DataDirError
 from twisted_p2p.net.groups import create_storage
 from twisted_p2p.settings import Settings
+from twisted_p2p.system import machine
 
 
-class GroupServiceTests(MachinesCase):
+class GroupCase(MachinesCase):
     plaintext = True
 
+    def setUp(self):
+        super().setUp()
+        self.limit_raises = []
+        self.patch(machine, "raise_open_files_limit", lambda: self.limit_raises.append(True))
+
+
+class GroupServiceTests(GroupCase):
     def setUp(self):
         super().setUp()
         self.ann = self.start(self.machine(), lan=True, genesis=True)
@@ -79,7 +87,13 @@ class GroupServiceTests(MachinesCase):
         self.assertEqual(self.received[video[1]], ["late"])
 
 
-class GroupStorageTests(MachinesCase):
+class GroupStorageTests(GroupCase):
+    def test_group_raises_the_limit_on_open_files(self):
+        node = self.start(self.machine(), genesis=True)
+        self.limit_raises.clear()
+        node.group("video")
+        self.assertTrue(self.limit_raises)
+
     def test_group_that_never_started_releases_its_data_directory(self):
         node = self.start(self.machine(), genesis=True, data_dir=self.folder())
         shell = node.group("video").shell
@@ -90,6 +104,6 @@ class GroupStorageTests(MachinesCase):
     def test_storage_is_created_only_if_it_is_missing_and_is_left_unlocked(self):
         folder = self.folder()
         create_storage(Settings(data_dir=folder))
-        self.assertTrue(any(folder.iterdir()))
+        self.assertTrue(any(folder.glob("*.sqlite")))
         self.start(self.machine(), data_dir=folder)
         create_storage(Settings(data_dir=folder))  # opening the locked directory would raise

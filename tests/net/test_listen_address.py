@@ -84,6 +84,10 @@ class AddressFamilyTests(SynchronousTestCase):
         self.assertIn("Cannot listen on :: port 7", str(error))
         self.assertEqual(self.reactor.ports, [])
 
+    def test_error_advises_according_to_its_cause(self) -> None:
+        for code, advice in (errno.EACCES, machine.PORT_DENIED_HINT), (errno.EADDRNOTAVAIL, "Choose an interface"):
+            self.assertIn(advice, str(self.assertRaises(CannotListen, self.open, code, interface=IPV6, port=7)))
+
     def test_machine_without_ipv6_listens_on_ipv4_with_a_warning(self) -> None:
         self.open(errno.EAFNOSUPPORT, lan=True, advertise=IPV6, port=7)
         self.assertEqual(self.reactor.ports, [(ALL_IPV4, 7)])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import random
+from unittest.mock import Mock
 
 from twisted.internet.error import CannotListenError
 from twisted.internet.testing import RaisingMemoryReactor
@@ -14,6 +15,7 @@ from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import CannotListen
+from twisted_p2p.net import service as service_module
 from twisted_p2p.net.link import CLOSE_TIMEOUT, LinkFactory
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.settings import Settings
@@ -83,6 +85,22 @@ class MessagingTests(ServiceCase):
         for service in (self.one, self.two):
             self.assertNotIn(Kind.FAILED, self.net.kinds(service))
             self.assertNotIn(Kind.LINK_DOWN, self.net.kinds(service))
+
+
+class ForkTests(ServiceCase):
+    """The hook that runs in a forked child."""
+
+    def test_child_releases_its_copies_only_if_the_peer_continues_in_the_parent(self) -> None:
+        self.join()
+        copies = [Mock() for _ in range(3)]
+        endpoint, [link, *_] = self.one._listen_address, self.one.connections.links.values()
+        endpoint._listening.socket, link.transport.socket = copies[:2]
+        endpoint._discovery._local_peers.close_after_fork = copies[2].close
+        self.patch(service_module, "leak_object", id)
+        for is_running in (False, True):
+            self.net.reactor.running = is_running
+            self.one._close_after_fork()
+            self.assertEqual([copy.close.called for copy in copies], [is_running] * 3)
 
 
 class LeaveTests(ServiceCase):

@@ -4,7 +4,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.actions import Banned
+from tests.logs import logged, texts
+from twisted_p2p.core.actions import Banned, BannedBy
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.net.ban_list import BanList
 from twisted_p2p.store.bans import BansFile
@@ -67,6 +68,19 @@ class BanListTests(SynchronousTestCase):
         bans = BanList(BansFile(self.folder / "gone" / "bans"), 9)
         bans.add(A, 0.0, 0.0)
         self.assertEqual(bans.active_bans(0.0), [A])
+
+    def test_ban_by_another_peer_is_logged_with_its_effect_its_end_and_its_escaped_reason(self) -> None:
+        bans, events = BanList(None, 9), logged(self)
+        bans.log_notice(BannedBy("ann", "spam\n", 86_400.0, closes_links=True), 0.0)
+        bans.log_notice(BannedBy("bob", "", None, closes_links=False), 0.0)
+        self.assertEqual(
+            texts(events),
+            [
+                "Peer ann has banned this peer, and refuses its connections until 1970-01-02 00:00:00 UTC. "
+                "Reason: 'spam\\n'.",
+                "Peer bob has banned this peer, and ignores its broadcasts. It has given no reason.",
+            ],
+        )
 
     def test_corrupt_file_raises_an_error_that_names_the_line(self) -> None:
         self.file.path.write_text("nonsense\n")

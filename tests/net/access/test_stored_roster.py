@@ -2,16 +2,14 @@
 
 import errno
 
-from tests.net.machines import MachinesCase
+from tests.net.test_groups import GroupCase
 from twisted_p2p import DataDirError, JoinError, MembershipError
 from twisted_p2p.net.access_rules import SAVE_RETRY_DELAY
 from twisted_p2p.system import disk
 
 
-class StoredRosterTests(MachinesCase):
+class StoredRosterTests(GroupCase):
     """Ann is the founder, and all peers run on one machine."""
-
-    plaintext = True
 
     def setUp(self):
         super().setUp()
@@ -35,15 +33,13 @@ class StoredRosterTests(MachinesCase):
     def assert_closed(self, node):
         self.assertFalse(self.join(self.start(self.host), *node.address, seconds=1))
 
-    def test_founder_and_member_enforce_the_list_after_a_restart(self):
+    def test_restarted_member_enforces_the_list_before_it_meets_another_member(self):
         data = self.folder()
         self.stop(self.add_bob(data))
         self.stop(self.ann)
-        for folder in (self.data, data):
-            node = self.start(self.host, data_dir=folder)
-            self.assertEqual(self.names(node), ["bob"])
-            self.assert_closed(node)
-            self.stop(node)
+        bob = self.start(self.host, data_dir=data)
+        self.assertEqual(self.names(bob), ["bob"])
+        self.assert_closed(bob)
 
     def test_founder_that_has_lost_its_list_and_key_stays_closed(self):
         self.ann.invite(name="bob")

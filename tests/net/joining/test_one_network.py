@@ -140,6 +140,12 @@ class SameNetworkTests(MemberCase):
         self.restart(self.line)
         self.assert_delivers(self.family, self.member)
 
+    def test_key_that_is_still_in_the_key_file_is_not_taken_for_retired(self):
+        self.key_file("c", "a", path=self.family_key)
+        self.family.reload()
+        self.family.accept(self.line)
+        self.assertEqual([line for line in self.logged if "has an earlier key" in line], [])
+
     def test_key_of_a_former_key_file_is_not_taken_for_retired(self):
         self.rotate()
         self.restart(network_key_file=self.key_file("c"))

@@ -8,6 +8,9 @@ import attrs
 from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import logged, texts
+from tests.nodes.archive.stage import ArchiveCase, gaps_of
+from tests.nodes.archive.test_several import Archive as RestartableArchive
 from twisted_p2p import LAN, Node
 from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.database import open_sqlite
@@ -72,6 +75,12 @@ class FillingCase(SynchronousTestCase):
 class FillingTests(FillingCase):
     """Ann has broadcast fifty numbers. The logs retain five, and the first archive has all of them."""
 
+    def test_new_archive_copies_the_history_in_order_and_logs_its_progress_sparingly(self) -> None:
+        events, second = logged(self), self.archive()
+        self.network.advance(3)
+        self.assertEqual((second.texts(), second.writer.is_filling), (self.first.texts(), False))
+        self.assertEqual(sum("Copying the history" in text for text in texts(events)), 1)
+
     def test_two_new_archives_do_not_wait_for_each_other(self) -> None:
         self.network.kill(self.first.node)
         self.network.advance(60)
@@ -80,3 +89,14 @@ class FillingTests(FillingCase):
         self.assertEqual([each.writer.is_filling for each in both], [False, False])
         self.send(50, 51)
         self.assertEqual([each.texts()[-1] for each in both], ["50", "50"])
+
+
+class GapTests(ArchiveCase):
+    """No later bundle of the sender reveals what the archive has missed."""
+
+    def test_single_bundle_from_before_the_join_is_listed_as_a_gap(self) -> None:
+        self.begin()
+        self.send(1)
+        archive = RestartableArchive(self.network, self.network.node(), self.mktemp(), self.addCleanup)
+        self.network.advance(3)
+        self.assertEqual((archive.numbers(), gaps_of(archive)), ([], [0]))

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.archive.bundle_ranges import BundlePosition, BundleRange, are_within, without
+from twisted_p2p.nodes.archive.bundle_ranges import BundlePosition, BundleRange, are_within, split, subtract, without
 
 PLACES = st.sets(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers(1, 12))).map(sorted)
 
@@ -39,3 +39,22 @@ class RangesTests(SynchronousTestCase):
     ) -> None:
         is_right = sorted({*found}) == found and {*found} <= {*wanted}
         self.assertEqual(are_within(found, ranges_of(wanted)), is_right)
+
+
+class CuttingTests(SynchronousTestCase):
+    def test_split_keeps_every_bundle_and_leaves_no_empty_range(self) -> None:
+        ranges = [BundleRange("a", 1, 3, 7), BundleRange("a", 1, 9, 9), BundleRange("b", 1, 1, 3)]
+        places = places_in(ranges)
+        for count in range(1, len(places) + 2):
+            head, tail = split(ranges, count)
+            self.assertEqual((places_in(head), places_in(tail)), (places[:count], places[count:]))
+            self.assertTrue(all(each.size for each in head + tail))
+
+    def test_subtract_allows_parts_that_overlap_each_other_or_the_ends(self) -> None:
+        for parts, left in (
+            ([], [(3, 9)]),
+            ([(1, 3), (9, 12)], [(4, 8)]),
+            ([(4, 8), (5, 6)], [(3, 3), (9, 9)]),
+            ([(3, 5), (6, 9)], []),
+        ):
+            self.assertEqual([each[2:] for each in subtract(BundleRange("a", 1, 3, 9), parts)], left)

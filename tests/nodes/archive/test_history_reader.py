@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import base64
+import random
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, execute, fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, AskError, Gap, HistoryProgress, HistoryReader, Node, PeerAway
 from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.bundle_ranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
-from twisted_p2p.nodes.archive.database import open_sqlite
+from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_sqlite
 from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer, pack, read_block, unpack
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.direct_messaging import Direct
@@ -120,6 +122,13 @@ class NewcomerTests(SynchronousTestCase):
         self.network.advance(10)
         self.send(20, 22)
         self.assertEqual(collector.items, [(1, 20), 20, 21])
+
+    def test_gap_within_the_archive_starts_after_the_last_delivered_bundle(self) -> None:
+        self.send(0, 12)
+        self.database._execute("DELETE FROM p2p_bundles WHERE seq IN (3, 4)")
+        collector = HistoryCollector(self.network.node().all_messages())
+        self.network.advance(3)
+        self.assertEqual(collector.items, [0, 1, (3, 4), *range(4, 12)])
 
     def test_reader_filters_own_messages_and_topics(self) -> None:
         self.send(0, 3)
@@ -239,6 +248,23 @@ class PageTests(SynchronousTestCase):
         for change in ({"size": 2**40}, {"data": "?"}, {"last": "x"}):
             with self.assertRaises(ValueError):
                 read_block(good | change)
+
+    def test_long_line_is_compressed_once_per_transfer_and_then_released(self) -> None:
+        line, packed = random.Random(1).randbytes(page_server.PAGE_BYTES + 1), list[bytes]()
+        self.patch(page_server, "pack", lambda lines: (packed.append(pack(lines)), packed[-1])[1])
+        server = PageServer(SimpleNamespace(page=lambda *_: ([line], 1, 1)), execute)
+        for transfers in (1, 2):
+            data = b""
+            while not data or len(data) < len(packed[0]):
+                request = Direct({"after": 0, "begin": len(data)}, "a" * 64, TOPIC, 0.0, True)
+                data += read_block(self.successResultOf(server.answer(request)))[1]
+            self.assertEqual((data == packed[0], len(packed)), (True, transfers))
+
+    def test_server_discloses_neither_a_withheld_history_nor_the_error_of_its_database(self) -> None:
+        request, database = Direct({"after": 0}, "a" * 64, TOPIC, 0.0, True), open_sqlite("nowhere", "p2p")
+        self.assertRaises(AskError, PageServer(database, self.fail, lambda: True).answer, request)
+        server = PageServer(database, lambda function: fail(DatabaseUnavailable("password rejected")))
+        self.assertNotIn("password", str(self.failureResultOf(server.answer(request), AskError).value))
 
     def test_server_refuses_concurrent_and_malformed_requests(self) -> None:
         """A cancelled request counts until the database has finished with it."""

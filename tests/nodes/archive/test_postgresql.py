@@ -1,14 +1,16 @@
 """PostgreSQL URLs: validation without a server, and keeping the password out of every message."""
 
 import importlib
+import os
 import traceback
 from importlib.util import find_spec
 from unittest import skipUnless
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes.archive.database import WrongDatabase, open_database
+from twisted_p2p.nodes.archive.schema import DATABASE_TIMEOUT
 
 
 def displayed(url: str) -> str:
@@ -64,10 +66,23 @@ class PasswordTests(SynchronousTestCase):
 
 @skipUnless(find_spec("psycopg"), "psycopg is not installed; it is part of the dev extra.")
 class ConnectionTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.connect = Mock()
+        self.patch(importlib.import_module("psycopg"), "connect", self.connect)
+
+    def test_connection_has_a_timeout_unless_the_url_or_the_environment_sets_one(self) -> None:
+        for query, environ, timeout in (
+            ("", {}, DATABASE_TIMEOUT),
+            ("?connect_timeout=7", {}, "7"),
+            ("", {"PGCONNECT_TIMEOUT": "7"}, None),
+        ):
+            with patch.dict(os.environ, environ, clear=True):
+                self.assertRaises(WrongDatabase, open_database(f"postgresql://db/shop{query}", "p2p").is_new)
+            self.assertEqual(self.connect.call_args.kwargs.get("connect_timeout"), timeout)
+
     def test_database_that_does_not_use_utf8_is_refused_and_its_connection_closed(self) -> None:
-        connection = Mock()
+        connection = self.connect.return_value
         connection.execute.return_value.fetchone.return_value = ("LATIN1",)
-        self.patch(importlib.import_module("psycopg"), "connect", lambda **settings: connection)
         error = self.assertRaises(WrongDatabase, open_database("postgresql://db/shop", "p2p").is_new)
         self.assertIn("does not use UTF-8", str(error))
         connection.close.assert_called_once_with()
