@@ -56,7 +56,7 @@ class AddressFamilyTests(SynchronousTestCase):
     def open(self, *ipv6_errors: int, **settings: Any) -> ListenAddress:
         self.reactor = PortReactor([*ipv6_errors])
         self.events = EventLoggingObserver.createWithCleanup(self, globalLogPublisher)
-        discovery = PeerDiscovery(find_own=lambda: [IPV4], find_lans=list)
+        discovery = self.discovery = PeerDiscovery(find_own=lambda: [IPV4], find_lans=list)
         address = ListenAddress(self.reactor, self.reactor, Settings(**settings), discovery, list, lambda: None)
         address.open(Factory())
         return address
@@ -83,6 +83,14 @@ class AddressFamilyTests(SynchronousTestCase):
         error = self.assertRaises(CannotListen, self.open, errno.EADDRINUSE, lan=True, advertise=IPV6, port=7)
         self.assertIn("Cannot listen on :: port 7", str(error))
         self.assertEqual(self.reactor.ports, [])
+
+    def test_programs_on_this_machine_are_given_an_address_that_stays_valid(self) -> None:
+        for settings, host in ({"lan": True}, "127.0.0.1"), ({"interface": IPV4}, IPV4):
+            address, registered = self.open(port=7, **settings), list[Any]()
+            self.discovery.register = lambda network, keys, where, registered=registered: registered.append(where)
+            self.discovery.start_lan_discovery = lambda reactor, port: None
+            address.advertise("p2p", tuple)
+            self.assertEqual(registered, [(host, 7)])
 
     def test_error_advises_according_to_its_cause(self) -> None:
         for code, advice in (errno.EACCES, machine.PORT_DENIED_HINT), (errno.EADDRNOTAVAIL, "Choose an interface"):

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
-from twisted_p2p.net.log_limits import MAX_LINES, MAX_RECENT_LINES, PERIOD
+from twisted_p2p.net.log_limits import MAX_LINES, MAX_RECENT_LINES, PERIOD, RepeatFilter
 from twisted_p2p.net.refusal_log import REPEAT_INTERVAL, RefusalLog
 
 
@@ -54,6 +54,12 @@ class RefusalLogTests(SynchronousTestCase):
         self.refuse(1, 2, RefusalReason.DENIED)
         self.refuse(1, REPEAT_INTERVAL)
         self.assertEqual(len(self.lines), 3)
+
+    def test_refusal_that_was_logged_again_recently_is_the_last_to_be_forgotten(self) -> None:
+        repeats = RepeatFilter(10.0)
+        for key, now in (*((key, 0) for key in range(MAX_RECENT_LINES)), (0, 10), ("new", 10)):
+            self.assertEqual(repeats.count(key, now), 1)
+        self.assertEqual(repeats.count(0, 11), 0)
 
     def test_flood_of_refusals_is_summarised_and_uses_bounded_memory(self) -> None:
         for number in range(3 * MAX_RECENT_LINES):

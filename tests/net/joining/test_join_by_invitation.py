@@ -89,6 +89,9 @@ class InvitedTests(SynchronousTestCase):
         self.assertEqual({len(founder) for founder in founders}, {16})
         self.assertEqual(len(founders), 1)
 
+    def test_peer_that_has_not_created_the_network_does_not_become_its_founder_by_inviting(self) -> None:
+        self.assertEqual(self.start(5051).invitation(0, False).founder, b"")
+
     def test_peer_with_messages_or_a_key_file_refuses_another_network(self) -> None:
         invitation = self.ann.invitation(0, True)
         talks = self.start(5051)

@@ -63,6 +63,7 @@ class Socket:
         self.hops = hops
 
     def setOutgoingInterface(self, host: str) -> Deferred[None]:
+        self.interface = host
         return succeed(None)
 
     def write(self, data: bytes, address: tuple[str, int]) -> None:
@@ -251,6 +252,13 @@ class LanDiscoveryTests(SynchronousTestCase):
         found = self.peer(3).find()
         self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [(machine.host, 8)])
+
+    def test_query_leaves_through_each_interface_and_does_not_pass_a_router(self) -> None:
+        one, sent = self.peer(2), list[tuple[str, int]]()
+        one.set_hosts(["192.168.7.2", "10.8.0.2"])
+        self.patch(Socket, "write", lambda socket, data, address: sent.append((socket.interface, socket.hops)))
+        one.find()
+        self.assertEqual({*sent}, {("192.168.7.2", 1), ("10.8.0.2", 1)})
 
     def test_reply_is_used_only_if_its_port_is_valid(self) -> None:
         for number, port in enumerate((0, 1, 65_535, 65_536), 3):

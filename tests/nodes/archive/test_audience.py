@@ -5,6 +5,7 @@ import sqlite3
 
 from twisted.internet.defer import execute
 
+from tests.logs import logged, texts
 from tests.nodes.groups.test_namesakes import NamesakeCase
 from twisted_p2p import Node
 from twisted_p2p.core.actions import CURSOR_BITS
@@ -161,8 +162,9 @@ class NetworkTests(AudienceCase):
             self.fill(node)
             self.assertEqual(self.sql("SELECT audience FROM p2p_archive"), ["public"])
         self.sql("UPDATE p2p_archive SET audience = NULL")
-        writer = self.archive(self.elsewhere())
+        events, writer = logged(self), self.archive(self.elsewhere())
         self.assertTrue(writer.is_withheld())
+        self.assertEqual(texts(events).count(" ".join(writer.audience.wait_reason)), 1)
         self.sql(writer.audience.wait_reason[1].rpartition(": ")[2])
         self.network.advance(10)
         self.assertEqual((writer.is_withheld(), writer.audience.wait_reason), (False, None))

@@ -109,7 +109,7 @@ class NewcomerTests(SynchronousTestCase):
         newcomer = self.network.node()
         collector = HistoryCollector(newcomer.all_messages())
         self.network.advance(2)
-        self.assertEqual(collector.items, [*range(20)])
+        self.assertEqual((collector.items, collector.reader.cursor), ([*range(20)], 0))
         self.writer.start()
         self.network.advance(5)
         self.assertEqual(collector.items, [*range(23)])

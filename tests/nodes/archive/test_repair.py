@@ -10,7 +10,10 @@ from twisted.internet.defer import Deferred, execute
 
 from tests.logs import logged, texts
 from tests.nodes.archive.stage import CONFIG, ArchiveCase, dialect_of
-from twisted_p2p.nodes.archive import backfill, client, database
+from tests.nodes.archive.test_several import Archive
+from twisted_p2p import Node
+from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.nodes.archive import backfill, client, database, writer
 from twisted_p2p.nodes.archive.backfill import CHECK_INTERVAL, IDLE_FACTOR, ArchiveBackfill
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.waiters import pause
@@ -33,14 +36,15 @@ class RepairTests(ArchiveCase):
         self.addCleanup(self.repair.stop)
         self.comparisons = 0
 
-    def start(self, reply: Callable[[Any], Any], seconds: float = 1) -> None:
+    def start(self, reply: Callable[[Any], Any], seconds: float = 1) -> Node:
         def answer(request: Any) -> Any:
             self.comparisons += request.get("behind") == ["", 0, 0]
             return reply(request)
 
-        self.mock(answer)
+        node = self.mock(answer)
         self.repair.start(0)
         self.network.advance(seconds)
+        return node
 
     def slowly(self, seconds: float) -> Callable[[Any], Any]:
         return lambda request: pause(self.network.world, seconds).addCallback(lambda _: self.honest(request))
@@ -63,6 +67,36 @@ class RepairTests(ArchiveCase):
         self.repair.compare_again()
         self.network.advance(CHECK_INTERVAL)
         self.assertEqual(self.comparisons, 2)
+
+    def start_writer(self) -> Archive:
+        """Replace the sender's repair with that of a real archive, and let it finish its first comparison."""
+        self.patch(writer, "START_DELAY", 0)
+        self.start(self.honest)
+        self.repair.stop()
+        archive = self.archive()
+        self.network.advance(2)
+        self.comparisons = 0
+        return archive
+
+    def test_restored_backup_makes_the_comparison_due(self) -> None:
+        archive = self.start_writer()
+        archive.writer.database._execute("UPDATE p2p_cursors SET cursor = 0")
+        self.send(1)
+        self.network.advance(2 * CHECK_INTERVAL)
+        self.assertEqual(self.comparisons, 1)
+
+    def test_new_join_makes_the_comparison_due(self) -> None:
+        node = self.start_writer().node
+        node.directory.update(Changed(Kind.READY, node.peer))
+        self.network.advance(2 * CHECK_INTERVAL)
+        self.assertEqual(self.comparisons, 1)
+
+    def test_status_forgets_the_failures_of_an_archive_that_has_left(self) -> None:
+        node = self.start(lambda request: Deferred(), seconds=7 * TIMEOUT)
+        self.assertEqual(len(self.sender.puller.health.problems()), 1)
+        self.network.result(node.stopService())
+        self.network.advance(CHECK_INTERVAL + 1)
+        self.assertEqual(self.sender.puller.health.problems(), [])
 
     def test_slow_comparison_that_finds_nothing_is_followed_by_a_longer_pause(self) -> None:
         self.database.add(self.network.result(self.sender.lines(0).next_batch()))

@@ -84,6 +84,19 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
 
+    def test_writer_that_starts_before_its_node_waits_for_the_log(self) -> None:
+        self.send("one")
+        self.writer.stop()
+        self.network.kill(self.bob)
+        self.bob = self.network.restart(self.bob, start=False)
+        writer = self.begin()
+        self.network.advance(1)
+        self.assertTrue(writer.is_withheld())
+        self.bob.startService()
+        self.network.advance(3)
+        self.send("two")
+        self.assertEqual((self.archived(), self.ends), (["one", "two"], []))
+
     def test_restarted_writer_reports_only_the_unarchived_bundles_as_waiting(self) -> None:
         self.send("one", "two")
         self.writer.stop()
@@ -101,6 +114,7 @@ class WriterTests(SynchronousTestCase):
         lines = [text for text in self.logged if "is unavailable: Connection refused. Retrying" in text]
         self.assertEqual(len(lines), 1, lines)
         self.assertIn("(bundles so far: 1)", lines[0])
+        self.assertNotIn("dropping messages", " ".join(self.logged))
         self.is_unavailable = False
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "two", "three"])
@@ -237,6 +251,7 @@ class WriterTests(SynchronousTestCase):
         self.addCleanup(connection.close)
         gaps = connection.execute("SELECT origin, first, last FROM p2p_gaps").fetchall()
         self.assertEqual(gaps, [(self.ann.peer, 3, 4)])
+        self.assertIn("2 bundles are no longer available", " ".join(self.logged))
 
     def test_messages_dropped_before_the_first_connection_are_listed_as_a_gap(self) -> None:
         self.writer.stop()
