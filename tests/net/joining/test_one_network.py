@@ -146,6 +146,13 @@ class SameNetworkTests(MemberCase):
         self.family.accept(self.line)
         self.assertEqual([line for line in self.logged if "has an earlier key" in line], [])
 
+    def test_lone_peer_without_its_key_file_accepts_an_invitation_with_its_former_key(self):
+        machine, data = self.machine(), self.folder()
+        lone = self.start(machine, genesis=True, data_dir=data, network_key_file=self.family_key)
+        lone.broadcast("secret")
+        self.stop(lone)
+        self.assertTrue(self.join(self.start(machine, data_dir=data), self.line, seconds=2))
+
     def test_key_of_a_former_key_file_is_not_taken_for_retired(self):
         self.rotate()
         self.restart(network_key_file=self.key_file("c"))
