@@ -80,6 +80,8 @@ class Mutant(NamedTuple):
     line: int
     first_line: int | None
     """Where the mutated statement starts, or None if it runs when the module is imported."""
+    needs_import: bool
+    """Whether `replace_functions` cannot install it: it is outside functions, or changes the closure of one."""
 
     @property
     def place(self) -> str:
@@ -152,6 +154,14 @@ def mutate(node, rng: random.Random) -> str | None:
     return "" if mutated is None else mutated.get_code()
 
 
+def index_functions(source: str, path: Path) -> dict[tuple[int, str, tuple[str, ...]], CodeType]:
+    """Return the code of the named functions and classes of a module, by first line, name and free variables."""
+    codes = [compile(source, path, "exec", dont_inherit=True)]
+    for code in codes:
+        codes += [each for each in code.co_consts if isinstance(each, CodeType)]
+    return {(code.co_firstlineno, code.co_name, code.co_freevars): code for code in codes if code.co_name[0] != "<"}
+
+
 def draw_mutants(paths: list[Path], rng: random.Random) -> Iterator[Mutant]:
     """Yield mutants in random order. Each place in the code is equally likely, however many mutations it has."""
     sources = {path: path.read_text(encoding="utf-8") for path in paths}
@@ -167,14 +177,15 @@ def draw_mutants(paths: list[Path], rng: random.Random) -> Iterator[Mutant]:
             code += "\n" * (node.end_pos[0] - node.start_pos[0])
         source = sources[path][:start] + code + sources[path][start + len(node.get_code()) :]
         try:
-            compile(source, path, "exec")
+            has_same_closures = index_functions(source, path).keys() == index_functions(sources[path], path).keys()
         except SyntaxError:
             continue
         statement = node
         while statement.parent.type not in ("suite", "file_input"):
             statement = statement.parent
         is_in_function = statement.search_ancestor("funcdef") is not None
-        yield Mutant(path, source, node.start_pos[0], statement.start_pos[0] if is_in_function else None)
+        first_line = statement.start_pos[0] if is_in_function else None
+        yield Mutant(path, source, node.start_pos[0], first_line, not (is_in_function and has_same_closures))
 
 
 def in_child(function, *arguments):
@@ -216,13 +227,10 @@ def replace_modules(sources: dict[Path, str | ast.AST]) -> None:
 
 def replace_functions(mutant: Mutant, functions: list[FunctionType]) -> None:
     """Give the functions of an imported module the mutant's code. Importing the package again would take a second."""
-    codes = [compile(mutant.source, mutant.path, "exec", dont_inherit=True)]
-    for code in codes:
-        codes += [each for each in code.co_consts if isinstance(each, CodeType)]
-    by_position = {(code.co_firstlineno, code.co_name, code.co_freevars): code for code in codes}
+    by_position = index_functions(mutant.source, mutant.path)
     for function in functions:
         old = function.__code__
-        if old.co_filename == str(mutant.path) and old.co_name != "<lambda>":
+        if old.co_filename == str(mutant.path):
             function.__code__ = by_position.get((old.co_firstlineno, old.co_name, old.co_freevars), old)
 
 
@@ -273,7 +281,7 @@ def choose_tests(mutant: Mutant, recording: Recording) -> list[str]:
 
 def find_failure(mutant: Mutant, names: list[str], seconds: dict[str, float], functions: list[FunctionType]) -> str:
     """Install a mutant, and return the first test that fails, or "" if all pass."""
-    if mutant.first_line is None:
+    if mutant.needs_import:
         replace_modules({mutant.path: mutant.source})
     else:
         replace_functions(mutant, functions)
@@ -343,9 +351,9 @@ def main() -> int:
     print(f"{len(recording.seconds)} tests pass in {sum(recording.seconds.values()):.0f} CPU seconds.", flush=True)
 
     outcomes, functions = Counter(), []
-    # A mutation outside functions takes effect at import, so those mutants run before this process imports the package.
-    for number, mutant in sorted(mutants.items(), key=lambda item: item[1].first_line is not None):
-        if mutant.first_line is not None and not functions:
+    # The mutants that take effect at import must run before this process imports the package.
+    for number, mutant in sorted(mutants.items(), key=lambda item: not item[1].needs_import):
+        if not mutant.needs_import and not functions:
             functions = import_all([*mutants.values()], [*recording.seconds])
             gc.freeze()
         reaching = choose_tests(mutant, recording)

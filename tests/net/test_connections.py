@@ -9,7 +9,7 @@ from twisted.internet.defer import succeed
 
 from tests.net.memory import Net, ServiceCase, Wire, encoded
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.core.actions import Changed, JoinCircuit, Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.link import CLOSE_TIMEOUT, LinkFactory
 from twisted_p2p.net.piece_links import CHUNK_SIZE, ServedPart
@@ -37,6 +37,13 @@ class ConnectionLifecycleTests(ServiceCase):
         [(_, factory, _, _)] = self.net.reactor.tcpServers
         other = Net().service()
         return Wire(LinkFactory(other.connections).buildProtocol(None), factory.buildProtocol(None))
+
+    def test_circuit_is_not_joined_if_one_of_its_connections_has_closed(self) -> None:
+        self.join()
+        number, link = next(iter(self.one.connections.links.items()))
+        for action in (JoinCircuit(number, 999), JoinCircuit(999, number)):
+            self.one.connections.relay(action)
+        self.assertIsNone(link.handler)
 
     def test_unreachable_genesis_is_reported_and_retried_with_backoff(self) -> None:
         self.two.core.turn.rng = random.Random(1)  # other seeds may cause more retries

@@ -9,6 +9,7 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import logged, texts
 from tests.net.memory import Net, NullDiscovery
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.net.own_address import (
@@ -124,8 +125,9 @@ class ServiceAddressChangeTests(SynchronousTestCase):
         two.start()
         two.join([("127.0.0.1", 5050)])
         net.run(5.0)
-        here[:] = [CAFE]
+        here[:], events = [CAFE], logged(self)
         net.run(2 * CHECK_INTERVAL)
+        self.assertIn(f"This peer's advertised address is now {CAFE}.", texts(events))
         self.assertEqual(one.address, (CAFE, 5050))
         told = [
             each for each in net.events[two] if getattr(each, "kind", None) is Kind.JOINED and each.peer == one.peer

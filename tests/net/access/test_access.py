@@ -99,7 +99,7 @@ class NetworkKeyTests(AccessCase):
                 refusals = [line for line in self.logged if f"No link with {two.peer}" in line]
                 self.assertEqual(len(refusals), 1, (plaintext, why, self.logged))
                 self.assertIn(why, refusals[0])
-                self.assertEqual([reason.value for reason in one.tally.refused], [why])
+                self.assertEqual({reason.value for reason, count in one.tally.refused.items() if count}, {why})
                 [theirs] = [line for line in self.logged if f"No link with {one.peer}" in line][:1] or [""]
                 self.assertTrue("it does not admit this peer" in theirs or plaintext, theirs)
         self.assert_no_key_logged()

@@ -115,6 +115,7 @@ class InvitedTests(SynchronousTestCase):
         invitation = self.ann.invitation(0, True)
         bob.adopt(invitation)
         bob.start()
+        self.assertFalse(bob.has_joined(invitation))
         bob.join(invitation.addresses)
         self.net.run(5)
         self.assertTrue(bob.core.has_company)

@@ -199,6 +199,15 @@ class LanDiscoveryTests(SynchronousTestCase):
         self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
+    def test_query_from_another_port_than_the_shared_one_gets_only_a_unicast_reply(self) -> None:
+        self.peer(3)
+        socket, targets, nonce = self.air.sockets[0], list[tuple[str, int]](), "0" * 32
+        self.patch(socket, "write", lambda data, address: targets.append(address))
+        senders = [("192.168.7.66", port) for port in (PORT - 1, PORT + 1)]
+        for sender in senders:
+            socket.protocol.datagramReceived(json.dumps([nonce, discovery_mac(KEY, "who", nonce)]).encode(), sender)
+        self.assertEqual(targets, senders)
+
     def test_query_from_a_public_address_is_ignored(self) -> None:
         self.peer(3)
         nonce = "0" * 32

@@ -121,6 +121,13 @@ class ResolverTests(SynchronousTestCase):
         self.assertEqual(self.successResultOf(found), ["10.0.0.1"])
         self.assertEqual(self.reactor.getDelayedCalls(), [])
 
+    def test_finished_threads_do_not_count_towards_the_limit(self) -> None:
+        resolver = Resolver(self.reactor, lambda name: [name], lambda work: work())
+        for _ in range(MAX_CONCURRENT_LOOKUPS + 1):
+            found = resolver.addresses("peers")
+            self.reactor.handed_over.get_nowait()()
+            self.assertEqual(self.successResultOf(found), ["peers"])
+
     def test_running_thread_takes_over_if_another_cannot_start(self) -> None:
         started: list[Callable[[], None]] = []
 

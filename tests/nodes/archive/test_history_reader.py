@@ -16,7 +16,7 @@ from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.bundle_ranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_sqlite
-from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer, pack, read_block, unpack
+from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer, pack, read_block, read_inventory, unpack
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.pull.jobs import BadReply
@@ -248,6 +248,9 @@ class PageTests(SynchronousTestCase):
         for change in ({"size": 2**40}, {"data": "?"}, {"last": "x"}):
             with self.assertRaises(ValueError):
                 read_block(good | change)
+
+    def test_malformed_inventory_is_a_value_error(self) -> None:
+        self.assertRaisesRegex(ValueError, "invalid inventory", read_inventory, {"held": 0}, ("", 0, 0))
 
     def test_long_line_is_compressed_once_per_transfer_and_then_released(self) -> None:
         line, packed = random.Random(1).randbytes(page_server.PAGE_BYTES + 1), list[bytes]()
