@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.net import own_address
+from twisted_p2p.net import discovery, own_address
 from twisted_p2p.net.own_address import OFFLINE_ADDRESS, address_towards, is_assigned, source_address
 
 SOURCES = {"192.0.2.7": "192.0.2.2", "fe80::7": "fe80::2%eth0"}
@@ -17,7 +17,7 @@ SOURCES = {"192.0.2.7": "192.0.2.2", "fe80::7": "fe80::2%eth0"}
 
 
 class Probe:
-    """A socket that only looks up routes and addresses."""
+    """A socket of an unprivileged process that only looks up routes and addresses."""
 
     source = "0.0.0.0"
 
@@ -32,6 +32,9 @@ class Probe:
     def bind(self, address: tuple[str, int]) -> None:
         if address[0] not in SOURCES.values():
             raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
+        if 0 < address[1] < 1_024:
+            raise OSError(errno.EACCES, "Permission denied")
+        self.source = address[0]
 
 
 class ProbeTests(SynchronousTestCase):
@@ -53,3 +56,12 @@ class ProbeTests(SynchronousTestCase):
         self.assertEqual([is_assigned(host) for host in ("192.0.2.2", "192.0.2.3")], [True, False])
         self.system.socket = refuse
         self.assertTrue(is_assigned("192.0.2.3"))
+
+    def test_arp_probe_reaches_the_gateway_from_the_given_address_without_privileges(self) -> None:
+        probe, sent = Probe(), list[tuple[str, str]]()
+        probe.setblocking = lambda flag: None
+        probe.sendto = lambda data, address: sent.append((probe.source, address[0]))
+        self.system.socket = lambda family, kind: nullcontext(probe)
+        self.patch(discovery, "socket", self.system)
+        discovery._trigger_arp("192.0.2.2", "192.0.2.7")
+        self.assertEqual(sent, [("192.0.2.2", "192.0.2.7")])

@@ -63,3 +63,13 @@ class LogQueueTests(SynchronousTestCase):
         self.queue.flush(0)
         self.queue.flush(2 * THREAD_TIMEOUT)
         self.assertEqual(self.written, [])
+
+    def test_flush_waits_again_once_the_output_has_recovered(self) -> None:
+        self.resume()
+        is_awaited, join = threading.Event(), threading.Thread.join
+        self.addCleanup(is_awaited.set)
+        self.patch(threading.Thread, "join", lambda thread, timeout: (is_awaited.set(), join(thread, timeout)))
+        self.queue.put(lambda: is_awaited.wait(THREAD_TIMEOUT), 0)
+        self.put("last")
+        self.queue.flush(THREAD_TIMEOUT)
+        self.assertEqual(self.written, ["last"])

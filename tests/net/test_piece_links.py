@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from typing import Any
+from unittest.mock import Mock
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -336,3 +337,10 @@ class PieceLinkOpeningTests(SynchronousTestCase):
         links = PieceLinks(run, Clock())
         self.failureResultOf(links.open(FILE), PeerAway)
         self.assertNoResult(links.open(FILE, is_dialled=False))
+
+    def test_core_is_notified_of_an_upload_link_that_is_unused(self) -> None:
+        clock, core = Clock(), Mock()
+        links = PieceLinks(lambda call: call(core, clock.seconds()), clock)
+        links.on_handover(HandOver(7, FILE, give=True, is_ours=False), Wire())
+        clock.advance(UNUSED_TIMEOUT)
+        core.set_unused.assert_called_once_with(7, True, UNUSED_TIMEOUT)

@@ -42,8 +42,11 @@ class StoredRosterTests(GroupCase):
         self.assert_closed(bob)
 
     def test_founder_that_has_lost_its_list_and_key_stays_closed(self):
+        """Each start notes the list in network.json, in case a crash came between the two writes."""
         self.ann.invite(name="bob")
         self.stop(self.ann)
+        (self.data / "network.json").unlink()
+        self.stop(self.start(self.host, genesis=True, data_dir=self.data))
         for name in ("members", "founder.key"):
             (self.data / name).unlink()
         self.assert_closed(self.start(self.host, genesis=True, data_dir=self.data))

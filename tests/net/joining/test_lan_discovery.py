@@ -89,6 +89,8 @@ class Machine:
         self.callLater, self.seconds = lan_model.clock.callLater, lan_model.clock.seconds
 
     def listenMulticast(self, port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+        if not listenMultiple and any(each.address == (self.host, port) for each in self.air.sockets):
+            raise CannotListenError("", port, OSError("taken"))
         socket = Socket(self.air, self.host, port or 40_000 + len(self.air.sockets), protocol)
         self.air.sockets.append(socket)
         return socket
@@ -268,6 +270,13 @@ class LanDiscoveryTests(SynchronousTestCase):
         self.patch(Socket, "write", lambda socket, data, address: sent.append((socket.interface, socket.hops)))
         one.find()
         self.assertEqual({*sent}, {("192.168.7.2", 1), ("10.8.0.2", 1)})
+
+    def test_peers_on_one_machine_share_the_discovery_port(self) -> None:
+        for port in (7, 8):
+            self.peer(3, port=port)
+        found = self.peer(2).find()
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
+        self.assertEqual(sorted(self.successResultOf(found)), [("192.168.7.3", 7), ("192.168.7.3", 8)])
 
     def test_reply_is_used_only_if_its_port_is_valid(self) -> None:
         for number, port in enumerate((0, 1, 65_535, 65_536), 3):
