@@ -65,7 +65,10 @@ class LogQueueTests(SynchronousTestCase):
         self.assertEqual(self.written, [])
 
     def test_flush_waits_again_once_the_output_has_recovered(self) -> None:
-        self.resume()
+        thread = self.queue._thread
+        self.queue.flush(0)
+        self.unblock.set()
+        thread.join(THREAD_TIMEOUT)
         is_awaited, join = threading.Event(), threading.Thread.join
         self.addCleanup(is_awaited.set)
         self.patch(threading.Thread, "join", lambda thread, timeout: (is_awaited.set(), join(thread, timeout)))
