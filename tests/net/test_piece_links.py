@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from typing import Any
+from unittest.mock import Mock
 
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -14,7 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.token_buckets import OverdraftBucket
-from twisted_p2p.errors import AskError, PeerLost
+from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
 from twisted_p2p.net.piece_links import (
     CHUNK_SIZE,
     DISK_TIMEOUT,
@@ -23,6 +24,7 @@ from twisted_p2p.net.piece_links import (
     MAX_IGNORED_LINES,
     MAX_QUEUED_REQUESTS,
     MIN_REQUEST_WINDOW,
+    OPEN_TIMEOUT,
     READY,
     RESPONSE_TIMEOUT,
     UNUSED_TIMEOUT,
@@ -312,3 +314,34 @@ class PieceLinkOpeningTests(SynchronousTestCase):
         self.failureResultOf(opening, CancelledError)
         clock.advance(0)
         self.assertTrue(link.has_ended)
+
+    def test_link_that_is_not_opened_fails_its_caller_and_may_be_tried_again(self) -> None:
+        clock, dials = Clock(), list[object]()
+        links = PieceLinks(dials.append, clock)
+        opening = links.open(FILE)
+        self.failureResultOf(links.open(FILE), PeerAway)
+        links.on_handover(HandOver(1, FILE, give=True, is_ours=True), None)
+        self.assertNoResult(opening)
+        links.on_handover(HandOver(2, FILE, give=False, is_ours=True), None)
+        self.failureResultOf(opening, PeerAway)
+        for _ in range(2):
+            awaited = links.open(FILE, is_dialled=False)
+            self.assertNoResult(awaited)
+            clock.advance(OPEN_TIMEOUT)
+            self.failureResultOf(awaited, PeerAway)
+        self.assertEqual(len(dials), 1)
+
+    def test_link_cannot_be_opened_while_the_log_has_failed(self) -> None:
+        def run(call: object) -> None:
+            raise LogError("The disk is full.")
+
+        links = PieceLinks(run, Clock())
+        self.failureResultOf(links.open(FILE), PeerAway)
+        self.assertNoResult(links.open(FILE, is_dialled=False))
+
+    def test_core_is_notified_of_an_upload_link_that_is_unused(self) -> None:
+        clock, core = Clock(), Mock()
+        links = PieceLinks(lambda call: call(core, clock.seconds()), clock)
+        links.on_handover(HandOver(7, FILE, give=True, is_ours=False), Wire())
+        clock.advance(UNUSED_TIMEOUT)
+        core.set_unused.assert_called_once_with(7, True, UNUSED_TIMEOUT)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from twisted.logger import formatEvent
+from twisted.logger import LogLevel, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
-from twisted_p2p.net.log_limits import MAX_LINES, MAX_RECENT_LINES, PERIOD
+from twisted_p2p.net.log_limits import MAX_LINES, MAX_RECENT_LINES, PERIOD, RepeatFilter
 from twisted_p2p.net.refusal_log import REPEAT_INTERVAL, RefusalLog
 
 
@@ -39,6 +39,10 @@ class RefusalLogTests(SynchronousTestCase):
             ],
         )
 
+    def test_refusal_is_a_warning(self) -> None:
+        self.refuse(1, 0)
+        self.assertEqual([event["log_level"] for event in self.events], [LogLevel.warn])
+
     def test_line_of_a_group_names_the_group(self) -> None:
         RefusalLog("p2p-group/staff").record(AdmissionRefused("a1" * 32, "", RefusalReason.DENIED), 0)
         self.assertEqual(self.lines, [f"No link with {'a1' * 32} in the group staff: it is on the deny list."])
@@ -50,6 +54,12 @@ class RefusalLogTests(SynchronousTestCase):
         self.refuse(1, 2, RefusalReason.DENIED)
         self.refuse(1, REPEAT_INTERVAL)
         self.assertEqual(len(self.lines), 3)
+
+    def test_refusal_that_was_logged_again_recently_is_the_last_to_be_forgotten(self) -> None:
+        repeats = RepeatFilter(10.0)
+        for key, now in (*((key, 0) for key in range(MAX_RECENT_LINES)), (0, 10), ("new", 10)):
+            self.assertEqual(repeats.count(key, now), 1)
+        self.assertEqual(repeats.count(0, 11), 0)
 
     def test_flood_of_refusals_is_summarised_and_uses_bounded_memory(self) -> None:
         for number in range(3 * MAX_RECENT_LINES):

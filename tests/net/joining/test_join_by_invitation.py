@@ -89,6 +89,9 @@ class InvitedTests(SynchronousTestCase):
         self.assertEqual({len(founder) for founder in founders}, {16})
         self.assertEqual(len(founders), 1)
 
+    def test_peer_that_has_not_created_the_network_does_not_become_its_founder_by_inviting(self) -> None:
+        self.assertEqual(self.start(5051).invitation(0, False).founder, b"")
+
     def test_peer_with_messages_or_a_key_file_refuses_another_network(self) -> None:
         invitation = self.ann.invitation(0, True)
         talks = self.start(5051)
@@ -100,12 +103,19 @@ class InvitedTests(SynchronousTestCase):
         self.assertRaises(JoinError, self.ann.adopt, Invitation([("127.0.0.1", 1)]))
         self.ann.adopt(invitation)
 
+    def test_peer_with_a_key_file_refuses_an_unknown_key_before_it_starts(self) -> None:
+        file = Path(self.mktemp())
+        write_secret(file, b"fedcba9876543210" * 4)
+        bob = self.net.service(5051, network="chat", network_key_file=file)
+        self.assertRaises(JoinError, bob.adopt, self.ann.invitation(0, True))
+
     def test_invitation_accepted_before_the_start_is_joined(self) -> None:
         """`p2p run --join` accepts an invitation before the peer listens."""
         bob = self.net.service(5051)
         invitation = self.ann.invitation(0, True)
         bob.adopt(invitation)
         bob.start()
+        self.assertFalse(bob.has_joined(invitation))
         bob.join(invitation.addresses)
         self.net.run(5)
         self.assertTrue(bob.core.has_company)

@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import logged, texts
 from twisted_p2p.core.address_parsing import PORT
 from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.lan_discovery import (
@@ -62,6 +63,7 @@ class Socket:
         self.hops = hops
 
     def setOutgoingInterface(self, host: str) -> Deferred[None]:
+        self.interface = host
         return succeed(None)
 
     def write(self, data: bytes, address: tuple[str, int]) -> None:
@@ -87,6 +89,8 @@ class Machine:
         self.callLater, self.seconds = lan_model.clock.callLater, lan_model.clock.seconds
 
     def listenMulticast(self, port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+        if not listenMultiple and any(each.address == (self.host, port) for each in self.air.sockets):
+            raise CannotListenError("", port, OSError("taken"))
         socket = Socket(self.air, self.host, port or 40_000 + len(self.air.sockets), protocol)
         self.air.sockets.append(socket)
         return socket
@@ -181,7 +185,8 @@ class LanDiscoveryTests(SynchronousTestCase):
             b'["x","\xc3\xa9"]',
             right + b" " * MAX_DATAGRAM_BYTES,
         )
-        for data in (wrong, *others):
+        odd = [json.dumps([each, discovery_mac(KEY, "who", each)]).encode() for each in (nonce[1:], nonce + "0")]
+        for data in (wrong, *odd, *others):
             outsider.write(data, ("192.168.7.3", PORT))
         self.assertEqual(received, [])
         outsider.write(right, ("192.168.7.3", PORT))
@@ -195,6 +200,15 @@ class LanDiscoveryTests(SynchronousTestCase):
             outsider.write(data, ("192.168.7.2", PORT))
         self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_query_from_another_port_than_the_shared_one_gets_only_a_unicast_reply(self) -> None:
+        self.peer(3)
+        socket, targets, nonce = self.air.sockets[0], list[tuple[str, int]](), "0" * 32
+        self.patch(socket, "write", lambda data, address: targets.append(address))
+        senders = [("192.168.7.66", port) for port in (PORT - 1, PORT + 1)]
+        for sender in senders:
+            socket.protocol.datagramReceived(json.dumps([nonce, discovery_mac(KEY, "who", nonce)]).encode(), sender)
+        self.assertEqual(targets, senders)
 
     def test_query_from_a_public_address_is_ignored(self) -> None:
         self.peer(3)
@@ -228,6 +242,48 @@ class LanDiscoveryTests(SynchronousTestCase):
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
         self.assertEqual(self.successResultOf(around.discover()), [("127.0.0.1", 8)])
+
+    def test_discovery_logs_only_its_first_failed_query_and_can_be_restarted(self) -> None:
+        machine, events = Machine(self.air, "192.168.7.2"), logged(self)
+        around = PeerDiscovery(LocalPeerRegistry(Path(self.mktemp()).absolute()))
+        around.register("p2p", lambda: (KEY,), ("127.0.0.1", 7))
+        around.start_lan_discovery(machine, 7)
+        self.addCleanup(around.stop)
+
+        def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+            raise CannotListenError("", port, OSError("too many open files"))
+
+        machine.listenMulticast = refuse  # type: ignore[method-assign]
+        for _ in range(2):
+            around.discover()
+        self.assertEqual(sum("Cannot send a LAN discovery query" in text for text in texts(events)), 1)
+        around.stop()
+        around.start_lan_discovery(Machine(self.air, machine.host), 8)
+        around.set_hosts([machine.host])
+        found = self.peer(3).find()
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
+        self.assertEqual(self.successResultOf(found), [(machine.host, 8)])
+
+    def test_query_leaves_through_each_interface_and_does_not_pass_a_router(self) -> None:
+        one, sent = self.peer(2), list[tuple[str, int]]()
+        one.set_hosts(["192.168.7.2", "10.8.0.2"])
+        self.patch(Socket, "write", lambda socket, data, address: sent.append((socket.interface, socket.hops)))
+        one.find()
+        self.assertEqual({*sent}, {("192.168.7.2", 1), ("10.8.0.2", 1)})
+
+    def test_peers_on_one_machine_share_the_discovery_port(self) -> None:
+        for port in (7, 8):
+            self.peer(3, port=port)
+        found = self.peer(2).find()
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
+        self.assertEqual(sorted(self.successResultOf(found)), [("192.168.7.3", 7), ("192.168.7.3", 8)])
+
+    def test_reply_is_used_only_if_its_port_is_valid(self) -> None:
+        for number, port in enumerate((0, 1, 65_535, 65_536), 3):
+            self.peer(number, port=port)
+        found = self.peer(2).find()
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
+        self.assertEqual(sorted(port for _, port in self.successResultOf(found)), [1, 65_535])
 
     def test_peer_finds_others_when_another_program_holds_the_discovery_port(self) -> None:
         self.peer(3)
@@ -290,7 +346,10 @@ class LanDiscoveryTests(SynchronousTestCase):
             raise CannotListenError("", port, OSError("taken"))
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
+        events = logged(self)
         LanDiscovery(machine, lambda: (KEY,), 7).set_hosts([machine.host])
+        self.air.clock.advance(RECONCILE_INTERVAL)
+        self.assertEqual(sum(f"Cannot open UDP port {PORT}" in text for text in texts(events)), 1)
         del machine.listenMulticast
         self.air.clock.advance(RECONCILE_INTERVAL)
         found = self.peer(2).find()

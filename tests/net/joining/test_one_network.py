@@ -140,6 +140,19 @@ class SameNetworkTests(MemberCase):
         self.restart(self.line)
         self.assert_delivers(self.family, self.member)
 
+    def test_key_that_is_still_in_the_key_file_is_not_taken_for_retired(self):
+        self.key_file("c", "a", path=self.family_key)
+        self.family.reload()
+        self.family.accept(self.line)
+        self.assertEqual([line for line in self.logged if "has an earlier key" in line], [])
+
+    def test_lone_peer_without_its_key_file_accepts_an_invitation_with_its_former_key(self):
+        machine, data = self.machine(), self.folder()
+        lone = self.start(machine, genesis=True, data_dir=data, network_key_file=self.family_key)
+        lone.broadcast("secret")
+        self.stop(lone)
+        self.assertTrue(self.join(self.start(machine, data_dir=data), self.line, seconds=2))
+
     def test_key_of_a_former_key_file_is_not_taken_for_retired(self):
         self.rotate()
         self.restart(network_key_file=self.key_file("c"))
@@ -221,6 +234,18 @@ class TransactionTests(MachinesCase):
         self.assertFalse(self.join(self.open, self.line, seconds=2))
         self.assertFalse(self.open.is_joining)
         self.assertTrue(self.join(self.user, *self.open.address))
+
+    def test_seeds_are_not_dialled_during_the_join_and_are_used_again_after_it_has_failed(self):
+        late = self.machine()
+        self.user.shell.join([(late.host, 5050)])
+        self.net.settle()
+        joined = self.user.join_network(self.line)
+        seed = self.start(late, lan=True, genesis=True, port=5050)
+        self.net.run(5)
+        self.assertEqual(self.net.wires, [])
+        joined.addErrback(lambda failure: None).cancel()
+        self.net.run(5)
+        self.assertTrue(self.knows(self.user, seed))
 
     def test_broadcast_during_the_join_stays_in_the_invited_network(self):
         joined = self.user.join_network(self.line)

@@ -121,6 +121,13 @@ class ResolverTests(SynchronousTestCase):
         self.assertEqual(self.successResultOf(found), ["10.0.0.1"])
         self.assertEqual(self.reactor.getDelayedCalls(), [])
 
+    def test_finished_threads_do_not_count_towards_the_limit(self) -> None:
+        resolver = Resolver(self.reactor, lambda name: [name], lambda work: work())
+        for _ in range(MAX_CONCURRENT_LOOKUPS + 1):
+            found = resolver.addresses("peers")
+            self.reactor.handed_over.get_nowait()()
+            self.assertEqual(self.successResultOf(found), ["peers"])
+
     def test_running_thread_takes_over_if_another_cannot_start(self) -> None:
         started: list[Callable[[], None]] = []
 
@@ -173,6 +180,11 @@ class ResolverTests(SynchronousTestCase):
         self.assertTrue(self.reactor.handed_over.empty())
         self.assertNoResult(found)
         self.assertNoResult(late)
+
+    def test_link_local_address_keeps_its_zone(self) -> None:
+        found = [("fe80::1", 0, 0, 3), ("fe80::2%eth0", 0, 0, 3), ("2001:db8::7", 0, 0, 0), ("192.0.2.7", 0)]
+        self.patch(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", address) for address in found])
+        self.assertEqual(addresses_of("peer.example"), ["fe80::1%3", "fe80::2%eth0", "2001:db8::7", "192.0.2.7"])
 
     def test_system_resolver_returns_each_address_once(self) -> None:
         self.assertIn("127.0.0.1", addresses_of("127.0.0.1"))

@@ -5,6 +5,7 @@ import sqlite3
 
 from twisted.internet.defer import execute
 
+from tests.logs import logged, texts
 from tests.nodes.groups.test_namesakes import NamesakeCase
 from twisted_p2p import Node
 from twisted_p2p.core.actions import CURSOR_BITS
@@ -79,6 +80,15 @@ class GroupTests(AudienceCase):
         self.assertEqual((writer.is_withheld(), self.ends), (False, []))
         self.assertRegex(self.sql("SELECT audience FROM p2p_archive")[0], "^founder:")
 
+    def test_history_of_a_lone_public_group_is_not_served_once_the_group_is_private(self) -> None:
+        public = self.join(self.bob)
+        writer = self.archive(public)
+        public.broadcast("history")
+        self.network.advance(1)
+        public.invite(name="cat")
+        self.network.advance(IDLE_INTERVAL)
+        self.assert_refused(writer, "a public group")
+
     def test_moved_database_without_an_audience_creates_no_group(self) -> None:
         founder = self.join(self.ann, private=True)
         self.fill(founder)
@@ -135,6 +145,16 @@ class NetworkTests(AudienceCase):
         self.network.advance(IDLE_INTERVAL)
         self.assertEqual((writer.is_withheld(), self.ends), (False, []))
 
+    def test_history_of_a_network_with_a_key_is_not_served_after_the_key_is_removed(self) -> None:
+        self.use_keys(self.ann, b"a" * 32)
+        running = self.archive(self.ann)
+        self.ann.broadcast("history")
+        self.network.advance(1)
+        self.use_keys(self.ann)
+        self.network.advance(IDLE_INTERVAL)
+        self.assert_refused(running, "a network with the key")
+        self.assert_refused(self.archive(self.ann), "a network with the key")
+
     def test_database_without_an_audience_needs_a_peer_of_its_history_or_the_operator(self) -> None:
         self.fill(self.ann)
         for node in (self.ann, self.bob):
@@ -142,8 +162,9 @@ class NetworkTests(AudienceCase):
             self.fill(node)
             self.assertEqual(self.sql("SELECT audience FROM p2p_archive"), ["public"])
         self.sql("UPDATE p2p_archive SET audience = NULL")
-        writer = self.archive(self.elsewhere())
+        events, writer = logged(self), self.archive(self.elsewhere())
         self.assertTrue(writer.is_withheld())
+        self.assertEqual(texts(events).count(" ".join(writer.audience.wait_reason)), 1)
         self.sql(writer.audience.wait_reason[1].rpartition(": ")[2])
         self.network.advance(10)
         self.assertEqual((writer.is_withheld(), writer.audience.wait_reason), (False, None))

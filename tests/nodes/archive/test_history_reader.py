@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import base64
+import random
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, execute, fail
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, AskError, Gap, HistoryProgress, HistoryReader, Node, PeerAway
 from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.bundle_ranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
-from twisted_p2p.nodes.archive.database import open_sqlite
-from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer, pack, read_block, unpack
+from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_sqlite
+from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer, pack, read_block, read_inventory, unpack
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.pull.jobs import BadReply
@@ -77,6 +79,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertGreater(len(progress_reports), 5)
         self.assertEqual(progress_reports, sorted(progress_reports, key=lambda each: each.done))
         self.assertEqual(str(HistoryProgress(1500, 3000)), "1,500 of 3,000 (50%)")
+        self.assertEqual([str(HistoryProgress(n, n)) for n in (0, 1)], ["0 of 0 (0%)", "1 of 1 (100%)"])
         cursor = collector.reader.cursor
         self.send(80, 83)
         again = newcomer.messages(after=cursor)
@@ -91,6 +94,14 @@ class NewcomerTests(SynchronousTestCase):
         self.network.advance(10)
         self.assertEqual(collector.items, [b"a", "YQ==", *range(50)])
 
+    def test_archived_dictionary_updates_are_not_delivered_as_messages(self) -> None:
+        self.ann.dictionary("prices")["tea"] = 3
+        self.network.advance(1)
+        self.send(0, 8)
+        collector = HistoryCollector(self.network.node().all_messages())
+        self.network.advance(3)
+        self.assertEqual((collector.items, self.database.page(0, 1).total), ([*range(8)], 9))
+
     def test_reader_waits_for_an_archive_that_lags(self) -> None:
         self.send(0, 20)
         self.writer.stop()
@@ -98,7 +109,7 @@ class NewcomerTests(SynchronousTestCase):
         newcomer = self.network.node()
         collector = HistoryCollector(newcomer.all_messages())
         self.network.advance(2)
-        self.assertEqual(collector.items, [*range(20)])
+        self.assertEqual((collector.items, collector.reader.cursor), ([*range(20)], 0))
         self.writer.start()
         self.network.advance(5)
         self.assertEqual(collector.items, [*range(23)])
@@ -111,6 +122,13 @@ class NewcomerTests(SynchronousTestCase):
         self.network.advance(10)
         self.send(20, 22)
         self.assertEqual(collector.items, [(1, 20), 20, 21])
+
+    def test_gap_within_the_archive_starts_after_the_last_delivered_bundle(self) -> None:
+        self.send(0, 12)
+        self.database._execute("DELETE FROM p2p_bundles WHERE seq IN (3, 4)")
+        collector = HistoryCollector(self.network.node().all_messages())
+        self.network.advance(3)
+        self.assertEqual(collector.items, [0, 1, (3, 4), *range(4, 12)])
 
     def test_reader_filters_own_messages_and_topics(self) -> None:
         self.send(0, 3)
@@ -230,6 +248,26 @@ class PageTests(SynchronousTestCase):
         for change in ({"size": 2**40}, {"data": "?"}, {"last": "x"}):
             with self.assertRaises(ValueError):
                 read_block(good | change)
+
+    def test_malformed_inventory_is_a_value_error(self) -> None:
+        self.assertRaisesRegex(ValueError, "invalid inventory", read_inventory, {"held": 0}, ("", 0, 0))
+
+    def test_long_line_is_compressed_once_per_transfer_and_then_released(self) -> None:
+        line, packed = random.Random(1).randbytes(page_server.PAGE_BYTES + 1), list[bytes]()
+        self.patch(page_server, "pack", lambda lines: (packed.append(pack(lines)), packed[-1])[1])
+        server = PageServer(SimpleNamespace(page=lambda *_: ([line], 1, 1)), execute)
+        for transfers in (1, 2):
+            data = b""
+            while not data or len(data) < len(packed[0]):
+                request = Direct({"after": 0, "begin": len(data)}, "a" * 64, TOPIC, 0.0, True)
+                data += read_block(self.successResultOf(server.answer(request)))[1]
+            self.assertEqual((data == packed[0], len(packed)), (True, transfers))
+
+    def test_server_discloses_neither_a_withheld_history_nor_the_error_of_its_database(self) -> None:
+        request, database = Direct({"after": 0}, "a" * 64, TOPIC, 0.0, True), open_sqlite("nowhere", "p2p")
+        self.assertRaises(AskError, PageServer(database, self.fail, lambda: True).answer, request)
+        server = PageServer(database, lambda function: fail(DatabaseUnavailable("password rejected")))
+        self.assertNotIn("password", str(self.failureResultOf(server.answer(request), AskError).value))
 
     def test_server_refuses_concurrent_and_malformed_requests(self) -> None:
         """A cancelled request counts until the database has finished with it."""
