@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -29,11 +28,9 @@ _SHARED_MEMORY = Path("/dev/shm")
 def scratch() -> Iterator[Path]:
     """Provide a temporary folder for one input, in memory if possible."""
     where = str(_SHARED_MEMORY) if os.access(_SHARED_MEMORY, os.W_OK) else None
-    folder = tempfile.mkdtemp(prefix="p2p-fuzz-", dir=where)
-    try:
+    # Unlike shutil.rmtree, its clean-up also removes read-only files on Windows.
+    with tempfile.TemporaryDirectory(prefix="p2p-fuzz-", dir=where) as folder:
         yield Path(folder)
-    finally:
-        shutil.rmtree(folder)
 
 
 def fuzz_data_dir(data: bytes) -> None:
@@ -43,7 +40,8 @@ def fuzz_data_dir(data: bytes) -> None:
         while choices.left:
             name, size, times = choices.pick(NAMES), choices.byte(), choices.pick((1, 1, 1, 1, 40, 400))
             file = folder / name
-            file.unlink(missing_ok=True)  # It may be read-only.
+            if file.exists():
+                file.chmod(0o600)  # It may be read-only, and then Windows cannot even remove it.
             file.write_bytes(choices.take(size) * times)
             file.chmod(choices.pick((0o600, 0o600, 0o600, 0o644, 0o400)))
         try:
