@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from tests.net.memory import Net, NullDiscovery
+from tests.systems import write_secret
 from tests.web.client import connect
 from twisted_p2p import Message, Node
 from twisted_p2p.core.actions import CURSOR_BITS
@@ -57,7 +58,9 @@ class RestoredLogTests(SynchronousTestCase):
                 shutil.copy2(file, self.folder)
         else:
             shutil.rmtree(self.folder)
-            shutil.copytree(self.backup, self.folder)
+            # On Windows, a copied file has the access list of its new folder, so the key would not be private.
+            shutil.copytree(self.backup, self.folder, ignore=shutil.ignore_patterns("key"))
+            write_secret(self.folder / "key", (self.backup / "key").read_bytes())
         self.start()
 
     def broadcast(self, *values: str) -> list[int]:
