@@ -163,4 +163,10 @@ def _is_called_by_psutil() -> bool:
     return any(frame.f_globals.get("__package__") == "psutil" for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
+def access(path: Any, mode: int, **options: Any) -> bool:
+    """Replaces `os.access`, which has no audit event."""
+    return not str(path).startswith(_LINUX_PATHS) and _access(path, mode, **options)
+
+
 sys.addaudithook(_check_path)
+_access, os.access = os.access, access
