@@ -7,6 +7,8 @@ from typing import Generic, TypeVar
 
 import attrs
 
+from twisted_p2p.sim.access_lines import LineTransfer
+
 PeerT = TypeVar("PeerT")
 
 
@@ -24,6 +26,14 @@ class SimPipe(Generic[PeerT]):
     """The time until which the reader has paused reading."""
     held: list[Callable[[], object]] = attrs.field(factory=list)
     """The data that has arrived while reading is paused."""
+    progress_at: float = 0.0
+    """When the reader last received a line, or was notified of an incomplete one."""
+    transfer: LineTransfer | None = None
+    """Carries the data if the hosts have limited lines."""
+
+    def is_full(self, window: int) -> bool:
+        """Return whether the writer should wait, for its reader or for its line."""
+        return self.unread > window or (self.transfer is not None and self.transfer.is_full)
 
 
 @attrs.define(eq=False)

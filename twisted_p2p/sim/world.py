@@ -3,12 +3,13 @@
 It runs the production core unchanged, and carries the real bytes of the protocol. A link behaves like TCP: writes
 arrive in order after a latency, which packet loss increases. Data stalls while the path is cut or the reader is paused,
 and is lost if the connection closes. A peer that writes faster than the other end reads is notified of congestion.
+A host that has a limited line (`World.shape`) shares it among all its connections.
 """
 
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import blake2b
@@ -20,7 +21,8 @@ from twisted_p2p.core.actions import Dial, OpenTunnel, PauseReading, Reason, Wri
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules
-from twisted_p2p.core.wire import PROGRESS_BYTES
+from twisted_p2p.core.wire import PROGRESS_BYTES, PROGRESS_INTERVAL
+from twisted_p2p.sim.access_lines import AccessLine, LineTransfer
 from twisted_p2p.sim.clocks import SimDelayedCall, cancelled_marker
 from twisted_p2p.sim.connection import SimConnection, SimPipe
 from twisted_p2p.sim.fake_signatures import CheapSigner, CheapVerifier
@@ -91,6 +93,9 @@ class World:
         """The world of each group that a peer has opened."""
         self.notes: list[str] = []
         """Measurements that a scenario adds to its report."""
+        self.lines: defaultdict[SimPeer, AccessLine] = defaultdict(AccessLine)
+        """The line of each peer's host. Traffic crosses these lines from the first call of `shape` on."""
+        self._is_shaped = False
         self._heap: list[tuple[float, int, SimDelayedCall | Callable[[], object]]] = []
         self._order = count()
         self._key_users: Counter[str] = Counter()
@@ -221,6 +226,11 @@ class World:
 
     # --- the network
 
+    def shape(self, peer: SimPeer, up: float, down: float | None = None) -> None:
+        """Limit the line of a peer's host, in bytes per second; 0 lifts the limit. `down` defaults to `up`."""
+        line, self._is_shaped = self.lines[peer], True
+        line.up.rate, line.down.rate = up, up if down is None else down
+
     def cut(self, source: SimPeer, target: SimPeer, both: bool = True) -> None:
         """Block all traffic from `source` to `target`, and in the other direction if `both` is true."""
         self._cuts[source, target] = None
@@ -256,7 +266,7 @@ class World:
             for other in right:
                 self.cut(one, other)
 
-    def _delay(self, retransmission: float = RETRANSMISSION) -> float:
+    def delay(self, retransmission: float = RETRANSMISSION) -> float:
         """Return a packet's transit time in seconds, including any retransmissions."""
         least, most = self.latency
         delay = least + (most - least) * self.rng.random()
@@ -293,9 +303,9 @@ class World:
 
         def answer() -> None:
             if target is None or not target.running:
-                self._due(self.now + self._delay(SYN_RETRANSMISSION), fail)
+                self._due(self.now + self.delay(SYN_RETRANSMISSION), fail)
             else:
-                self._send(target, peer, lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), connected))
+                self._send(target, peer, lambda: self._due(self.now + self.delay(SYN_RETRANSMISSION), connected))
 
         def connected() -> None:
             if not outcome and target is not None and target.running and peer.running and peer.lives == run_id:
@@ -304,9 +314,9 @@ class World:
 
         self._due(self.now + action.timeout, fail)
         if target is None:
-            self._due(self.now + self._delay(SYN_RETRANSMISSION), fail)
+            self._due(self.now + self.delay(SYN_RETRANSMISSION), fail)
         elif self.routers.lets_in(peer, target, addresses):
-            self._send(peer, target, lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), answer))
+            self._send(peer, target, lambda: self._due(self.now + self.delay(SYN_RETRANSMISSION), answer))
 
     def _punch_hole(self, peer: SimPeer, action: Dial) -> None:
         """Simulate TCP hole punching: a NAT admits only packets from an address that its peer is currently dialling."""
@@ -334,14 +344,14 @@ class World:
 
         def arrive() -> None:
             if (there, here) not in self._dialling and self.routers.refuse:
-                self._due(self.now + self._delay(), fail)
+                self._due(self.now + self.delay(), fail)
 
         self._due(until, fail)
         other = self._dialling.get((there, here))
         if other is None:
-            self._due(self.now + self._delay(), arrive)
+            self._due(self.now + self.delay(), arrive)
         else:
-            self._send(peer, other[0], lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), connected))
+            self._send(peer, other[0], lambda: self._due(self.now + self.delay(SYN_RETRANSMISSION), connected))
 
     def _connect(self, peer: SimPeer, target: SimPeer, dial: Dial, back: Dial | None = None) -> None:
         """Connect two peers. `back` is the dial of `target` in a simultaneous open."""
@@ -382,15 +392,35 @@ class World:
         peer.traffic.lines_out += len(action.lines)
         peer.traffic.bytes_out += size
         pipe.unread += size
-        if pipe.unread > WINDOW and not pipe.congested:
+        if self._is_shaped:
+            pipe.transfer = pipe.transfer or self._open_transfer(connection, pipe, peer)
+            pipe.transfer.write(action.lines, size)
+        if pipe.is_full(WINDOW) and not pipe.congested:
             pipe.congested = True
             self.at(self.now, lambda: peer.set_congested(action.link, True))
+        if self._is_shaped:
+            return
 
         arrive = partial(self._arrive, connection, pipe, peer, action.lines, size)
         if self._cuts or self._unplugged:
             self._send(peer, pipe.reader, lambda: self._carry(pipe, size, action.lines, arrive))
         else:
             self._carry(pipe, size, action.lines, arrive)
+
+    def _open_transfer(
+        self, connection: SimConnection[SimPeer], pipe: SimPipe[SimPeer], writer: SimPeer
+    ) -> LineTransfer:
+        def on_arrived(lines: list[bytes], incomplete: int) -> None:
+            if lines:
+                self._arrive(connection, pipe, writer, lines, sum(map(len, lines)) + len(lines))
+                pipe.progress_at = self.now
+            elif not pipe.held and self.now >= pipe.progress_at + PROGRESS_INTERVAL:
+                pipe.progress_at = self.now
+                self._report_progress(pipe, incomplete)
+
+        up, down = self.lines[writer].up, self.lines[pipe.reader].down
+        when_open, on_sent = partial(self._send, writer, pipe.reader), partial(self._drain, connection, pipe, writer)
+        return LineTransfer(self, pipe, up, down, when_open, on_sent, on_arrived)
 
     def pause(self, peer: SimPeer, action: PauseReading) -> None:
         """Pause `peer`'s reading from a link."""
@@ -406,7 +436,7 @@ class World:
             go()
 
     def _carry(self, pipe: SimPipe[SimPeer], size: int, lines: list[bytes], arrive: Callable[[], None]) -> None:
-        start = max(self.now + self._delay(), pipe.due)
+        start = max(self.now + self.delay(), pipe.due)
         pipe.due = start + (size / self.bandwidth if self.bandwidth else 0.0)
         self._due(pipe.due, arrive)
         if self.bandwidth and size > PROGRESS_BYTES and (longest := max(map(len, lines))) > PROGRESS_BYTES:
@@ -447,7 +477,11 @@ class World:
             self._receive_within_limit(reader, pipe.number, lines)
         else:
             reader.receive(pipe.number, lines)
-        if pipe.congested and pipe.unread <= WINDOW // 2:
+        self._drain(connection, pipe, writer)
+
+    def _drain(self, connection: SimConnection[SimPeer], pipe: SimPipe[SimPeer], writer: SimPeer) -> None:
+        """Notify the writer if a congested connection has room again."""
+        if pipe.congested and not pipe.is_full(WINDOW // 2):
             pipe.congested = False
             back = connection.out_of(pipe.number).number
             writer.set_congested(back, False)
@@ -483,7 +517,10 @@ class World:
                 end()
 
         def go() -> None:
-            pipe.due = max(self.now + self._delay(), pipe.due)
+            pipe.due = max(self.now + self.delay(), pipe.due)
             self.at(pipe.due, arrive)
 
-        self._send(peer, other, go)
+        if pipe.transfer is not None:
+            pipe.transfer.end(go)
+        else:
+            self._send(peer, other, go)

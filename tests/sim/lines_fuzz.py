@@ -1,0 +1,64 @@
+"""Run the fuzzer's plans on hosts with slow and unequal lines, with slow spells and bursts of large messages.
+
+With an odd seed, about a third of the peers have the core of release 1.4.0. The phases with validators and member
+lists are left out. `P2P_FUZZ_PEERS` sets the initial number of peers (default: 8).
+"""
+
+from __future__ import annotations
+
+import gc
+import random
+import sys
+from typing import Any
+
+from tests.released import HERE
+from tests.sim.release_fuzz import MixedPeer, generate_plan
+from tests.sim.seed_runner import run_seeds
+from twisted_p2p.sim import fuzz
+from twisted_p2p.sim.fault_plan import FaultPlan
+from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenario_helpers import broadcast_from
+from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
+
+UPLINKS = (32_000, 125_000, 125_000, 1_250_000)
+SLOW_SPELL = 8_000
+"""In bytes per second: 256 kbit/s to 10 Mbit/s, and 64 kbit/s."""
+
+
+class LimitedWorld(World):
+    """A world in which each host has a limited line, and may get a slow spell or send a burst."""
+
+    def add(self, *args: Any, **options: Any) -> SimPeer:
+        peer = super().add(*args, **options)
+        rng = random.Random(f"line {self.seed} {peer.name}")
+        up = rng.choice(UPLINKS)
+        down = up * rng.choice((1, 4))
+        self.shape(peer, up, down)
+        if rng.random() < 0.25:
+            begin = rng.uniform(2, fuzz.PLAN_DURATION)
+            self.callLater(begin, self.shape, peer, SLOW_SPELL)
+            self.callLater(begin + rng.choice((5, 20)), self.shape, peer, up, down)
+        if rng.random() < 0.25 and len(self.peers) <= fuzz.PEERS:
+            count, size = rng.choice(((1, 150_000), (8, 20_000), (30, 4_000)))
+            self.callLater(rng.uniform(2, fuzz.PLAN_DURATION), broadcast_from, [peer], count, "x" * size)
+        return peer
+
+
+class _PartlyOldPeer(MixedPeer):
+    release = HERE / "1.4.0"
+
+
+class MixedLimitedWorld(LimitedWorld):
+    """Limited lines, and some peers of release 1.4.0."""
+
+    peer_class = _PartlyOldPeer
+
+
+def play(plan: FaultPlan) -> fuzz.FuzzResult:
+    """Run a plan on limited lines."""
+    return fuzz.play(plan, MixedLimitedWorld if plan.seed % 2 else LimitedWorld)
+
+
+if __name__ == "__main__":
+    gc.set_threshold(GARBAGE_THRESHOLD)
+    sys.exit(run_seeds("tests.sim.lines_fuzz", __doc__, generate_plan, play))

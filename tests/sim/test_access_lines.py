@@ -1,0 +1,45 @@
+"""The simulated line that a host's connections share."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.sim.access_lines import HEADERS, SEGMENT
+from twisted_p2p.sim.scenario_helpers import broadcast_from, build
+from twisted_p2p.sim.world import World
+
+RATE, SIZE = 20_000, 14_000
+SECONDS = SIZE / RATE * (1 + HEADERS / SEGMENT)
+
+
+class AccessLineTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.world = World()
+        self.host, *self.others = build(self.world, 3)
+        self.world.run(3)
+
+    def seconds_until_received(self, peer, count: int = 1) -> float:
+        began = self.world.now
+        self.assertTrue(self.world.run_until(lambda: len(peer.received) >= count, 30))
+        return self.world.now - began
+
+    def test_connections_share_the_uplink(self) -> None:
+        self.world.shape(self.host, up=RATE, down=0)
+        broadcast_from([self.host], text="x" * SIZE)
+        self.assertApproximates(self.seconds_until_received(self.others[0]), 2 * SECONDS, 0.3)
+
+    def test_connections_share_the_downlink(self) -> None:
+        self.world.cut(*self.others)
+        self.world.shape(self.host, up=0, down=RATE)
+        broadcast_from(self.others, text="x" * SIZE)
+        self.assertApproximates(self.seconds_until_received(self.host, 2), 2 * SECONDS, 0.3)
+
+    def test_cut_stalls_the_rest_of_a_line_until_it_heals(self) -> None:
+        self.world.shape(self.host, RATE)
+        broadcast_from([self.host], text="x" * SIZE)
+        self.world.run(0.2)
+        self.world.unplug(self.host)
+        self.world.run(3)
+        self.assertEqual(self.others[0].received, [])
+        self.world.plug(self.host)
+        self.assertLess(self.seconds_until_received(self.others[0]), 2 * SECONDS)

@@ -1,0 +1,168 @@
+"""A simulated host's access line: an uplink and a downlink that all its connections share.
+
+Each direction is a FIFO queue in front of a fixed rate. TCP is reduced to its steady state: the connections that have
+data keep the queue full, and get equal shares of it. Slow start, acknowledgements and drops are not modelled.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Protocol
+
+import attrs
+
+QUEUE_SECONDS = 0.3
+"""The queueing delay on a saturated line. Home routers commonly buffer that much."""
+SEGMENT, HEADERS = 1_400, 80
+"""The payload of a packet, and the bytes that IP, TCP and TLS add to it."""
+UNSENT_MAX, FIRST_UNSENT_MAX = 16_384, 131_072
+"""The unsent bytes above which a connection is congested, after and before its first congestion. These are the values
+to which `net.adaptive_buffers` limits the kernel on a slow line.
+"""
+
+
+@attrs.define(eq=False)
+class SharedLine:
+    """One direction of an access line.
+
+    Attributes:
+        rate: Bytes per second, or 0 for no limit.
+        carried: The bytes that have entered the line, with their headers.
+    """
+
+    rate: float = 0.0
+    carried: int = 0
+    users: int = 0
+    """The number of connections that have data on the line."""
+    _free_at: float = 0.0
+
+    def carry(self, size: int, now: float) -> float:
+        """Queue a packet, and return the time at which it has crossed the line."""
+        self.carried += size + HEADERS
+        self._free_at = max(self._free_at, now) + ((size + HEADERS) / self.rate if self.rate else 0.0)
+        return self._free_at
+
+    def window(self, latency: float) -> float:
+        """Return the bytes that each connection may have in transit."""
+        return self.rate * (QUEUE_SECONDS + latency) / max(1, self.users) if self.rate else float("inf")
+
+
+@attrs.frozen(eq=False)
+class AccessLine:
+    """The line of one host."""
+
+    up: SharedLine = attrs.field(factory=SharedLine)
+    down: SharedLine = attrs.field(factory=SharedLine)
+
+
+class PipeState(Protocol):
+    """The members of `SimPipe` that a transfer uses."""
+
+    due: float
+    closed: bool
+
+
+class Backbone(Protocol):
+    """The members of `World` that carry packets between access lines."""
+
+    now: float
+    latency: tuple[float, float]
+
+    def at(self, when: float, function: Callable[[], object]) -> object:
+        """Call `function` at time `when`."""
+
+    def delay(self) -> float:
+        """Return a packet's transit time."""
+
+
+@attrs.define(eq=False)
+class LineTransfer:
+    """Carries one direction of a connection across its writer's uplink and its reader's downlink, in packets.
+
+    Attributes:
+        when_open: Calls its argument once the path is not cut.
+        on_sent: Called when data has left the writer's host.
+        on_arrived: Called for each packet, with the lines that it completes and the length of the incomplete line.
+    """
+
+    world: Backbone
+    pipe: PipeState
+    up: SharedLine
+    down: SharedLine
+    when_open: Callable[[Callable[[], None]], object]
+    on_sent: Callable[[], object]
+    on_arrived: Callable[[list[bytes], int], object]
+    _lines: deque[bytes] = attrs.field(factory=deque)
+    _offset: int = 0
+    """The bytes of the first line that have been sent."""
+    _unsent: int = 0
+    _unsent_max: int = FIRST_UNSENT_MAX
+    _in_transit: int = 0
+    _is_scheduled: bool = False
+    _on_end: Callable[[], object] | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the writer should wait."""
+        return self._unsent > self._unsent_max
+
+    def write(self, lines: list[bytes], size: int) -> None:
+        """Queue lines of `size` bytes in all."""
+        self._lines += lines
+        self._unsent += size
+        if self.is_full:
+            self._unsent_max = UNSENT_MAX
+        self._schedule()
+
+    def end(self, then: Callable[[], object]) -> None:
+        """Call `then` once everything that was written has arrived."""
+        self._on_end = then
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self.when_open(self._send)
+
+    def _send(self) -> None:
+        self._is_scheduled = False
+        if self.pipe.closed:
+            self._lines.clear()
+        world, latency = self.world, self.world.latency[1]
+        while self._lines and self._in_transit < min(self.up.window(latency), self.down.window(latency)):
+            lines, size = self._take_packet()
+            self._count_in_transit(size)
+            self.pipe.due = max(self.up.carry(size, world.now) + world.delay(), self.pipe.due)
+            world.at(self.pipe.due, partial(self._reach_downlink, lines, self._offset, size))
+        if self._on_end is not None and not (self._lines or self._in_transit):
+            then, self._on_end = self._on_end, None
+            then()
+
+    def _take_packet(self) -> tuple[list[bytes], int]:
+        """Return the lines that the next packet completes, and its size."""
+        lines, size = list[bytes](), 0
+        while self._lines and size < SEGMENT:
+            part = min(len(self._lines[0]) + 1 - self._offset, SEGMENT - size)
+            size, self._offset = size + part, self._offset + part
+            if self._offset > len(self._lines[0]):
+                lines.append(self._lines.popleft())
+                self._offset = 0
+        self._unsent -= size
+        return lines, size
+
+    def _count_in_transit(self, size: int) -> None:
+        change = bool(self._in_transit + size) - bool(self._in_transit)
+        self._in_transit += size
+        self.up.users += change
+        self.down.users += change
+
+    def _reach_downlink(self, lines: list[bytes], incomplete: int, size: int) -> None:
+        self.world.at(self.down.carry(size, self.world.now), partial(self._arrive, lines, incomplete, size))
+
+    def _arrive(self, lines: list[bytes], incomplete: int, size: int) -> None:
+        self._count_in_transit(-size)
+        self.on_arrived(lines, incomplete)
+        self._schedule()
+        self.on_sent()
