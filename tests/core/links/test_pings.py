@@ -97,16 +97,22 @@ class PingTests(LinkCase):
         self.stage.pass_time(LAN.ping_interval * 0.7)
         self.check_open(line)
 
-    def test_peer_that_sends_bundles_but_no_pongs_times_out(self) -> None:
+    def test_peer_that_sends_bundles_but_no_pongs_times_out_after_the_paused_timeout(self) -> None:
+        """On a slow line, the PONG waits behind the bundles. Meanwhile, the sender needs our PINGs as signs of life."""
+        line, began, seq = self.silent(), self.stage.now, 0
+        while line.ended is None and seq < 200:
+            seq += 1
+            line.send_lines(self.puppet.bundle(seq, "x" * 2_000))
+            self.stage.pass_time(1)
+        self.assertApproximates(self.stage.now - began, LAN.paused_timeout, LAN.ping_timeout)
+        self.assertGreater(len(self.pings(line)), LAN.paused_timeout / (2 * LAN.ping_interval))
+        self.check_ended(line, Reason.STUCK, said=False)
+
+    def test_busy_link_that_falls_silent_times_out_promptly(self) -> None:
         line = self.silent()
-        seq = 0
-        for _ in range(round(PING_TIMEOUT * 10) + 1):
-            if line.ended is None:
-                seq += 1
-                line.send_lines(self.puppet.bundle(seq), wire.encode(wire.Ping(seq)))
-                self.stage.pass_time(0.1)
+        line.send_lines(self.puppet.bundle(1, "x" * 10_000))
+        self.stage.pass_time(PING_TIMEOUT)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
-        self.assertGreater(len(self.stage.seqs(self.puppet.stream)), 50)
 
     def test_incoming_pings_reduce_our_pings_only_on_an_idle_link(self) -> None:
         little, much = b'{"title":"#MORE"}', b'{"title":"#MORE","x":"%b"}' % (b"x" * 3_000)

@@ -1,0 +1,86 @@
+"""Broadcast on lines that all of a host's connections share: slow is not dead, and a backlog drains."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenario_helpers import broadcast_from, build
+from twisted_p2p.sim.world import World
+
+KBIT = 125
+"""Bytes per second."""
+
+
+class LineCase(SynchronousTestCase):
+    def start(self, peers: int, seed: int = 0) -> None:
+        """Build a network whose tree has formed."""
+        self.world = World(seed, latency=(0.02, 0.022))
+        self.peers = build(self.world, peers)
+        for _ in range(4):
+            broadcast_from(self.peers)
+            self.world.run(1)
+
+    def lost_links(self) -> int:
+        counts = [peer.core.turn.counts for peer in self.peers]
+        return sum(each["link_end_ping-timeout"] + each["link_end_stuck"] for each in counts)
+
+
+class SlowHostTests(LineCase):
+    def assert_crosses_once(self, sender: SimPeer, slow: SimPeer, size: int, count: int = 1) -> None:
+        self.world.shape(slow, 64 * KBIT)
+        broadcast_from([sender], count, "x" * size)
+        self.assertEqual(settles(self.world, 60, step=1), [])
+        line = self.world.lines[slow]
+        self.assertLess(line.up.carried + line.down.carried, 1.5 * count * size)
+        self.assertEqual(self.lost_links(), 0)
+
+    def test_large_message_reaches_a_slow_host_with_many_neighbours_once(self) -> None:
+        self.start(6)
+        self.assert_crosses_once(self.peers[0], self.peers[-1], 150_000)
+
+    def test_message_that_outlasts_the_ping_timeout_leaves_a_slow_host(self) -> None:
+        self.start(2)
+        self.assert_crosses_once(self.peers[1], self.peers[1], 60_000)
+
+    def test_pong_behind_many_small_messages_does_not_close_the_link(self) -> None:
+        self.start(2)
+        self.assert_crosses_once(self.peers[0], self.peers[1], 2_000, count=100)
+
+
+class BurstTests(LineCase):
+    """Six peers on lines of 1 Mbit/s carry a load of 40 %, and each sends a burst of 320 kB on top."""
+
+    def deliveries(self) -> int:
+        return sum(bundle.origin != peer.peer for peer in self.peers for bundle in peer.received)
+
+    def backlog(self) -> int:
+        return sum(len(peer.sent) for peer in self.peers) * (len(self.peers) - 1) - self.deliveries()
+
+    def send(self, peer: SimPeer, size: int, count: int, pause: float) -> None:
+        for number in range(count):
+            self.world.callLater((number + self.world.rng.random()) * pause, broadcast_from, [peer], 1, "x" * size)
+
+    def assert_drains(self, size: int) -> None:
+        self.start(6)
+        for peer in self.peers:
+            self.world.shape(peer, 1_000 * KBIT)
+            self.send(peer, size, 540_000 // size, size / 9_000)
+            self.send(peer, size, 320_000 // size, size / 40_000)
+        self.world.run(20)
+        backlog, deliveries = self.backlog(), self.deliveries()
+        carried = sum(self.world.lines[peer].down.carried for peer in self.peers)
+        self.world.run(40)
+        carried = sum(self.world.lines[peer].down.carried for peer in self.peers) - carried
+        copies = carried / (self.deliveries() - deliveries) / (1.06 * size + 450)  # with headers and signature
+        self.assertLess(copies, 1.5)
+        self.assertLess(self.backlog(), 0.7 * backlog)
+        self.assertEqual(settles(self.world, 60, step=2), [])
+        self.assertEqual(self.lost_links(), 0)
+
+    def test_backlog_of_routed_messages_drains_with_few_copies(self) -> None:
+        self.assert_drains(4_000)
+
+    def test_backlog_on_the_shared_tree_drains_with_few_copies(self) -> None:
+        self.assert_drains(20_000)
