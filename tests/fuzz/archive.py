@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import tempfile
 from functools import cache
@@ -52,6 +53,7 @@ def folder() -> tempfile.TemporaryDirectory[str]:
 def server() -> PageServer:
     """Return the server of a small archive."""
     database = open_sqlite(f"{folder().name}/archive", "p2p")
+    atexit.register(database.close)  # Windows cannot remove an open database.
     database.add([bundle(seq, "x" * seq, origin=origin) for origin in (ANN, BOB) for seq in (1, 2, 3, 7, 8)])
     return PageServer(database, execute)
 

@@ -16,6 +16,7 @@ import select
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -163,10 +164,15 @@ def _is_called_by_psutil() -> bool:
     return any(frame.f_globals.get("__package__") == "psutil" for frame, _ in traceback.walk_stack(sys._getframe()))
 
 
-def access(path: Any, mode: int, **options: Any) -> bool:
-    """Replaces `os.access`, which has no audit event."""
-    return not str(path).startswith(_LINUX_PATHS) and _access(path, mode, **options)
+def _hide_linux_paths(check: Callable[..., bool]) -> Callable[..., bool]:
+    """Wrap a function that looks for a path without an audit event."""
+
+    def wrapper(path: Any, *arguments: Any, **options: Any) -> bool:
+        is_hidden = str(path).startswith(_LINUX_PATHS) and not _is_called_by_psutil()
+        return not is_hidden and check(path, *arguments, **options)
+
+    return wrapper
 
 
 sys.addaudithook(_check_path)
-_access, os.access = os.access, access
+os.access, os.path.exists = _hide_linux_paths(os.access), _hide_linux_paths(os.path.exists)

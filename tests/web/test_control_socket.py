@@ -2,8 +2,10 @@
 
 import os
 import shutil
+import sys
 import tempfile
 from pathlib import Path
+from unittest import skipIf
 
 from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
@@ -81,7 +83,7 @@ class ControlSocketTests(SynchronousTestCase):
         self.stop(self.start(Path(self.mktemp()) / ("long" * 40)))
         self.assertIn("the p2p command cannot reach this peer", self.log[-1]["log_format"])
 
-    @posix_only("Python has no Unix sockets on Windows; tests/live/compat/live_windows.py covers the fallback")
+    @skipIf(sys.platform != "linux", "the short path needs /proc; other systems use a port instead")
     def test_overlong_socket_path_gets_a_short_equivalent(self) -> None:
         folder = self.short_folder() / ("long" * 40)
         folder.mkdir()
