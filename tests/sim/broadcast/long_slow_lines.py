@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.core.broadcast.first_upload import MAX_DEFERRAL
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
@@ -47,6 +48,60 @@ class SlowHostTests(LineCase):
     def test_pong_behind_many_small_messages_does_not_close_the_link(self) -> None:
         self.start(2)
         self.assert_crosses_once(self.peers[0], self.peers[1], 2_000, count=100)
+
+
+class ReturningSenderTests(LineCase):
+    """A sender broadcasts while it is offline, and then finds seven neighbours."""
+
+    def come_back(self, count: int, size: int, rate: float) -> SimPeer:
+        """Return the sender's first neighbour."""
+        self.start(8)
+        *self.others, self.sender = self.peers
+        self.sender.leave()
+        self.world.run(5)
+        self.sender.kill()
+        self.world.unplug(self.sender)
+        self.sender.restart()
+        self.world.shape(self.sender, rate)
+        broadcast_from([self.sender], count, "x" * size)
+        self.world.plug(self.sender)
+        flows = self.sender.core.sender.flows
+        self.assertTrue(self.world.run_until(lambda: flows, 60))
+        return next(peer for peer in self.others for flow in flows.values() if flow.link.peer == peer.peer)
+
+    def assert_received(self, peers: list[SimPeer], within: float) -> None:
+        stream, end = self.sender.stream, self.sender.core.positions.of(self.sender.stream)
+        self.world.run_until(lambda: all(peer.core.positions.of(stream) == end for peer in peers), within)
+        self.assertEqual({peer.core.positions.of(stream) for peer in peers}, {end})
+
+    def assert_uploaded_once(self, count: int, size: int) -> None:
+        self.come_back(count, size, 1_000 * KBIT)
+        self.assert_received(self.others, within=12)
+        self.assertEqual(settles(self.world, 30, step=1), [])
+        self.assertLess(self.world.lines[self.sender].up.carried, 1.3 * count * (size + 450))
+
+    def test_photos_cross_the_uplink_once(self) -> None:
+        self.assert_uploaded_once(3, 200_000)
+
+    def test_small_readings_cross_the_uplink_once(self) -> None:
+        self.assert_uploaded_once(500, 500)
+
+    def test_slow_first_neighbour_delays_the_others_for_a_limited_time(self) -> None:
+        first = self.come_back(6, 100_000, 0)
+        self.world.shape(first, 64 * KBIT)
+        self.assert_received([peer for peer in self.others if peer is not first], within=MAX_DEFERRAL + 5)
+
+    def test_next_neighbour_takes_over_at_once_if_the_first_crashes(self) -> None:
+        first = self.come_back(3, 200_000, 1_000 * KBIT)
+        self.world.run(2)
+        first.kill()
+        self.assert_received([peer for peer in self.others if peer is not first], within=10)
+
+    def test_newcomer_joins_through_the_sender_during_the_upload(self) -> None:
+        self.come_back(3, 200_000, 256 * KBIT)
+        self.world.run(2)
+        newcomer = self.world.newcomer(self.sender)
+        self.assertTrue(self.world.run_until(lambda: newcomer.member_since is not None, 5))
 
 
 class BurstTests(LineCase):
