@@ -302,7 +302,7 @@ class MakeServiceTests(SynchronousTestCase):
         self.assertEqual((settings.history, settings.synchronous), (History(count=9), "OFF"))
         self.assertEqual(settings.config.retention_bytes, 16 << 20)
         deny = Path(self.mktemp()).absolute()
-        deny.write_text("peer.example\n")
+        deny.write_text("peer.example\n", encoding="utf-8")
         error = self.assertRaises(SystemExit, makeService, parsed("--deny", str(deny)))
         self.assertTrue(str(error.code).startswith(f"p2p: {deny}, line 1: 'peer.example' is not a peer id"))
         # A second service cannot use the same data directory.

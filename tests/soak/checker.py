@@ -67,8 +67,10 @@ class Report:
 
 def check_directory(directory: RunDirectory) -> Report:
     """Check the files of a run."""
-    snapshot = Snapshot(**json.loads(directory.snapshot.read_text()))
-    logs = {path.name: path.read_text(errors="replace") for path in sorted(directory.logs.glob("*.std*"))}
+    snapshot = Snapshot(**json.loads(directory.snapshot.read_text(encoding="utf-8")))
+    logs = {
+        path.name: path.read_text(errors="replace", encoding="utf-8") for path in sorted(directory.logs.glob("*.std*"))
+    }
     histories = directory.read_histories()
 
     def faults_in(group: str) -> list[Record]:

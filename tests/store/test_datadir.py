@@ -80,7 +80,7 @@ class OpenTests(DataDirCase):
     def test_interrupted_creation_is_completed(self) -> None:
         self.path.mkdir(parents=True)
         for name in ("lock", "version.new", "key.new"):
-            (self.path / name).write_text("rubbish")
+            (self.path / name).write_text("rubbish", encoding="utf-8")
         self.opened()
         self.assertEqual(sorted(os.listdir(self.path)), ["key", "lock", "version"])
 
@@ -159,13 +159,13 @@ class UnusableDirectoryTests(DataDirCase):
 
     def test_file_in_place_of_directory_or_parent_is_refused(self) -> None:
         self.path.parent.mkdir()
-        self.path.write_text("")
+        self.path.write_text("", encoding="utf-8")
         self.fails("a file is in the way")
         self.fails("a file is in the way", path=self.path / "deeper")
 
     def test_directory_with_unrelated_files_is_refused(self) -> None:
         self.path.mkdir(parents=True)
-        (self.path / "letter.txt").write_text("Dear")
+        (self.path / "letter.txt").write_text("Dear", encoding="utf-8")
         self.fails("is not a data directory", "letter.txt")
 
     def test_read_only_disk_is_reported(self) -> None:
@@ -263,14 +263,14 @@ class VersionTests(DataDirCase):
 
     def test_newer_version_is_refused_and_lock_is_released(self) -> None:
         self.opened().close()
-        (self.path / "version").write_text("2\n")
+        (self.path / "version").write_text("2\n", encoding="utf-8")
         for _ in range(2):
             self.fails("was written by a newer version of this program (format 2; this version supports 1)")
 
     def test_invalid_version_file_is_refused(self) -> None:
         self.opened().close()
         for text in ("", "0", "one", "1.5", "9" * 5000):
-            (self.path / "version").write_text(text)
+            (self.path / "version").write_text(text, encoding="utf-8")
             self.fails(f"The file {self.path / 'version'} is damaged")
 
     def test_older_version_is_migrated_once(self) -> None:
@@ -283,11 +283,11 @@ class VersionTests(DataDirCase):
             self.assertEqual(again.signer.peer, peer.signer.peer)
             again.close()
         self.assertEqual(taken, [(1, self.path), (2, self.path)])
-        self.assertEqual((self.path / "version").read_text(), "3\n")
+        self.assertEqual((self.path / "version").read_text(encoding="utf-8"), "3\n")
 
     def test_new_directory_needs_no_migration(self) -> None:
         DataDir.open(self.path, [lambda folder: self.fail("a step")]).close()
-        self.assertEqual((self.path / "version").read_text(), "2\n")
+        self.assertEqual((self.path / "version").read_text(encoding="utf-8"), "2\n")
 
     def test_failed_migration_releases_lock_and_resumes_at_failed_step(self) -> None:
         self.opened().close()
@@ -300,7 +300,7 @@ class VersionTests(DataDirCase):
 
         steps = [lambda folder: taken.append(1), fail]
         self.fails("disk is full", call=lambda: DataDir.open(self.path, steps))
-        self.assertEqual((self.path / "version").read_text(), "2\n")
+        self.assertEqual((self.path / "version").read_text(encoding="utf-8"), "2\n")
         DataDir.open(self.path, steps).close()
         self.assertEqual(taken, [1, 2, 2])
 

@@ -126,7 +126,7 @@ class IdentityTests(SynchronousTestCase):
 
     def test_edge_case_vectors_are_in_protocol_specification(self) -> None:
         """Implementers in other languages need them."""
-        page = (Path(__file__).resolve().parents[2] / "docs" / "internals/protocol/core.md").read_text()
+        page = (Path(__file__).resolve().parents[2] / "docs" / "internals/protocol/core.md").read_text(encoding="utf-8")
         for number, (peer, signature, _, _) in enumerate(VECTORS, 1):
             self.assertIn(f"    {number}  {peer}\n       {signature[:64]}\n       {signature[64:]}\n", page)
 
