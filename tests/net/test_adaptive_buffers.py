@@ -1,7 +1,9 @@
 """Tests that fast connections get large reads and slices, and that slow ones queue little in the kernel."""
 
 import socket
+import sys
 from types import SimpleNamespace
+from unittest import skipUnless
 
 from twisted.internet.abstract import FileDescriptor
 from twisted.internet.task import Clock
@@ -27,7 +29,7 @@ class Socket:
         self.unsent, self.limit = 0, 0
 
     def setsockopt(self, level: int, option: int, value: int) -> None:
-        assert (level, option) == (socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT)
+        assert (level, option) == (socket.IPPROTO_TCP, getattr(socket, "TCP_NOTSENT_LOWAT", 25))
         self.limit = value
 
     def is_writable(self) -> bool:
@@ -130,6 +132,12 @@ class SliceSizeTests(BufferCase):
         self.send(1e5)
         self.send(12.5e6, lag=0.02)
         self.assertGreater(self.send(12.5e6, lag=0.02), 0.9 * 12.5e6)
+
+    @skipUnless(sys.platform == "linux", "only builds of Python for Linux are known to lack the constant")
+    def test_kernel_queue_is_limited_on_a_python_that_does_not_define_the_option(self) -> None:
+        self.patch(adaptive_buffers, "socket", SimpleNamespace(IPPROTO_TCP=socket.IPPROTO_TCP))
+        self.send(1e6)
+        self.assertEqual(self.socket.limit, 2 * MIN_SLICE_SIZE)
 
     def test_link_in_a_tunnel_uses_the_slices_of_the_socket(self) -> None:
         self.send(3e7)

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 
 
 class SmallRmemSocket(socket.socket):
-    """Emulates a small `net.core.rmem_max`, which a network namespace cannot set."""
+    """Emulates a small `rmem_max`, which a network namespace cannot set."""
 
     def setsockopt(self, level: int, option: int, value: int) -> None:
         is_buffer = (level, option) == (socket.SOL_SOCKET, socket.SO_RCVBUF)
