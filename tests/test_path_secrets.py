@@ -139,6 +139,11 @@ class OrdinaryPathTests(SecretCase):
         for path in ("run/secrets/p2p_network_key", "IMG_2024_holiday_in_the_mountains/day-1.jpg", "p2p:5050"):
             self.assertEqual(shown_path(self.folder / path), str(self.folder / path))
 
+    @posix_only("a name cannot contain a colon on Windows")
+    def test_new_path_that_only_has_the_prefix_of_an_invitation_is_accepted(self) -> None:
+        for name in ("P2P: Internationalization.pdf", "p2p:productioneuropewest1", "libp2p:" + "c4fe27db" * 4):
+            self.assertEqual(full_path(name), str(self.folder / name))
+
     def test_existing_folder_with_a_name_like_a_key_is_shown(self) -> None:
         folder = self.folder / KEYS[0].strip()
         folder.mkdir()

@@ -12,7 +12,8 @@ _INVITATION = re.compile(
 """The prefix, followed by enough text to reveal a secret. Up to eight digits count as a mistyped port."""
 _KEY = re.compile(r"[0-9a-z]{32,}", re.IGNORECASE)
 """With both letters and digits, this is a network key or a line of a wrapped invitation."""
-_CREDENTIAL = re.compile(r"p2p:\s*[a-z2-7]{20}|://[^\s:/]*:[^\s/]+@", re.IGNORECASE)
+_CREDENTIAL = re.compile(r"p2p:\s*a[a-z][a-z2-7]{18}|://[^\s:/]*:[^\s/]+@", re.IGNORECASE)
+"""An invitation starts with its version, which in Base32 is an "a" and another letter."""
 _BASE64 = re.compile(r"(?=.*[a-z])(?=.*[A-Z])(?:[\w-]{32}|[\w-]{43}|[\w+/\\-]{22,}==?)", re.ASCII)
 """A token of 24 or 32 bytes, or a padded key, in Base64. In a path, Windows turns slashes into backslashes."""
 
