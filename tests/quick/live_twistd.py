@@ -1,7 +1,8 @@
-"""The README's two `twistd` commands, on free ports."""
+"""The README's two `twistd` commands, on free ports and in a network of their own."""
 
 from __future__ import annotations
 
+import secrets
 from pathlib import Path
 
 import pytest_twisted
@@ -21,8 +22,11 @@ async def printed(process: Process, text: str) -> None:
 
 @pytest_twisted.ensureDeferred
 async def test_second_twistd_finds_the_genesis_and_typed_lines_cross_both_ways(tmp_path: Path, request) -> None:
+    # The second peer tries port 5050 first. In the default network, it would join the user's own genesis there.
+    network = f"test-{secrets.token_hex(4)}"
+
     def twistd(name: str, *options: str) -> Process:
-        process = Process(twisted_command("twistd", "-n", "p2p", *options), tmp_path, name)
+        process = Process(twisted_command("twistd", "-n", "p2p", "--network", network, *options), tmp_path, name)
         request.addfinalizer(process.destroy)
         return process
 
