@@ -1,6 +1,6 @@
 """Runs pip-audit on the installed dependencies, and exits with 1 if any has a known vulnerability.
 
-If no vulnerability database is reachable, this prints a notice and succeeds.
+If pip-audit gives no report, as without a reachable vulnerability database, this prints its error and succeeds.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ def main() -> int:
     """Run the audit, and return the exit code."""
     try:
         done = subprocess.run([sys.executable, *COMMAND], capture_output=True, text=True, timeout=TIMEOUT)
-        report = done.stdout
+        report, error = done.stdout, done.stderr.strip().rpartition("\n")[2]
     except subprocess.TimeoutExpired:
-        report = ""
+        report, error = "", "timed out"
     vulnerabilities, audited = judge(report)
     for vuln in vulnerabilities:
         print(f"pip-audit: {vuln}")
     if not audited:
-        print("SKIPPED the audit: no vulnerability database was reachable")
+        print(f"SKIPPED the audit: pip-audit gave no report: {error}")
     else:
         print(f"pip-audit: {audited} packages audited, {len(vulnerabilities)} vulnerabilities.")
     return 1 if vulnerabilities else 0
