@@ -22,9 +22,9 @@ from twisted_p2p.store.identity import Ed25519Signer
 NETWORK, NONCE = "p2p", "0" * 32
 SIGNER = Ed25519Signer.from_seed(bytes(range(32)))
 CONNECTIONS, TLS_CONNECTIONS = sized(50, 1000), sized(10, 100)
+"""The number of connections per test. It is lower with TLS, whose handshake takes milliseconds."""
 INIT_FAILURE = Failure.__init__
 """During a test, pytest replaces this method of Twisted before 25 with one that keeps the traceback alive."""
-"""The number of connections per test. It is lower with TLS, whose handshake takes milliseconds."""
 
 
 class ScriptedClient(Protocol):
