@@ -9,6 +9,7 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.sim.delivery_checks import integrity
 from twisted_p2p.sim.nat_routers import NatPortPolicy
 from twisted_p2p.sim.peer import SimPeer
@@ -23,9 +24,10 @@ FORGET_TIME = CONFIG.departed_keep + 2 * CONFIG.retention_age
 class OutageTests(SynchronousTestCase):
     """Two servers and a few sensors, all of which have joined through a founder that is then retired."""
 
-    def begin(self, *homes: str, config: Config = CONFIG) -> None:
+    def begin(self, *homes: str, config: Config = CONFIG, keys: tuple[bytes, ...] = ()) -> None:
         """Build the network, with one sensor for each NAT address in `homes`, or a public one for ""."""
         self.world = World(1, config)
+        self.world.access = AccessRules(keys=keys)
         self.world.routers.usual = NatPortPolicy.KEEPS
         founder = self.world.genesis(address=("30.0.0.1", 5050))
         self.servers = [self.world.newcomer(address=(f"30.0.{number}.1", 5050)) for number in (1, 2)]
@@ -175,14 +177,25 @@ class OutageTests(SynchronousTestCase):
         self.wait_until_forgotten(self.sensors[2:], self.sensors[:2])
         self.assert_reunited(300)
 
-    def test_sensor_returns_to_servers_that_have_new_keys(self) -> None:
-        self.begin("20.0.0.1")
+    def replace_servers(self) -> None:
         self.cut_off()
         for server in self.servers:
             server.kill()
         first = self.world.genesis(address=self.servers[0].address)
         self.world.newcomer(first, address=self.servers[1].address)
+
+    def test_sensor_of_a_private_network_returns_to_servers_that_have_new_keys(self) -> None:
+        self.begin("20.0.0.1", keys=(b"k" * 32,))
+        self.replace_servers()
         self.assert_reunited()
+
+    def test_lone_sensor_of_an_open_network_sends_nothing_to_strangers_at_former_addresses(self) -> None:
+        self.begin("20.0.0.1")
+        self.replace_servers()
+        broadcast_from(self.sensors)
+        self.world.run(300)
+        strangers = [peer for peer in self.world.running if peer not in self.sensors]
+        self.assertEqual([peer.received for peer in strangers], [[], []])
 
     def test_open_network_does_not_merge_with_a_stranger_at_a_former_address(self) -> None:
         self.begin("")
