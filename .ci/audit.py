@@ -44,7 +44,7 @@ def main() -> int:
     for vuln in vulnerabilities:
         print(f"pip-audit: {vuln}")
     if not audited:
-        print(f"SKIPPED the audit: pip-audit gave no report: {error}")
+        print(f"SKIPPED the audit: no package could be checked (pip-audit: {error})")
     else:
         print(f"pip-audit: {audited} packages audited, {len(vulnerabilities)} vulnerabilities.")
     return 1 if vulnerabilities else 0
