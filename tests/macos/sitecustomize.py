@@ -12,6 +12,7 @@ import ctypes
 import errno
 import fcntl
 import os
+import platform
 import select
 import sys
 import time
@@ -29,6 +30,7 @@ sys.modules["_scproxy"] = ModuleType("_scproxy")  # system proxy settings, for u
 sys.modules["_scproxy"].__dict__.update(_get_proxies=dict, _get_proxy_settings=dict)
 del time.CLOCK_BOOTTIME
 fcntl.F_FULLFSYNC = 51
+platform.mac_ver = lambda: ("15.0", ("", "", ""), "arm64")  # PyInstaller parses it on import
 for name in ("getxattr", "setxattr", "listxattr", "removexattr", "fdatasync", "posix_fadvise", "posix_fallocate"):
     delattr(os, name)
 
