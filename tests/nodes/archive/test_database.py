@@ -259,7 +259,7 @@ class DatabaseTests(SynchronousTestCase):
         folder = Path(self.mktemp())
         database = open_sqlite(str(folder / "archive"), "p2p")
         self.addCleanup(database.close)
-        with self.assertRaisesRegex(DatabaseUnavailable, f"folder {folder} does not exist"):
+        with self.assertRaisesRegex(DatabaseUnavailable, re.escape(f"folder {folder} does not exist")):
             database.cursor_of(US)
         folder.mkdir()
         self.assertEqual(database.cursor_of(US), 0)
