@@ -1,10 +1,11 @@
-"""pytest configuration: the choice of suites and sizes, a shared bytecode cache, and seeds in failure reports."""
+"""pytest configuration: the choice of suites and sizes, working directories, a bytecode cache, and seeds in reports."""
 
 from __future__ import annotations
 
 import os
 import tempfile
-from collections.abc import Generator
+import unittest
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,28 @@ def _distribute_by_group(config: pytest.Config) -> None:
         config.option.loadgroup = True
     elif config.getoption("dist", "no") == "load":
         config.option.dist, config.option.loadscopereorder = "loadgroup", False
+
+
+@pytest.fixture(scope="session")
+def _process_folder() -> Iterator[str]:
+    # The paths of `tmp_path_factory` are longer, and Windows limits a path to 260 characters.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        yield folder
+
+
+@pytest.fixture(autouse=True)
+def _private_working_directory(request: pytest.FixtureRequest, _process_folder: str) -> Iterator[None]:
+    """Run each `TestCase` in a folder that belongs to this process, as trial does.
+
+    `mktemp` creates folders in the working directory, with truncated names that can collide between processes. pytest
+    functions create their files in `tmp_path`, which is already private.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        if isinstance(request.instance, unittest.TestCase):
+            patch.chdir(_process_folder)
+            # Child processes must still import this tree if it is not installed.
+            patch.setenv("PYTHONPATH", str(request.config.rootpath), prepend=os.pathsep)
+        yield
 
 
 @pytest.hookimpl(wrapper=True)

@@ -1,4 +1,4 @@
-"""Which tests pytest runs, and on which worker: the project's configuration, applied to a tree of sample tests."""
+"""Which tests pytest runs, and where: the project's configuration, applied to a tree of sample tests."""
 
 from __future__ import annotations
 
@@ -20,6 +20,19 @@ import pytest
 @pytest.mark.xdist_group("shared")
 def test_sample(number):
     pass
+"""
+SCRATCH = """
+import os, subprocess, sys
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+class ScratchTests(SynchronousTestCase):
+    def test_sample(self):
+        Path(self.mktemp()).touch()
+        Path("relative").touch(exist_ok=False)
+        subprocess.run([sys.executable, "-c", "import not_installed"], check=True)
+        Path(__file__).with_name(f"{os.getpid()}.cwd").write_text(os.getcwd(), encoding="utf-8")
 """
 
 
@@ -58,3 +71,12 @@ def test_tests_of_one_group_run_on_one_worker(tree: Path) -> None:
     (tree / "tests/core/test_unit.py").write_text(GROUPED, encoding="utf-8")
     workers = re.findall(r"\[(gw\d)\].* PASSED tests/core/test_unit", run_pytest(tree, "-n", "2"))
     assert (len(workers), len(set(workers))) == (20, 1)
+
+
+@pytest.mark.parametrize(("arguments", "processes"), [((), 1), (("-n", "2", "--dist", "each"), 2)])
+def test_each_process_has_a_temporary_working_directory(tree: Path, arguments: tuple[str, ...], processes: int) -> None:
+    (tree / "tests/core/test_unit.py").write_text(SCRATCH, encoding="utf-8")
+    (tree / "not_installed.py").touch()
+    run_pytest(tree, "tests/core/test_unit.py", *arguments)
+    folders = {Path(file.read_text(encoding="utf-8")) for file in tree.glob("tests/core/*.cwd")}
+    assert [folder.exists() for folder in folders] == [False] * processes
