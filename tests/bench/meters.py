@@ -25,6 +25,13 @@ def thread_seconds(pid: int) -> float:
     )
 
 
+def machine_seconds() -> tuple[float, float]:
+    """Return the busy and the total seconds of all of this machine's cores."""
+    ticks = [int(word) for word in Path("/proc/stat").read_text(encoding="utf-8").split()[1:9]]
+    idle, second = ticks[3] + ticks[4], os.sysconf("SC_CLK_TCK")
+    return (sum(ticks) - idle) / second, sum(ticks) / second
+
+
 def memory(pid: int) -> float:
     """Return a process's proportional set size (PSS), in MiB."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="utf-8").splitlines():

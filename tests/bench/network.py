@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import tempfile
 import time
 from collections.abc import Sequence
@@ -111,6 +112,13 @@ class Network:
         self.ports.append(worker.receive("port")["port"])
         return worker
 
+    def restart(self, number: int) -> Worker:
+        """Kill a peer that has not published anything, and start it again with its data directory."""
+        self.workers[number].kill()
+        worker = self.workers[number] = self._start(number)
+        self.ports[number] = worker.receive("port")["port"]
+        return worker
+
     def usage(self) -> Usage:
         """Return the totals for all peers."""
         for worker in self.workers:
@@ -163,16 +171,16 @@ class Network:
             "wrong": sum(one["wrong"] for one in reports),
         }
         if timed:
-            found.update(self._latency())
+            found.update(self.latency())
         return found
 
-    def _latency(self) -> dict[str, float]:
+    def latency(self) -> dict[str, float]:
         """Return the last run's latency percentiles, in milliseconds from the publisher to the last receiver."""
         worst: dict[str, float] = {}
         for worker in self.workers:
             for number, delay in worker.ask(do="delays")["delays"].items():
                 worst[number] = max(worst.get(number, 0.0), delay)
-        delays = sorted(worst.values())
+        delays = sorted(worst.values()) or [math.nan]
         return {"p50_ms": percentile(delays, 50) * 1e3, "p99_ms": percentile(delays, 99) * 1e3}
 
 

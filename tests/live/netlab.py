@@ -1,4 +1,4 @@
-"""Emulates a LAN of several hosts on one machine, with configurable latency, loss and partitions.
+"""Emulates a LAN of several hosts on one machine, with configurable latency, bandwidth, loss and partitions.
 
 Each host is a network namespace with one address, 10.99.0.N. A software switch in this process reads Ethernet frames
 from one TAP device per host, and forwards them after a delay or drops them. Requires root, /dev/net/tun and iproute2,
@@ -6,10 +6,12 @@ but not netem, which many kernels lack. No frame leaves the namespaces.
 
     with Lab(hosts=4, delay=0.05, jitter=0.02, loss=0.05, seed=1) as lab:
         peers.peer("--genesis", host=lab.hosts[0])
+        lab.shape(lab.hosts[0], rate=125_000)
         lab.cut(lab.hosts[:2], lab.hosts[2:])
         lab.heal()
 
-The switch forwards some tens of thousands of frames per second: enough for fault tests, but not for benchmarks.
+The switch forwards some tens of thousands of frames per second: enough for fault tests and for slow lines, but not for
+benchmarks of bulk throughput.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ import time
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+import attrs
+
 from tests.live.processes import Host
 
 PREFIX = "p2plab"
@@ -39,6 +43,8 @@ _READS = 64
 """The maximum number of frames to read from one host before serving the next."""
 _LONGEST_WAIT = 0.05
 """The maximum time in seconds between the switch's checks for shutdown."""
+QUEUE_SECONDS, MIN_QUEUE_BYTES = 0.3, 15_000
+"""The size of a line's queue. Even a slow line holds TCP's initial window."""
 
 
 class NoLab(Exception):
@@ -52,6 +58,31 @@ def available() -> str:
             return ""
     except NoLab as error:
         return str(error)
+
+
+@attrs.define
+class Line:
+    """One direction of a host's access line, with a drop-tail queue.
+
+    Attributes:
+        rate: Bytes per second, or 0 for no limit.
+        carried: The bytes of all frames that the line has accepted, including their headers.
+    """
+
+    rate: float = 0.0
+    carried: int = 0
+    _free_at: float = 0.0
+
+    def transmit(self, now: float, size: int) -> float | None:
+        """Queue a frame of `size` bytes. Return when it has crossed the line, or None if the queue is full."""
+        if not self.rate:
+            self.carried += size
+            return now
+        if self._free_at - now > max(QUEUE_SECONDS, MIN_QUEUE_BYTES / self.rate):
+            return None
+        self.carried += size
+        self._free_at = max(self._free_at, now) + size / self.rate
+        return self._free_at
 
 
 class Lab:
@@ -75,12 +106,15 @@ class Lab:
         self.hosts = [_host(name, number) for number, name in enumerate(names, 1)]
         self.frame_max = _FRAME_MAX
         """Larger frames are dropped silently, as in a tunnel with a misconfigured MTU."""
+        self.uplinks = {host: Line() for host in self.hosts}
+        self.downlinks = {host: Line() for host in self.hosts}
         self._names = dict(zip(self.hosts, names, strict=True))
         self._taps: dict[Host, int] = {}
         self._random = random.Random(seed)
         self._cut: frozenset[tuple[Host, Host]] = frozenset()
         self._where: dict[bytes, Host] = {}
-        self._queue: list[tuple[float, int, Host, bytes]] = []
+        self._queue: list[tuple[float, int, Host, bytes, bool]] = []
+        """The due time, order, target and content of each frame, and whether it has crossed the downlink."""
         self._last_due: dict[tuple[Host, Host], float] = {}
         self._count = 0
         self._ended = threading.Event()
@@ -113,6 +147,14 @@ class Lab:
         self._ended.set()
         self._switch.join()
         self._remove()
+
+    def shape(self, host: Host, rate: float) -> None:
+        """Limit a host's uplink and downlink to `rate` bytes per second each, or remove the limit with 0.
+
+        The host's new connections use CUBIC, the default of Linux, whichever congestion control this machine prefers.
+        """
+        self.uplinks[host].rate = self.downlinks[host].rate = rate
+        ip("-n", self._names[host], "route", "replace", "10.99.0.0/24", "dev", "eth0", "congctl", "cubic")
 
     def cut(self, sources: Iterable[Host], targets: Iterable[Host]) -> None:
         """Drop all frames from `sources` to `targets`. The reverse direction is unaffected."""
@@ -147,25 +189,31 @@ class Lab:
             except BlockingIOError:
                 return
             self._where[frame[6:12]] = source
+            sent = self.uplinks[source].transmit(time.monotonic(), len(frame))
+            if sent is None:
+                continue
             known = self._where.get(frame[:6])
             for target in [host for host in self.hosts if host is not source] if known is None else [known]:
-                self._send(source, target, frame)
+                self._send(source, target, frame, sent)
 
-    def _send(self, source: Host, target: Host, frame: bytes) -> None:
+    def _send(self, source: Host, target: Host, frame: bytes, sent: float) -> None:
         if (source, target) in self._cut or len(frame) > self.frame_max or self._random.random() < self.loss:
             return
-        due = time.monotonic() + self.delay + self._random.uniform(-self.jitter, self.jitter)
+        due = sent + self.delay + self._random.uniform(-self.jitter, self.jitter)
         due = self._last_due[source, target] = max(due, self._last_due.get((source, target), 0.0))
         self._count += 1
-        heapq.heappush(self._queue, (due, self._count, target, frame))
+        heapq.heappush(self._queue, (due, self._count, target, frame, False))
 
     def _pass_on(self) -> None:
         now = time.monotonic()
         while self._queue and self._queue[0][0] <= now:
-            _, _, target, frame = heapq.heappop(self._queue)
-            # Drop the frame if the host's queue is full, as a real network does.
-            with contextlib.suppress(BlockingIOError):
-                os.write(self._taps[target], frame)
+            due, order, target, frame, has_arrived = heapq.heappop(self._queue)
+            if has_arrived:
+                # Drop the frame if the host's queue is full, as a real network does.
+                with contextlib.suppress(BlockingIOError):
+                    os.write(self._taps[target], frame)
+            elif (arrival := self.downlinks[target].transmit(due, len(frame))) is not None:
+                heapq.heappush(self._queue, (arrival, order, target, frame, True))
 
     def _remove(self) -> None:
         atexit.unregister(self._remove)

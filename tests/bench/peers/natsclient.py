@@ -23,7 +23,7 @@ import nats
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
-from tests.bench.peers.workers import respond
+from tests.bench.peers.workers import due_times, respond
 from tests.bench.results.ledger import Ledger, binary, text
 from tests.bench.systems import System
 
@@ -37,6 +37,7 @@ class Participant:
         self.ledger = Ledger()
         self._client, self._subject = client, SUBJECTS.replace("*", str(number))
         self._jetstream = client.jetstream() if jetstream else None
+        self._send: Any = client.publish if self._jetstream is None else self._jetstream.publish_async
         self._received: defaultdict[str, list[str | bytes]] = defaultdict(list)
         self._published = 0
 
@@ -75,26 +76,33 @@ class Participant:
         Only the client library applies backpressure: it limits its send buffer and the unacknowledged messages.
         `window` is therefore ignored.
         """
-        send: Any = self._client.publish if self._jetstream is None else self._jetstream.publish_async
         start = time.monotonic()
         for first in range(0, count, burst):
             await asyncio.sleep(max(0.0, start + first / rate - time.monotonic()) if rate else 0)
             for _ in range(min(burst, count - first)):
                 payload = binary(self._published, size) if is_binary else text(self._published, size).encode()
-                await send(self._subject, payload)
+                await self._send(self._subject, payload)
                 self._published += 1
+
+    async def offer(self, schedule: dict[str, Any], size: int) -> None:
+        """Publish each message of a schedule when it is due, or as soon afterwards as backpressure allows."""
+        for due in due_times(**schedule):
+            await asyncio.sleep(max(0.0, due - time.monotonic()))
+            await self._send(self._subject, text(self._published, size).encode())
+            self._published += 1
 
 
 async def work(system: System, number: int, url: str, certificate: str) -> None:
     """Connect to the server, and execute commands until stdin closes."""
     context = ssl.create_default_context(cafile=certificate) if system.tls else None
-    client = await nats.connect(url, tls=context, no_echo=True, allow_reconnect=False)
+    client = await nats.connect(url, tls=context, no_echo=True)
     participant = Participant(client, number, jetstream=system.synchronous is not None)
     ledger = participant.ledger
     if number == 0:
         await participant.create_stream()
     commands = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(commands), sys.stdin)
+    offers = []  # asyncio keeps only weak references to tasks
     respond(port=0)
     async for line in commands:
         command = json.loads(line)
@@ -107,6 +115,8 @@ async def work(system: System, number: int, url: str, certificate: str) -> None:
                 respond(reset=True)
             case "publish":
                 await participant.publish(**command)
+            case "offer":
+                offers.append(asyncio.create_task(participant.offer(**command)))
             case "usage":
                 counters = {"bundles": ledger.got, "frames": ledger.got, "duplicates": 0}
                 respond(

@@ -24,8 +24,9 @@ if sys.argv[4:]:
     del sys.path[0]  # import `tests` from this checkout
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
-from tests.bench.peers.workers import ADDRESS_VARIABLE, bursts, respond, serve_commands
+from tests.bench.peers.workers import ADDRESS_VARIABLE, bursts, due_times, respond, serve_commands
 from tests.bench.results.ledger import Ledger, binary, text
 from tests.bench.systems import FIRST_LATE_PEER, System
 
@@ -141,6 +142,13 @@ def work(system: System, number: int, folder: Path) -> None:
             if (numbers.start // command["burst"] + 1) % window == 0:
                 await accepted
 
+    async def offer(command: dict[str, Any]) -> None:
+        nonlocal published
+        for due in due_times(**command["schedule"]):
+            await deferLater(clock, max(0.0, due - time.monotonic()), lambda: None)
+            published += 1
+            await peer.broadcast([text(published - 1, command["size"])])
+
     def report_usage(command: dict[str, Any]) -> None:
         respond(
             usage=True,
@@ -168,6 +176,7 @@ def work(system: System, number: int, folder: Path) -> None:
         "join": join,
         "reset": reset,
         "publish": lambda command: Deferred.fromCoroutine(publish(command)),
+        "offer": lambda command: Deferred.fromCoroutine(offer(command)),
         "usage": report_usage,
         "delays": lambda command: respond(delays=ledger.delays),
     }

@@ -6,7 +6,7 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -110,6 +110,21 @@ async def bursts(clock: Any, count: int, burst: int, rate: float) -> AsyncIterat
         if rate:
             await deferLater(clock, max(0.0, begin + first / rate - time.monotonic()), lambda: None)
         yield range(first, min(first + burst, count))
+
+
+def due_times(start: float, steps: Sequence[Sequence[float]], phase: float) -> Iterator[float]:
+    """Yield the time at which each message of a schedule is due.
+
+    Args:
+        start: When the first step begins.
+        steps: The messages per second and the seconds of each step.
+        phase: The fraction of an interval by which all messages are delayed, so that senders can take turns.
+    """
+    for rate, seconds in steps:
+        while phase < rate * seconds:
+            yield start + phase / rate
+            phase += 1
+        start, phase = start + seconds, phase - rate * seconds
 
 
 class TurnProbe:
