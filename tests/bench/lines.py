@@ -50,8 +50,8 @@ SIZE, ENVELOPE = 4_000, 500
 """The bytes of a payload, and the allowance for its id, signature and headers."""
 POLL_INTERVAL = 0.5
 
-LOADS = (0.125, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0)
-"""Fractions of the capacity. The first two are once and twice the capacity of a limited server with 8 clients."""
+LOADS = (0.0625, 0.125, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0)
+"""Fractions of the capacity. A limited server with 8 clients has a capacity of 0.125."""
 STEP_SECONDS, SETTLING_SECONDS = 25.0, 5.0
 """The duration of a load, and of its first part, which is not measured."""
 
@@ -92,6 +92,7 @@ class Sample:
     bundles: int
     duplicates: int
     wrong: int
+    reconnects: int
     downlink_bytes: int
 
     def since(self, earlier: Sample) -> dict[str, float]:
@@ -140,8 +141,9 @@ class ShapedNetwork:
         reports = [worker.receive("usage") for worker in workers]
         totals = (sum(one[name] for one in reports) for name in ("got", "bundles", "duplicates", "wrong"))
         deliveries, bundles, duplicates, wrong = totals
+        reconnects = sum(one.get("reconnects", 0) for one in reports)
         carried = sum(self.lab.downlinks[host].carried for host in self.lab.hosts[: len(workers)])
-        return Sample(time.monotonic(), deliveries, bundles, duplicates, wrong, carried)
+        return Sample(time.monotonic(), deliveries, bundles, duplicates, wrong, reconnects, carried)
 
 
 def ratio(numerator: float, denominator: float) -> float:
@@ -173,7 +175,8 @@ def measure_load(setup: Setup, system: str) -> list[Row]:
                 worker.ask(do="reset", timed=True)
             before, after = shaped.sample(), shaped.sample(start + (number + 1) * step)
             row = {"system": system, "peers": peers, "load": load, "offered": load * shaped.capacity}
-            rows.append({**row, **after.since(before), **shaped.network.latency(), "wrong": wrong or after.wrong})
+            row.update(wrong=wrong or after.wrong, reconnects=after.reconnects)
+            rows.append({**row, **after.since(before), **shaped.network.latency()})
     return rows
 
 
@@ -267,10 +270,12 @@ def format_load(rows: Sequence[Row]) -> str:
         ["twisted_p2p's peak, divided by this one", *(ratio(ours, peak) for peak in peaks)],
         ["delivered at twice the system's capacity, divided by its peak", *map(ratio, overloaded, peaks)],
     ]
-    for load in (0.125, 0.5):
+    for load in (0.0625, 0.5):
         summary.append([f"median latency at {load * 100:g} %, ms", *at("p50_ms", load)])
     for load in (0.5, 2.0):
         summary.append([f"downlink bytes per payload byte at {load * 100:g} %", *at("wire", load)])
+    reconnects = zip(systems, at("reconnects", loads[-1]), strict=True)
+    summary.append(["reconnections to the server", *(math.nan if one == OURS else count for one, count in reconnects)])
     head = ["load", "offered deliveries per second", *titles]
     return f"{table(head, *curve)}\n\n{table(['measurement', *titles], *summary)}"
 

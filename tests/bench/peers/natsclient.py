@@ -22,6 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 import nats
 from nats.aio.client import Client
 from nats.aio.msg import Msg
+from nats.errors import OutboundBufferLimitError
 
 from tests.bench.peers.workers import due_times, respond
 from tests.bench.results.ledger import Ledger, binary, text
@@ -88,14 +89,24 @@ class Participant:
         """Publish each message of a schedule when it is due, or as soon afterwards as backpressure allows."""
         for due in due_times(**schedule):
             await asyncio.sleep(max(0.0, due - time.monotonic()))
-            await self._send(self._subject, text(self._published, size).encode())
+            while True:
+                try:
+                    await self._send(self._subject, text(self._published, size).encode())
+                    break
+                except OutboundBufferLimitError:  # the client is reconnecting, and its buffer is full
+                    await asyncio.sleep(1)
             self._published += 1
+
+
+async def log_error(error: Exception) -> None:
+    """Log a connection error in one line, because an overloaded server causes many."""
+    print(f"NATS client: {error!r}", file=sys.stderr)
 
 
 async def work(system: System, number: int, url: str, certificate: str) -> None:
     """Connect to the server, and execute commands until stdin closes."""
     context = ssl.create_default_context(cafile=certificate) if system.tls else None
-    client = await nats.connect(url, tls=context, no_echo=True)
+    client = await nats.connect(url, tls=context, no_echo=True, error_cb=log_error)
     participant = Participant(client, number, jetstream=system.synchronous is not None)
     ledger = participant.ledger
     if number == 0:
@@ -125,6 +136,7 @@ async def work(system: System, number: int, url: str, certificate: str) -> None:
                     got=ledger.got,
                     wrong=ledger.wrong,
                     last=ledger.last,
+                    reconnects=client.stats["reconnects"],
                     **counters,
                 )
             case "delays":

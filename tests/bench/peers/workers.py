@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import time
@@ -94,6 +95,7 @@ def serve_commands(handlers: dict[str, Callable[[dict[str, Any]], object]], end:
             end()
 
     StandardIO(Commands())
+    os.set_blocking(sys.stdout.fileno(), True)  # otherwise `respond` truncates a response that exceeds the pipe's size
 
 
 async def bursts(clock: Any, count: int, burst: int, rate: float) -> AsyncIterator[range]:
