@@ -6,7 +6,7 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
-CHILD_TIMEOUT = 20  # seconds, so that a hanging call fails the test
+CHILD_TIMEOUT = 300  # seconds, so that a hanging call fails the test; CI runs the long tests at idle priority
 
 
 def in_child(*calls: Callable[[], Any]) -> list[Any]:
