@@ -11,11 +11,14 @@ import random
 import sys
 from typing import Any
 
+import attrs
+
 from tests.released import HERE
 from tests.sim.release_fuzz import MixedPeer, generate_plan
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.fault_plan import FaultPlan
+from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
@@ -23,6 +26,8 @@ from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
 UPLINKS = (32_000, 125_000, 125_000, 1_250_000)
 SLOW_SPELL = 8_000
 """In bytes per second: 256 kbit/s to 10 Mbit/s, and 64 kbit/s."""
+LAST_BURST, MAX_COPIES = 10, 2.5
+"""The messages of 20 kB in the last burst, and the mean copies per delivery. Flooding takes one for each neighbour."""
 
 
 class LimitedWorld(World):
@@ -54,9 +59,37 @@ class MixedLimitedWorld(LimitedWorld):
     peer_class = _PartlyOldPeer
 
 
+def copies_bounded(world: World) -> list[str]:
+    """Check that a burst takes few copies once the tree has formed. Each fault may cause a flood while it re-forms."""
+
+    def duplicates() -> int:
+        return sum(peer.core.turn.counts["duplicate"] for peer in world.honest)
+
+    sender = world.rng.choice(world.honest)
+    for _ in range(3):
+        broadcast_from([sender])
+        world.run(2)
+    before = duplicates()
+    for number in range(LAST_BURST):
+        world.callLater(number / 100, broadcast_from, [sender], 1, "x" * 20_000)
+    world.run(1)
+    found = settles(world, fuzz.SETTLE_LIMIT, step=1)
+    copies = 1 + (duplicates() - before) / (LAST_BURST * max(1, len(world.honest) - 1))
+    return [*found, f"copies: {copies:.1f} per delivery"] if copies > MAX_COPIES else found
+
+
 def play(plan: FaultPlan) -> fuzz.FuzzResult:
-    """Run a plan on limited lines."""
-    return fuzz.play(plan, MixedLimitedWorld if plan.seed % 2 else LimitedWorld)
+    """Run a plan on limited lines. Without peers of release 1.4.0, which cause copies, a last burst follows."""
+    if plan.seed % 2:
+        return fuzz.play(plan, MixedLimitedWorld)
+    worlds = []
+
+    def make_world(*args: Any, **options: Any) -> World:
+        worlds.append(LimitedWorld(*args, **options))
+        return worlds[0]
+
+    result = fuzz.play(plan, make_world)
+    return result if result.violations else attrs.evolve(result, violations=copies_bounded(worlds[0]))
 
 
 if __name__ == "__main__":

@@ -44,6 +44,10 @@ class SharedLine:
         self._free_at = max(self._free_at, now) + ((size + HEADERS) / self.rate if self.rate else 0.0)
         return self._free_at
 
+    def delay(self, now: float) -> float:
+        """Return the seconds that a packet would wait in the queue."""
+        return max(0.0, self._free_at - now)
+
     def window(self, latency: float) -> float:
         """Return the bytes that each connection may have in transit."""
         return self.rate * (QUEUE_SECONDS + latency) / max(1, self.users) if self.rate else float("inf")

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
+from twisted_p2p.sim.access_lines import QUEUE_SECONDS
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
@@ -136,6 +137,15 @@ def _reachable(
                 seen[other] = None
                 queue.append(by_id[other])
     return seen
+
+
+def lines_drained(world: World, members: Sequence[SimPeer]) -> list[str]:
+    """Check that no limited line is still full, for example of copies of what has been delivered."""
+    lines = {peer: world.lines[peer] for peer in members if peer in world.lines}
+    delays = {peer: max(line.up.delay(world.now), line.down.delay(world.now)) for peer, line in lines.items()}
+    return [
+        f"lines: {peer} has a queue of {delay:.1f} s" for peer, delay in delays.items() if delay > QUEUE_SECONDS / 3
+    ]
 
 
 def queues_drained(world: World, members: Sequence[SimPeer]) -> list[str]:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 from twisted_p2p.sim.core_checks import (
     directories_equal,
+    lines_drained,
     links_agreed,
     members_known,
     no_honest_peer_penalised,
@@ -40,6 +41,7 @@ AT_REST: Sequence[Check] = (
     views_symmetric,
     links_agreed,
     queues_drained,
+    lines_drained,
 )
 UNDER_ATTACK: Sequence[Check] = (validity, agreement, no_gaps, members_known)
 """Replaces `AT_REST` when there are hostile peers, but no other faults that cause gaps."""
