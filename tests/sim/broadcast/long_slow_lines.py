@@ -14,6 +14,10 @@ KBIT = 125
 """Bytes per second."""
 
 
+def eager_links(peer: SimPeer) -> int:
+    return sum(flow.eager for flow in peer.core.sender.flows.values())
+
+
 class LineCase(SynchronousTestCase):
     def start(self, peers: int, seed: int = 0) -> None:
         """Build a network whose tree has formed."""
@@ -22,6 +26,16 @@ class LineCase(SynchronousTestCase):
         for _ in range(4):
             broadcast_from(self.peers)
             self.world.run(1)
+
+    def deliveries(self) -> int:
+        return sum(bundle.origin != peer.peer for peer in self.peers for bundle in peer.received)
+
+    def backlog(self) -> int:
+        return sum(len(peer.sent) for peer in self.peers) * (len(self.peers) - 1) - self.deliveries()
+
+    def send(self, peer: SimPeer, size: int, count: int, pause: float) -> None:
+        for number in range(count):
+            self.world.callLater((number + self.world.rng.random()) * pause, broadcast_from, [peer], 1, "x" * size)
 
     def lost_links(self) -> int:
         counts = [peer.core.turn.counts for peer in self.peers]
@@ -40,6 +54,22 @@ class SlowHostTests(LineCase):
     def test_large_message_reaches_a_slow_host_with_many_neighbours_once(self) -> None:
         self.start(6)
         self.assert_crosses_once(self.peers[0], self.peers[-1], 150_000)
+
+    def test_large_message_leaves_a_slow_leaf_of_the_tree_once(self) -> None:
+        self.start(6)
+        leaf = next(peer for peer in self.peers if eager_links(peer) == 1)
+        self.world.shape(leaf, 64 * KBIT)
+        broadcast_from([leaf], 1, "x" * 150_000)
+        self.assertTrue(self.world.run_until(lambda: not self.backlog(), 30))
+
+    def test_photos_leave_the_centre_of_the_tree_about_once(self) -> None:
+        self.start(6, seed=2)
+        centre = next(peer for peer in self.peers if eager_links(peer) == 5)
+        self.world.shape(centre, 2_000 * KBIT)
+        self.send(centre, 200_000, 20, pause=0.001)
+        self.world.run(1)
+        self.assertEqual(settles(self.world, 40, step=1), [])
+        self.assertLess(self.world.lines[centre].up.carried, 1.5 * 20 * 200_000)
 
     def test_message_that_outlasts_the_ping_timeout_leaves_a_slow_host(self) -> None:
         self.start(2)
@@ -107,16 +137,6 @@ class ReturningSenderTests(LineCase):
 class BurstTests(LineCase):
     """Six peers on lines of 1 Mbit/s carry a load of 40 %, and each sends a burst of 320 kB on top."""
 
-    def deliveries(self) -> int:
-        return sum(bundle.origin != peer.peer for peer in self.peers for bundle in peer.received)
-
-    def backlog(self) -> int:
-        return sum(len(peer.sent) for peer in self.peers) * (len(self.peers) - 1) - self.deliveries()
-
-    def send(self, peer: SimPeer, size: int, count: int, pause: float) -> None:
-        for number in range(count):
-            self.world.callLater((number + self.world.rng.random()) * pause, broadcast_from, [peer], 1, "x" * size)
-
     def assert_drains(self, size: int) -> None:
         self.start(6)
         for peer in self.peers:
@@ -139,3 +159,16 @@ class BurstTests(LineCase):
 
     def test_backlog_on_the_shared_tree_drains_with_few_copies(self) -> None:
         self.assert_drains(20_000)
+
+
+class OverloadTests(LineCase):
+    def test_peers_that_all_send_at_twice_the_capacity_keep_their_lines_full_of_new_messages(self) -> None:
+        self.start(6)
+        capacity = 1_000 * KBIT / (1.06 * 4_000 + 450)  # deliveries per second and peer
+        for peer in self.peers:
+            self.world.shape(peer, 1_000 * KBIT)
+            self.send(peer, 4_000, round(20 * 2 * capacity / 5), pause=5 / (2 * capacity))
+        self.world.run(10)
+        before = self.deliveries()
+        self.world.run(10)
+        self.assertGreater(self.deliveries() - before, 0.85 * 10 * 6 * capacity)
