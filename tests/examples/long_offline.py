@@ -1,8 +1,8 @@
 """The table of offline peers in the delivery guarantees, and the retention of the sensor recipe, in virtual time."""
 
-import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.examples.test_recipes import config_of
 from twisted_p2p import LAN, History
 from twisted_p2p.testing import MemoryNetwork
 
@@ -39,5 +39,5 @@ class StoppedReceiverTests(SynchronousTestCase):
         self.assertEqual(self.outage(72, senders=1), (9, 0))
 
     def test_retention_of_the_sensor_recipe_loses_nothing(self):
-        config = attrs.evolve(LAN, retention_age=30 * 86_400)
+        config = config_of("sensor.py")
         self.assertEqual(self.outage(72, config=config, history=History()), (18, 0))
