@@ -115,6 +115,13 @@ class GroupJoiner:
         return core.member_since is not None and self.may_link() and not queries.is_expelled(core)
 
     @property
+    def has_membership(self) -> bool:
+        """Whether this peer is a member, or was one in an earlier run and has not been able to rejoin yet."""
+        core = self._shell.core
+        was_member = queries.has_shared_baseline(core) or namesakes.has_group_data(core)
+        return self.is_member or (was_member and not self._lacks_list and not queries.is_expelled(core))
+
+    @property
     def is_advertised(self) -> bool:
         """Whether this peer's record should have the group's tag."""
         return self.failure is None and (self.is_member or self._claimed_at is not None)
