@@ -1,17 +1,19 @@
 """A sample of the services fuzzer's plans, and planted faults that each of its checks must find."""
 
 import attrs
+from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
 from tests.sim.services_fuzz import generate_plan, play
-from twisted_p2p import NoHandler
+from twisted_p2p import NoHandler, NotStarted
 from twisted_p2p.nodes import handlers
 from twisted_p2p.nodes.services import backlog, balancer, client
 from twisted_p2p.nodes.slot_queue import SlotQueue
 from twisted_p2p.sim.fault_plan import FaultStep
+from twisted_p2p.testing import MemoryNetwork
 
-OVERLOAD_SEED = 4
+WARM_UP_SEED, OVERLOAD_SEED = 2, 4
 
 
 class PlanTests(SynchronousTestCase):
@@ -26,6 +28,25 @@ class PlanTests(SynchronousTestCase):
 
     def test_job_returns_to_a_drained_worker_while_other_callers_fill_the_rest(self):
         self.assertEqual(play(generate_plan(61001617)).violations, [])
+
+
+class ManyCallersTests(SynchronousTestCase):
+    def test_worker_completes_nine_tenths_of_what_it_can_for_callers_with_one_call_each(self):
+        network = MemoryNetwork()
+        worker, *callers = [network.node() for _ in range(7)]
+        network.settle()
+        clock, results = worker.shell.clock, []
+        worker.on_direct(lambda _: deferLater(clock, 1, lambda: "done"), "jobs", concurrency=1)
+
+        def ask(caller):
+            caller.ask_any(None, "jobs", 4).addBoth(results.append).addCallback(lambda _: ask(caller))
+
+        for number, caller in enumerate(callers):
+            clock.callLater(0.6 * number, ask, caller)
+        network.advance(20)
+        results.clear()
+        network.advance(30)
+        self.assertGreaterEqual(results.count("done"), 0.9 * 30)
 
 
 class PlantedFaultTests(SynchronousTestCase):
@@ -82,4 +103,19 @@ class PlantedFaultTests(SynchronousTestCase):
 
     def test_first_in_first_out_under_overload(self):
         self.patch(backlog.CallBacklog, "record", lambda *_: None)
-        self.assert_found(OVERLOAD_SEED, "overload wasted capacity", "overload failed a call that had started")
+        self.assert_found(OVERLOAD_SEED, "overload wasted capacity")
+
+    def test_newest_first_without_overload(self):
+        self.patch(backlog, "_rank", lambda call: (False, 0, -call.number))
+        self.assert_found(WARM_UP_SEED, "jobs were reordered without overload")
+
+    def test_refusal_after_a_slow_job(self):
+        assign = balancer.ServiceBalancer.assign
+
+        def assign_unless_slow(self, service, call):
+            if self._clock.seconds() > call.began + 0.5:
+                raise NotStarted()
+            return assign(self, service, call)
+
+        self.patch(balancer.ServiceBalancer, "assign", assign_unless_slow)
+        self.assert_found(WARM_UP_SEED, "a call was refused before its timeout", "a job failed although there was time")

@@ -1,6 +1,7 @@
 """Fuzz service calls: several callers submit jobs while workers die, hang, fail, drain and restart.
 
-Every tenth plan has no faults, and overloads the workers instead.
+Three plans in ten have no faults. One overloads the workers. The others submit jobs for which there is enough time, of
+uneven durations or behind a slow warm-up, and all of these must complete; at a single worker, in order.
 
     python -m tests.sim.services_fuzz --seeds 2000
     python -m tests.sim.services_fuzz --first 7 --seeds 1 --shrink
@@ -16,7 +17,6 @@ import sys
 from collections import Counter
 from collections.abc import Iterator
 from math import inf
-from statistics import median
 from typing import Any
 
 import attrs
@@ -39,8 +39,10 @@ IDLE_LIMIT = 7.0
 """Seconds for which a worker may be idle while a job waits: two lookups and a hand-back, with room for a slow link."""
 EJECTION_LIMIT = 33.0
 """Seconds after a failure for which a worker may be idle because it is ejected."""
-OVERLOAD_TIMEOUT, OVERLOAD_SECONDS, OVERLOAD_WARM_UP = 10.0, 50.0, 25.0
+OVERLOAD_TIMEOUT, OVERLOAD_SECONDS, OVERLOAD_WARM_UP = 10.0, 125.0, 25.0
 CHECK_INTERVAL = 0.5
+FEASIBLE_LOADS = {2: "warm-up", 7: "uneven jobs"}
+"""The step of a plan whose jobs must all complete, by the last digit of its seed."""
 
 
 @attrs.define(eq=False)
@@ -58,10 +60,6 @@ class Job:
     result: Any = None
     ended: float = inf
 
-    @property
-    def time_left_at_start(self) -> float:
-        return inf if self.timeout is None else self.began + self.timeout - self.starts[0]
-
 
 @attrs.define(eq=False)
 class Host:
@@ -70,6 +68,7 @@ class Host:
     Attributes:
         state: "up", or the fault from which it has not recovered yet.
         idle_since: since when it has been healthy, with a free slot.
+        warm_at: when its warm-up ends. A job that starts earlier takes that much longer.
     """
 
     node: Node
@@ -79,6 +78,7 @@ class Host:
     running: int = 0
     idle_since: float = 0.0
     failed_at: float = -inf
+    warm_at: float = -inf
 
 
 class ServiceRun:
@@ -89,7 +89,7 @@ class ServiceRun:
         self.network = MemoryNetwork(plan.seed, plan.config, plan.latency)
         self.world, self.happened = self.network.world, Counter[str]()
         nodes = [self.network.node() for _ in range(plan.peers)]
-        callers = rng.randint(1, min(3, plan.peers - 2))
+        callers = rng.randint(1, min(3, max(plan.peers - 2, 1)))
         self.callers, self.clock = nodes[:callers], nodes[0].shell.clock
         self.hosts = [Host(node, rng.choice([1, 1, 2, 3])) for node in nodes[callers:]]
         self.jobs: list[Job] = []
@@ -138,7 +138,8 @@ class ServiceRun:
             return result
 
         is_stuck = job.kind == "poison" or (host.state == "hang" and job.timeout is not None)
-        done = Deferred() if is_stuck else deferLater(node.shell.clock, job.seconds, lambda: ["done", job.number])
+        seconds = job.seconds + max(host.warm_at - self.world.now, 0.0)
+        done = Deferred() if is_stuck else deferLater(node.shell.clock, seconds, lambda: ["done", job.number])
         return done.addBoth(on_end)
 
     def crash(self, host: Host, node: Node) -> None:
@@ -196,6 +197,8 @@ class ServiceRun:
         self.happened[what] += 1
         if what == "overload":
             self.overload(rng)
+        elif what in FEASIBLE_LOADS.values():
+            self.feasible_load(rng, what)
         elif what in FAULTS:
             for host in self.hosts if what.endswith("all") else [rng.choice(self.hosts)]:
                 self.take_down(host, what.split()[0], rng.uniform(0.5, 8.0))
@@ -215,15 +218,49 @@ class ServiceRun:
     def overload(self, rng: random.Random) -> None:
         """Submit more jobs than the workers can complete, for `OVERLOAD_SECONDS`."""
         slots = sum(host.slots for host in self.hosts)
-        mean, spread = min(slots / 2, 2.0), rng.choice([0.0, 0.5])
+        mean, spread = min(slots / 2, 2.0), rng.choice([0.0, 0.5, 1.0, None])
         rate = rng.choice([1.25, 1.5]) * slots / mean
         for number in range(int(rate * OVERLOAD_SECONDS)):
-            seconds = mean * rng.uniform(1 - spread, 1 + spread)
+            # Without a spread, every fifth job takes six times as long as the others.
+            factor = (0.5 if number % 5 else 3.0) if spread is None else rng.uniform(1 - spread, 1 + spread)
+            seconds = mean * factor
             caller = rng.choice(self.callers)
             self.clock.callLater(number / rate, self.submit, caller, "good", seconds, OVERLOAD_TIMEOUT, False)
         self.clock.callLater(OVERLOAD_SECONDS + OVERLOAD_TIMEOUT, self.check_overload, self.world.now, slots)
 
+    def feasible_load(self, rng: random.Random, what: str) -> None:
+        """Submit jobs with a timeout that suffices if they start in order, but often not by much."""
+        count, gap, warm_up = rng.randint(10, 40), rng.choice([0.0, 0.0, 0.1]), 0.0
+        if what == "warm-up":
+            warm_up, durations = rng.uniform(5, 25), [rng.choice([0.0, 0.05]) for _ in range(count)]
+        else:
+            durations = rng.choices([0.0, 0.1, 1.0, rng.uniform(4, 16)], [8, 8, 3, 1], k=count)
+        for host in self.hosts:
+            host.warm_at = self.world.now + warm_up
+        busy = sum(durations) / sum(host.slots for host in self.hosts) + max(durations)
+        timeout = warm_up + min(busy, sum(durations)) + 0.1 * count + rng.uniform(2, 6)  # with the round trips
+        first = len(self.jobs)
+        for number, seconds in enumerate(durations):
+            self.clock.callLater(number * gap, self.submit, rng.choice(self.callers), "good", seconds, timeout, False)
+        self.world.run(count * gap + 0.01)
+        jobs = self.jobs[first:]
+        self.world.run_until(lambda: all(job.ended < inf for job in jobs), timeout + 1)
+        self.check_feasible_load(jobs)
+
     # --- checks
+
+    def check_feasible_load(self, jobs: list[Job]) -> None:
+        for job in jobs:
+            if not isinstance(job.result, list):
+                self.violate("a job failed although there was time", f"job {job.number}: {job.result!r}")
+        if len(self.hosts) > 1:
+            return  # while a job waits at a busy worker, any number of later ones may start at the others
+        started = [job for job in jobs if job.starts]
+        for index, job in enumerate(started):
+            ahead = [later.number for later in started[index:] if later.starts[0] < job.starts[0]]
+            # With several slots, requests can be in transit to the worker while it hands an earlier one back.
+            if len(ahead) > 2 * (self.hosts[0].slots - 1):
+                self.violate("jobs were reordered without overload", f"jobs {ahead} started before job {job.number}")
 
     def check_idle_workers(self) -> None:
         self.clock.callLater(CHECK_INTERVAL, self.check_idle_workers)
@@ -242,12 +279,6 @@ class ServiceRun:
         useful = sum(max(0.0, min(job.starts[0] + job.seconds, last) - max(job.starts[0], first)) for job in done)
         if useful < 0.9 * slots * (last - first):
             self.violate("overload wasted capacity", f"{useful / slots / (last - first):.0%} was useful")
-        late = [job for job in self.jobs if first < job.began < last - OVERLOAD_TIMEOUT]
-        # A caller cannot know that a job will take longer than the typical one, for which there was time.
-        typical = median(job.seconds for job in late)
-        late = [job for job in late if not (job.starts and typical < job.time_left_at_start < job.seconds)]
-        if failed := [job for job in late if not isinstance(job.result, list | NotStarted)]:
-            self.violate("overload failed a call that had started", f"job {failed[0].number}: {failed[0].result!r}")
 
     def broken_rules(self, job: Job) -> Iterator[str]:
         deadline = inf if job.timeout is None else job.began + job.timeout
@@ -264,6 +295,8 @@ class ServiceRun:
             yield "a job ran although its error denies that"
         if isinstance(job.result, NoHandler | PeerAway) and job.ended < deadline - 1e-6:
             yield "a call did not wait for a restart"
+        if isinstance(job.result, NotStarted) and job.ended < deadline - 1e-6:
+            yield "a call was refused before its timeout"
 
     def finish(self) -> list[str]:
         self.world.run_until(lambda: all(job.ended < inf for job in reversed(self.jobs)), 300)
@@ -284,6 +317,8 @@ def generate_plan(seed: int) -> FaultPlan:
     latency = rng.choice([(0.0005, 0.005), (0.01, 0.04)])
     if seed % 10 == 4:
         return FaultPlan(seed, rng.randint(3, 5), LAN, latency, inf, 0.0, (FaultStep(0.0, "overload", seed),))
+    if what := FEASIBLE_LOADS.get(seed % 10):
+        return FaultPlan(seed, rng.choice([2, 2, 3, 5]), LAN, latency, inf, 0.0, (FaultStep(0.0, what, seed),))
     kinds = [*rng.choices(TRAFFIC, k=rng.randint(5, 10)), *rng.choices(FAULTS, k=rng.randint(1, 5))]
     steps = [FaultStep(rng.uniform(0, PLAN_DURATION), what, rng.getrandbits(16)) for what in kinds]
     return FaultPlan(seed, rng.randint(3, 6), LAN, latency, inf, 0.0, tuple(sorted(steps, key=lambda each: each.at)))

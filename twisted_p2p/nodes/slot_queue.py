@@ -15,6 +15,9 @@ from twisted_p2p.nodes.wire_errors import RequestRefused
 
 T = TypeVar("T")
 
+MAX_JITTER = 0.1
+"""Seconds by which a service call must be older than one of the same caller to overtake it. Ages omit the latency."""
+
 
 @attrs.define(eq=False, repr=False)
 class _QueueEntry(Generic[T]):
@@ -39,6 +42,8 @@ class SlotQueue(Generic[T]):
         self._entries: dict[T, _QueueEntry[T]] = {}
         self._latest = 0.0
         """The latest time of arrival, which keeps the order if the clock is set back."""
+        self.releasing = 0
+        """The slots that become free in the next turn of the reactor."""
 
     def __len__(self) -> int:
         return len(self._order)
@@ -49,6 +54,10 @@ class SlotQueue(Generic[T]):
         entry = self._entries[item] = _QueueEntry(item, direct.origin, response, self._latest)
         if (terms := terms_of(direct)) is not None:
             entry.arrived_at -= terms.age / 1000
+            limit = entry.arrived_at + MAX_JITTER
+            for each in self._order:
+                if each.origin == entry.origin and each.timer is not None and each.arrived_at < limit:
+                    entry.arrived_at = max(entry.arrived_at, each.arrived_at)
             entry.timer = self._clock.callLater(terms.wait / 1000, self._hand_back, entry)
         insort(self._order, entry, key=lambda each: each.arrived_at)
 
@@ -73,6 +82,10 @@ class SlotQueue(Generic[T]):
         self._refuse([each for each in self._order if matches(each.item)], error)
 
     def _hand_back(self, entry: _QueueEntry[T]) -> None:
+        if self.releasing:
+            # A response has just been sent, and the request that its caller sends next would overtake this one.
+            entry.timer = self._clock.callLater(0, self._hand_back, entry)
+            return
         # The caller's later calls would otherwise overtake this one.
         later = self._order[self._order.index(entry) :]
         self._refuse([each for each in later if each.origin == entry.origin and each.timer is not None], HANDED_BACK)

@@ -254,9 +254,15 @@ class CallTests(BalancerCase):
     def hand_back(self, after):
         self.respond(after, fault=RequestFault.REFUSED, is_unhandled=True, why=HANDED_BACK)
 
-    def test_wait_at_the_worker_leaves_time_for_the_job_and_a_late_call_has_a_negative_age(self):
+    def overload(self):
+        self.service.waiting.on_first_call(-100.0)
+        self.service.waiting.on_starved(WaitingCall(-1, -10.0, 0.0))
+
+    def test_under_overload_the_wait_leaves_time_for_the_job_and_a_late_call_has_a_negative_age(self):
         self.ask(None, 0.25)
         self.respond(0.5)
+        self.service.waiting.record(0.5)
+        self.overload()
         self.assertEqual(self.requests[0].terms, ServiceTerms(True, 1_000, 250))
         for timeout, wait, age in (2.125, 875, 250), (1.75, 500, 250), (1.25, 100, 250), (1.0, 250, -250):
             self.ask(timeout, 0.25)
@@ -268,17 +274,23 @@ class CallTests(BalancerCase):
         self.hand_back(1.25)
         self.assertEqual(self.ann.long_wait, 2.5)
 
-    def test_call_that_is_handed_back_too_late_fails_at_once(self):
+    def test_call_that_is_handed_back_too_late_for_a_round_trip_has_not_started_at_its_timeout(self):
         asked = self.ask(1.0)
         self.hand_back(0.9375)
-        self.assertIn("no worker became free in time", str(self.failureResultOf(asked, NotStarted).value))
+        self.clock.advance(0.03125)
+        self.assertNoResult(asked)
+        self.clock.advance(0.03125)
+        self.failureResultOf(asked, NotStarted)
+        self.assertEqual(len(self.requests), 1)
 
     def test_timeout_counts_against_the_worker_for_a_multiple_of_its_length(self):
         asked = self.ask(2.0, 0.5)
         self.clock.advance(1.5)
         self.failureResultOf(asked)
         self.assertEqual([*self.ann.overdue], [self.clock.seconds() + OVERDUE_FACTOR * 2])
-        self.assertEqual(self.service.waiting.typical, 1.5)
+        self.service.waiting.record(9.0)
+        self.overload()
+        self.assertEqual(self.service.waiting.spare_time(WaitingCall(0, 0.0, 10.0), 0.0), 10 - 2 * 1.5)
 
     def test_worker_outside_the_sample_is_introduced_before_its_request(self):
         self.ann.record = record_of(ANN)

@@ -28,29 +28,72 @@ class BacklogTests(SynchronousTestCase):
     def order(self, now):
         return [call.number for call in self.backlog.in_order(now)]
 
-    def test_calls_that_are_short_of_time_follow_the_others_with_the_most_time_first(self):
+    def record(self, *durations):
+        for seconds in durations:
+            self.backlog.record(seconds)
+
+    def overload(self):
+        """Let calls be open since long ago, and one time out at 0, so that the overload lasts until 100."""
+        self.backlog.on_first_call(-100.0)
+        self.backlog.on_starved(WaitingCall(-1, -10.0, 0.0))
+
+    def test_under_overload_calls_that_are_short_of_time_follow_the_others_with_the_most_time_first(self):
         self.add(10, 11, inf, 12, 13)
-        self.backlog.record(1.0)
+        self.record(1.0, 1.0)
+        self.overload()
         self.assertEqual(self.order(8.0), [0, 1, 2, 3, 4])
         self.assertEqual(self.order(9.5), [2, 3, 4, 1, 0])
 
     def test_discard_removes_only_its_own_call(self):
         late, _, other, _ = self.add(1, 1, 10, 10)
-        self.backlog.record(1.0)
+        self.record(1.0, 1.0)
+        self.overload()
         self.order(0.0)
         self.assertEqual([*map(self.backlog.discard, [late, other, late, other])], [True, True, False, False])
         self.assertEqual(self.order(0.0), [3, 1])
 
     def test_estimates_ignore_rare_long_jobs_and_forget_old_ones(self):
-        for seconds in [100.0] * MAX_DURATIONS + [1.0] * 40 + [3.0] * 22:
-            self.backlog.record(seconds)
-        self.assertEqual((self.backlog.typical, self.backlog.margin), (1.0, 6.0))
+        self.record(*[100.0] * MAX_DURATIONS, *[1.0] * 40, *[3.0] * 22)
+        self.overload()
+        [call] = self.add(10)
+        self.assertEqual(self.backlog.spare_time(call, 0.0), 10 - 2 * 3.0)
+        call.is_late = True
+        self.assertEqual(self.backlog.spare_time(call, 0.0), 10 - 1.0)
 
-    def test_call_is_hopeless_with_less_than_a_typical_duration_and_half_its_timeout_left(self):
-        long, short, endless = self.add(30, 4, inf)
-        self.backlog.record(5.0)
-        cases = (long, 25.0), (long, 25.1), (short, 2.0), (short, 2.1), (endless, 1e9)
-        self.assertEqual([self.backlog.is_hopeless(*each) for each in cases], [False, True, False, True, False])
+    def test_one_long_job_makes_no_call_late(self):
+        self.add(10, 11)
+        self.record(16.0, 0.1)
+        self.overload()
+        self.assertEqual(self.order(5.0), [0, 1])
+
+    def test_order_is_kept_while_no_call_times_out(self):
+        self.add(10, 11)
+        self.record(5.0, 5.0)
+        self.backlog.on_first_call(-100.0)
+        self.assertEqual(self.order(9.0), [0, 1])
+
+    def test_order_is_kept_until_calls_have_been_open_for_a_whole_timeout(self):
+        self.add(10, 11)
+        self.record(5.0, 5.0)
+        self.backlog.on_first_call(-2.0)
+        self.backlog.on_starved(WaitingCall(-1, 0.0, 5.0))
+        self.backlog.on_starved(WaitingCall(-1, 0.0, 6.0))
+        self.assertEqual((self.order(8.0), self.order(9.5)), ([0, 1], [1, 0]))
+
+    def test_caller_with_one_call_at_a_time_detects_overload_at_its_second_timeout(self):
+        [call] = self.add(20)
+        for began, spare in (0.0, inf), (6.0, 9.0):
+            self.backlog.on_first_call(began)
+            self.backlog.on_starved(WaitingCall(-1, began, began + 5))
+            self.assertEqual(self.backlog.spare_time(call, 11.0), spare)
+
+    def test_overload_ends_after_ten_timeouts_and_a_single_timeout_does_not_renew_it(self):
+        [call] = self.add(101)
+        self.overload()
+        self.assertEqual([self.backlog.spare_time(call, now) for now in (99.0, 100.0)], [2.0, inf])
+        self.backlog.on_first_call(101.0)
+        self.backlog.on_starved(WaitingCall(-1, 101.0, 102.0))
+        self.assertEqual(self.backlog.spare_time(call, 102.0), inf)
 
 
 class SlotTests(SynchronousTestCase):
@@ -87,6 +130,14 @@ class SlotTests(SynchronousTestCase):
         self.assert_handed_back(handed_back), self.assert_handed_back(later)
         self.assertEqual(self.finish_all(), ["earlier", "ordinary", "other caller"])
 
+    def test_call_whose_wait_ends_just_after_the_running_call_starts_and_is_not_handed_back(self):
+        self.clock.callLater(0.5, self.running["first"].callback, None)
+        due, behind = self.call("due", 500), self.call("behind", 500)
+        self.clock.advance(0.5)
+        self.assertNoResult(due)
+        self.assertEqual([*self.running], ["first", "due"])
+        self.assert_handed_back(behind)
+
     def test_started_or_cancelled_call_leaves_no_timer(self):
         self.call("cancelled", 500).addErrback(bool).cancel()
         self.call("started", 500)
@@ -97,6 +148,11 @@ class SlotTests(SynchronousTestCase):
         self.clock.advance(1)
         self.call("young", 9_000, age=900), self.call("old", 9_000, age=1_100)
         self.assertEqual(self.finish_all(), ["old", "ordinary", "young", "late"])
+
+    def test_latency_does_not_reorder_the_calls_of_one_caller(self):
+        self.call("delayed", 9_000, age=960)
+        self.call("prompt", 9_000, age=1_000), self.call("other caller", 9_000, age=980, origin="b")
+        self.assertEqual(self.finish_all(), ["other caller", "delayed", "prompt"])
 
     def test_order_of_arrival_survives_a_clock_that_is_set_back(self):
         self.clock.advance(10)

@@ -1,7 +1,8 @@
 """The order in which the waiting calls of one topic get workers. It performs no I/O.
 
-Under overload, first-in, first-out starts each call just before its deadline, so that none completes. A call that is
-short of time therefore gives way to the others, and such calls are served newest first, as in adaptive LIFO.
+Calls start in the order of submission. Under sustained overload, that would start each call just before its deadline,
+so that none completes. A call that is short of time then gives way to the others, and such calls are served newest
+first, as in adaptive LIFO. Durations affect only the order: every call may start until its timeout expires.
 """
 
 from __future__ import annotations
@@ -20,6 +21,11 @@ MAX_DURATIONS = 64
 """The recent requests from which the duration of the next one is estimated."""
 MARGIN_FACTOR, MARGIN_QUANTILE = 2, 0.95
 """A call is short of time once it has less left than this multiple of this quantile of the durations."""
+OVERLOAD_TIMEOUTS = 10
+"""After a call has timed out for lack of a free worker, congestion lasts for this multiple of its timeout.
+
+Each of many callers sees only a few of the timeouts, and loses a job whenever it assumes too early that they are over.
+"""
 
 
 @attrs.define(eq=False, repr=False)
@@ -31,7 +37,7 @@ class WaitingCall:
         deadline: when its timeout expires; infinite if it has none.
         tried: the peers that have failed it in this round, and when.
         since: only a lookup with a higher number shows that there is no worker for it.
-        is_late: whether it is short of time.
+        is_late: whether it gives way, because it has been short of time under sustained overload.
     """
 
     number: int
@@ -53,8 +59,11 @@ class CallBacklog:
     def __init__(self) -> None:
         self._calls: list[WaitingCall] = []
         self._durations: deque[float] = deque(maxlen=MAX_DURATIONS)
-        self.typical = self.margin = 0.0
+        self._typical = self._margin = 0.0
         """The median duration, and the seconds that a call needs in order not to be late."""
+        self._busy_since, self._starved_at, self._congested_until = 0.0, -inf, -inf
+        self._is_repeated = False
+        """Whether a call has timed out that began after an earlier timeout of the same congestion."""
 
     def __len__(self) -> int:
         return len(self._calls)
@@ -74,29 +83,47 @@ class CallBacklog:
             del self._calls[index]
         return is_waiting
 
+    def on_first_call(self, now: float) -> None:
+        """Note that a call begins while no other is open."""
+        self._busy_since = now
+
+    def on_starved(self, call: WaitingCall) -> None:
+        """Note that a call has timed out, after a long wait for a free worker."""
+        is_congested = call.deadline < self._congested_until
+        self._is_repeated = is_congested and (self._is_repeated or call.began >= self._starved_at)
+        self._starved_at = call.deadline
+        until = call.deadline + OVERLOAD_TIMEOUTS * (call.deadline - call.began)
+        self._congested_until = max(self._congested_until, until)
+
     def record(self, seconds: float) -> None:
         """Note the time from sending a request to its response, or to its timeout."""
         self._durations.append(seconds)
-        ordered = sorted(self._durations)
-        self.typical = ordered[len(ordered) // 2]
-        self.margin = MARGIN_FACTOR * ordered[int(MARGIN_QUANTILE * len(ordered))]
+        # The longest never counts, because a single warm-up or stuck job does not predict the next job.
+        if ordered := sorted(self._durations)[:-1]:
+            self._typical = ordered[len(ordered) // 2]
+            self._margin = MARGIN_FACTOR * ordered[int(MARGIN_QUANTILE * len(ordered))]
+
+    def spare_time(self, call: WaitingCall, now: float) -> float:
+        """Return the seconds for which a call can wait before it should give way; negative once it should.
+
+        Congestion is a sustained overload if it is repeated, or if calls have been open without a break for longer than
+        this call's timeout. A single batch is thus never reordered, and neither is a queue whose calls all complete.
+        """
+        left = call.deadline - now
+        if call.is_late:
+            return left - self._typical
+        is_sustained = self._is_repeated or self._busy_since + call.deadline - call.began < now
+        return left - self._margin if is_sustained and now < self._congested_until else inf
 
     def in_order(self, now: float) -> Iterator[WaitingCall]:
         """Yield the calls in the order in which they get workers. Do not add or remove any meanwhile."""
         index = 0
         while index < len(self._calls):
             call = self._calls[index]
-            if not call.is_late and call.deadline - now < self.margin:
+            if not call.is_late and self.spare_time(call, now) < 0:
                 del self._calls[index]
                 call.is_late = True
                 self.add(call)
             else:
                 yield call
                 index += 1
-
-    def is_hopeless(self, call: WaitingCall, now: float) -> bool:
-        """Return whether a call would probably time out even if it started now.
-
-        A call with most of its timeout left is not, because its job may be shorter than the recent ones.
-        """
-        return call.deadline < inf and call.deadline - now < min(self.typical, now - call.began)
