@@ -9,6 +9,7 @@ from tests.logs import logged, texts
 from tests.nodes.groups.test_namesakes import NamesakeCase
 from twisted_p2p import Node
 from twisted_p2p.core.actions import CURSOR_BITS
+from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.writer import IDLE_INTERVAL, ArchiveWriter
@@ -38,6 +39,16 @@ class AudienceCase(NamesakeCase):
     def sql(self, statement: str) -> list[str]:
         with contextlib.closing(sqlite3.connect(self.path)) as database, database:
             return [row[0] for row in database.execute(statement)]
+
+    def elsewhere(self, *keys: bytes, seed: int = 7) -> Node:
+        """Return the genesis of another network of the same name."""
+        self.network = MemoryNetwork(seed=seed)
+        node = self.network.node()
+        self.use_keys(node, *keys)
+        return node
+
+    def use_keys(self, node: Node, *keys: bytes) -> None:
+        self.network._peers[node].admit(AccessRules(keys=keys))
 
     def assert_refused(self, writer: ArchiveWriter, history: str) -> None:
         self.network.advance(1)
@@ -100,17 +111,72 @@ class GroupTests(AudienceCase):
         self.assertTrue(writer.is_withheld())
 
 
+class MainNetworkOfGroupTests(AudienceCase):
+    def test_history_is_served_only_with_the_key_of_the_main_network(self) -> None:
+        self.fill(self.join(self.elsewhere(b"a" * 32, seed=1)))
+        for keys in ((), (b"b" * 32,)):
+            self.assert_refused(self.archive(self.join(self.elsewhere(*keys))), "a public group in a network with the")
+        group = self.join(self.elsewhere(b"a" * 32))
+        self.assertEqual((self.archive(group).is_withheld(), group.info.private), (False, False))
+
+    def test_history_is_served_only_under_the_founder_of_the_main_network(self) -> None:
+        line = self.ann.invite(name="dan")
+        self.fill(self.join(self.ann))
+        self.assertIn(read_invitation(line).founder.hex(), self.sql("SELECT audience FROM p2p_archive")[0])
+        group = self.join(self.elsewhere())
+        self.assert_refused(self.archive(group), "a public group in the private network")
+        self.assertFalse(group.info.private)
+
+    def test_database_follows_a_main_network_that_gets_a_key_and_rotates_it_but_not_its_removal(self) -> None:
+        node = self.elsewhere()
+        group = self.join(node)
+        writer = self.archive(group)
+        group.broadcast("history")
+        for key in (b"a" * 32, b"b" * 32):
+            self.use_keys(node, key)
+            self.network.advance(IDLE_INTERVAL + 1)
+            self.assertEqual((writer.is_withheld(), self.ends), (False, []))
+        self.use_keys(node)
+        self.assertTrue(writer.is_withheld())
+        self.network.advance(IDLE_INTERVAL)
+        self.assert_refused(writer, "a public group in a network with the key")
+
+    def test_history_is_not_served_in_a_private_namesake_in_the_same_main_network(self) -> None:
+        self.fill(self.join(self.elsewhere(b"a" * 32, seed=1)))
+        self.assert_refused(self.archive(self.join(self.elsewhere(b"a" * 32), private=True)), "a public group")
+
+    def test_moved_database_of_release_1_4_needs_a_peer_of_its_history_or_the_operator(self) -> None:
+        self.fill(self.join(self.ann))
+        self.sql("UPDATE p2p_archive SET audience = 'public'")
+        self.fill(self.join(self.bob))
+        self.assertEqual(self.sql("SELECT audience FROM p2p_archive"), ["main:public"])
+        self.sql("UPDATE p2p_archive SET audience = 'public'")
+        writer = self.archive(self.join(self.elsewhere()))
+        self.assertTrue(writer.is_withheld())
+        self.sql(writer.audience.wait_reason[1].rpartition(": ")[2])
+        self.network.advance(10)
+        self.assertEqual((writer.is_withheld(), self.ends), (False, []))
+
+    def test_moved_database_of_release_1_4_is_not_served_in_another_private_network(self) -> None:
+        self.fill(self.join(self.elsewhere(b"a" * 32, seed=1)))
+        self.sql("UPDATE p2p_archive SET audience = 'public'")
+        self.assertTrue(self.archive(self.join(self.elsewhere(b"b" * 32))).is_withheld())
+        self.assertEqual(self.sql("SELECT audience FROM p2p_archive"), ["public"])
+
+    def test_database_of_an_earlier_release_waits_while_the_network_key_is_missing(self) -> None:
+        node = self.elsewhere(b"a" * 32)
+        group = self.join(node)
+        self.fill(group)
+        self.use_keys(node)
+        for audience in ("'public'", "NULL"):
+            self.sql(f"UPDATE p2p_archive SET audience = {audience}")
+            writer = self.archive(group)
+            self.assertTrue(writer.is_withheld())
+            self.assertIn("--network-key-file", writer.audience.wait_reason[1])
+            writer.stop()
+
+
 class NetworkTests(AudienceCase):
-    def elsewhere(self, *keys: bytes) -> Node:
-        """Return the genesis of another network of the same name."""
-        self.network = MemoryNetwork(seed=7)
-        node = self.network.node()
-        self.use_keys(node, *keys)
-        return node
-
-    def use_keys(self, node: Node, *keys: bytes) -> None:
-        self.network._peers[node].admit(AccessRules(keys=keys))
-
     def test_history_of_a_network_with_a_member_list_is_served_only_there(self) -> None:
         self.ann.invite(name="spare")
         self.fill(self.ann)

@@ -1,7 +1,9 @@
 """Records in an archive's database who may read its history, and keeps the archive from using it anywhere else.
 
 A network's name does not identify it: a private group and its public namesake have the same one, and so have most main
-networks. The database therefore stores an *audience*: "public", "key:FINGERPRINT" or "founder:ID".
+networks. The database therefore stores an *audience*: "public", "key:FINGERPRINT" or "founder:ID". A group
+without a member list is open to its main network, so it has "main:" followed by the audience of that network. Release
+1.4.0 has stored "public" for every such group, which therefore does not show that the history is public.
 """
 
 from __future__ import annotations
@@ -16,12 +18,13 @@ from twisted.logger import Logger
 from twisted_p2p.core import queries
 from twisted_p2p.core.interfaces import has_had_entries
 from twisted_p2p.core.invitation import group_of
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, StoredAudience, WrongDatabase
 from twisted_p2p.nodes.node import GroupNode, Node
 from twisted_p2p.nodes.waiters import WakeupEvent
 from twisted_p2p.store.network_state import fingerprint
 
-PUBLIC, KEY, FOUNDER = "public", "key:", "founder:"
+PUBLIC, KEY, FOUNDER, MAIN = "public", "key:", "founder:", "main:"
 CHECK_INTERVAL = 5.0
 """Seconds between two checks while the archive waits for evidence that it is in the database's network."""
 
@@ -61,12 +64,16 @@ class AudienceCheck:
         if isinstance(self.node, GroupNode):
             self.node.joiner.hold = reason
 
+    @property
+    def _main_core(self) -> PeerCore:
+        core: PeerCore = (self.node._main_shell if isinstance(self.node, GroupNode) else self.node.shell).core
+        return core
+
     def _audiences(self) -> list[str]:
         """Return the audiences that describe the node's network, starting with the narrowest."""
-        core = self.node.shell.core
-        founder = queries.roster_of(core).enforced_founder
-        keys = [KEY + fingerprint(key) for key in queries.network_keys(core)]
-        return [FOUNDER + founder.hex()] * bool(founder) + keys or [PUBLIC]
+        own = _audiences_of(self.node.shell.core)
+        is_open_group = isinstance(self.node, GroupNode) and own == [PUBLIC]
+        return [MAIN + each for each in _audiences_of(self._main_core)] if is_open_group else own
 
     @property
     def is_confirmed(self) -> bool:
@@ -101,22 +108,24 @@ class AudienceCheck:
         is_own = stored.has_cursor and self._has_own_log
         if isinstance(node, GroupNode) and (stored.audience or "").startswith(FOUNDER):
             node.joiner.mark_private()
-        if stored.audience is None and stored.peers and not is_own:
-            if stored.peers.isdisjoint(queries.known_peers(core)):
-                self._wait_for_known_peer(audiences[0])
-                return False
-        else:
-            self._hold_group("")
-        if core.member_since is None or (isinstance(node, GroupNode) and not node.joiner.is_member):
+        if stored.audience is None and self._lacks_evidence(stored, core, is_own):
+            return False
+        self._hold_group("")
+        has_joined = core.member_since is not None and self._main_core.member_since is not None
+        if not has_joined or (isinstance(node, GroupNode) and not node.joiner.is_member):
             return False  # an invitation may still be rolled back, or be given
         if stored.audience is None:
             return True
-        if stored.audience == PUBLIC:
+        if stored.audience == PUBLIC and audiences[0].startswith(MAIN):
+            return not self._lacks_evidence(stored, self._main_core, is_own)
+        old, new = stored.audience.removeprefix(MAIN), audiences[0].removeprefix(MAIN)
+        was_open_group = group_of(core.network) and (old == PUBLIC or stored.audience.startswith(MAIN))
+        if was_open_group and not audiences[0].startswith(MAIN):
             # The joiner has checked that a group with other members has itself become private.
-            is_same = not group_of(core.network) or stored.is_empty or (is_running and self._has_shared)
+            is_same = stored.is_empty or (is_running and self._has_shared)
         else:
-            is_rotated = stored.audience.startswith(KEY) and audiences != [PUBLIC] and (is_own or is_running)
-            is_same = is_rotated or stored.audience in audiences
+            is_rotated = old.startswith(KEY) and new != PUBLIC and (is_own or is_running)
+            is_same = old == PUBLIC or is_rotated or stored.audience in audiences
         if not is_same:
             raise WrongDatabase(
                 f"{self.database.name} has the history of {self._describe(stored.audience)}, but this peer is in "
@@ -125,21 +134,42 @@ class AudienceCheck:
             )
         return True
 
-    def _wait_for_known_peer(self, audience: str) -> None:
+    def _lacks_evidence(self, stored: StoredAudience, core: PeerCore, is_own: bool) -> bool:
+        """Return whether a history of unknown audience may be from another network than that of `core`. Log it once."""
+        is_known = is_own or not stored.peers.isdisjoint(queries.known_peers(core))
+        lacks_key = self._main_core.lacks_key
+        if not stored.peers or (is_known and not lacks_key):
+            return False
         if self.wait_reason is None:
+            until, remedy = "it meets a peer from that history", "Start such a peer, or give the archive an invitation."
+            if lacks_key:
+                until, remedy = "it has the network key again", "Start the archive with --network-key-file."
             cause = (
                 f"The database {self.database.name} is from an earlier release, and does not record whether its "
-                "history is private. The archive stores and serves nothing until it meets a peer from that history."
+                f"history is private. The archive stores and serves nothing until {until}."
             )
-            remedy = f"Start such a peer, or give the archive an invitation. {_override_advice(audience)}"
+            remedy += f" {_override_advice(self._audiences()[0])}"
             self.wait_reason = cause, remedy
             _log.warn("{cause} {remedy}", cause=cause, remedy=remedy)
+        return True
 
     def _describe(self, audience: str) -> str:
         kind = "group" if group_of(self.node.network) else "network"
-        if audience.startswith(FOUNDER):
-            return f"the private {kind} of the founder {audience.removeprefix(FOUNDER)[:8]}"
-        return f"a public {kind}" if audience == PUBLIC else f"a network with the key {audience.removeprefix(KEY)}"
+        if audience.startswith(MAIN):
+            return f"a public group in {_describe_audience(audience.removeprefix(MAIN), 'network')}"
+        return _describe_audience(audience, kind)
+
+
+def _audiences_of(core: PeerCore) -> list[str]:
+    founder = queries.roster_of(core).enforced_founder
+    keys = [KEY + fingerprint(key) for key in queries.network_keys(core)]
+    return [FOUNDER + founder.hex()] * bool(founder) + keys or [PUBLIC]
+
+
+def _describe_audience(audience: str, kind: str) -> str:
+    if audience.startswith(FOUNDER):
+        return f"the private {kind} of the founder {audience.removeprefix(FOUNDER)[:8]}"
+    return f"a public {kind}" if audience == PUBLIC else f"a network with the key {audience.removeprefix(KEY)}"
 
 
 def _override_advice(audience: str) -> str:

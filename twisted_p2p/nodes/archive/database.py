@@ -78,7 +78,7 @@ class StoredAudience(NamedTuple):
         audience: see `nodes.archive.audience`. None if no archive has recorded one yet.
         is_empty: whether the database has no bundles.
         has_cursor: whether the log of the asking peer is archived here.
-        peers: peers of that history, if the database has bundles but no audience.
+        peers: peers of that history, if the database has bundles, and its audience is None or "public".
     """
 
     audience: str | None
@@ -136,7 +136,7 @@ class ArchiveDatabase:
             [(audience, has_bundles)] = self._execute(
                 "SELECT audience, EXISTS (SELECT 1 FROM p2p_bundles) FROM p2p_archive"
             )
-            peers = self._execute(_KNOWN_PEERS) if audience is None and has_bundles else []
+            peers = self._execute(_KNOWN_PEERS) if audience in (None, "public") and has_bundles else []
             return StoredAudience(
                 audience, not has_bundles, self._cursor_of(peer) > 0, frozenset(row[0] for row in peers)
             )
