@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -35,7 +36,7 @@ class ApprovalCase(FolderCase):
 
     def store_as_release_1_3(self) -> None:
         (held,) = self.folders._offers.current.values()
-        source = msgspec.structs.replace(held.source, aliases=None, approved_in=None)
+        source = msgspec.structs.replace(held.source, aliases=None, approved_in=None, filled_files=[])
         self.folders._offers.add(attrs.evolve(held, source=source))
 
 
@@ -108,6 +109,97 @@ class PatternFileTests(ApprovalCase):
         self.assertEqual((".env" in self.listed(), self.error()), (True, ""))
 
 
+class MissingPatternFileTests(ApprovalCase):
+    def assert_paused_by(self, change: Callable[[], object]) -> None:
+        self.share(gitignore=True, exclude=[".git"], watch=True)
+        approved = self.listed()
+        change()
+        self.network.advance(5)
+        self.assertEqual(self.listed(), approved)
+        self.assertIn("is missing", self.error())
+        self.assertRaisesRegex(FileError, "is missing", self.share)
+        self.assertEqual(self.listed(), approved)
+
+    def test_watcher_pauses_until_a_missing_gitignore_returns(self) -> None:
+        write_tree(self.source, {".gitignore": b".env"})
+        self.assert_paused_by((self.source / ".gitignore").unlink)
+        write_tree(self.source, {".gitignore": b".env", "new": b"x"})
+        self.network.advance(3)
+        self.assertEqual((".env" in self.listed(), "new" in self.listed(), self.error()), (False, True, ""))
+
+    def test_gitignore_that_ignores_itself_is_missed_in_a_subdirectory(self) -> None:
+        write_tree(self.source, {"keys/.gitignore": b"*"})
+        self.assert_paused_by((self.source / "keys" / ".gitignore").unlink)
+
+    def test_removed_repository_does_not_publish_what_it_excluded(self) -> None:
+        write_tree(self.source, {".git/info/exclude": b".env"})
+        self.assert_paused_by(lambda: shutil.rmtree(self.source / ".git"))
+
+    def test_worktree_that_loses_its_repository_does_not_publish_what_it_excluded(self) -> None:
+        write_tree(self.root, {"repository/info/exclude": b".env", "project/.git": b"gitdir: ../repository"})
+        self.assert_paused_by((self.source / ".git").unlink)
+
+    def test_folder_that_leaves_its_enclosing_repository_does_not_publish_what_that_ignored(self) -> None:
+        write_tree(self.root, {".git/HEAD": b"x", ".gitignore": b".env"})
+        self.assert_paused_by(lambda: write_tree(self.source, {".git/HEAD": b"x"}))
+
+    def test_gitignore_in_a_version_of_release_1_3_is_missed_at_the_first_scan(self) -> None:
+        write_tree(self.source, {"keys/.gitignore": b"caf*"})
+        self.assert_paused_by(lambda: (self.store_as_release_1_3(), (self.source / "keys" / ".gitignore").unlink()))
+
+    def test_unreadable_directory_with_a_gitignore_does_not_pause_the_watcher(self) -> None:
+        def deny(path: str, listdir: Callable[[str], list[str]] = os.listdir) -> list[str]:
+            if Path(path) == self.source / "keys":
+                raise PermissionError(errno.EACCES, "Permission denied")
+            return listdir(path)
+
+        write_tree(self.source, {"keys/.gitignore": b"*"})
+        self.share(gitignore=True, watch=True)
+        write_tree(self.source, {"new": b"x"})
+        with mock.patch.object(os, "listdir", deny):
+            self.network.advance(5)
+        self.assertEqual(("new" in self.listed(), self.error()), (True, ""))
+
+    def test_directory_that_is_deleted_with_its_gitignore_does_not_pause_the_watcher(self) -> None:
+        write_tree(self.source, {"keys/.gitignore": b"*"})
+        self.share(gitignore=True, watch=True)
+        shutil.rmtree(self.source / "keys")
+        self.network.advance(5)
+        self.assertEqual((self.listed(), self.error()), ([".env", "main"], ""))
+
+    def test_share_that_adds_nothing_in_the_directory_only_warns(self) -> None:
+        write_tree(self.source, {"keys/.gitignore": b"*.o"})
+        self.share(gitignore=True)
+        (self.source / "keys" / ".gitignore").unlink()
+        write_tree(self.source, {"new": b"x"})
+        for dry_run in (True, False):
+            self.assertIn("is missing", self.share(dry_run=dry_run)["warnings"][0])
+        self.assertNotIn("warnings", self.share())
+
+    def test_empty_replacement_or_turning_the_option_off_publishes_the_files(self) -> None:
+        for replacement, gitignore in (({".gitignore": b""}, True), ({}, False)):
+            write_tree(self.source, {".gitignore": b".env"})
+            self.share(gitignore=True)
+            (self.source / ".gitignore").unlink()
+            write_tree(self.source, replacement)
+            self.share(gitignore=gitignore)
+            self.assertIn(".env", self.listed())
+
+
+class NestedRepositoryTests(ApprovalCase):
+    def test_paths_that_only_the_outer_repository_ignores_are_named_and_stay_private(self) -> None:
+        write_tree(self.source, {".gitignore": b"*.json\nbuild\nvendor", "lib/.gitignore": b"own.json"})
+        paths = ["a.json", "lib/package.json", "lib/own.json", "lib/src/build/x", "vendor/x"]
+        write_tree(self.source, dict.fromkeys([*paths, "lib/.git/HEAD", "vendor/.git/HEAD"], b"x"))
+        result = self.share(gitignore=True, dry_run=True)
+        self.assertEqual({*result["paths"]} & {*paths}, set())
+        (warning,) = result["warnings"]
+        self.assertIn("outer .gitignore: 'lib/package.json', 'lib/src/build'. To", warning)
+        self.assertIn(
+            "lib/package.json", self.share(gitignore=True, exclude=["!/lib/package.json"], dry_run=True)["paths"]
+        )
+
+
 class TrackedFileTests(ApprovalCase):
     def setUp(self) -> None:
         super().setUp()
@@ -158,6 +250,13 @@ class LinkTests(ApprovalCase):
         self.network.advance(3)
         self.assertEqual((self.listed(), self.error()), (["new", "newer"], ""))
         self.assertEqual([each["path"] for each in self.ann.shared_folders], [str(self.second)])
+
+    def test_new_target_without_the_gitignore_of_the_old_one_is_refused(self) -> None:
+        write_tree(self.first, {".gitignore": b".env"})
+        self.share(exclude=[], gitignore=True)
+        self.switch(self.second)
+        self.assertRaisesRegex(FileError, "is missing", self.share)
+        self.assertNotIn(".env", self.listed())
 
     def test_new_target_keeps_the_options_under_its_own_path_too(self) -> None:
         self.switch(self.second)

@@ -81,10 +81,21 @@ class ExcludePatterns:
         return listed if self._git is None else listed | self._git.from_files
 
     @property
+    def filled_files(self) -> set[str]:
+        """The pattern files that have patterns. Those of Git are also listed by their names in `pattern_files`."""
+        filled, names = {file for file, _ in self.from_files}, self._git.read_files if self._git else {}
+        return filled | {names[file] for file in filled if file in names}
+
+    @property
     def empty_files(self) -> list[str]:
         """The pattern files that were read, and have no patterns."""
         read = {*self._files, *(self._git.read_files if self._git else ())}
         return sorted(read - {file for file, _ in self.from_files})
+
+    @property
+    def git_files(self) -> set[str]:
+        """The names in `pattern_files` of the files of Git that were read."""
+        return {*self._git.read_files.values()} if self._git else set()
 
     @property
     def _new(self) -> list[_UserPattern]:
