@@ -22,6 +22,7 @@ CHECKS = {
     "keys": ("no-key", "key-copied", "wrong-key"),
     "members": ("list-not-enforced", "list-lost"),
     "groups": ("group-failed", "group-split", "group-unhealthy"),
+    "folders": ("folder-paused",),
 }
 """The warning codes that each check covers."""
 _AT_ONCE = ("not-joined", "list-not-enforced")
