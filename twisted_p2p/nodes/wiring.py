@@ -66,6 +66,9 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.pull.puller import Puller
     from twisted_p2p.nodes.services.client import ServiceClient
 
+RECONNECT_SECONDS = 5.0
+"""How long after a restart requests to all peers wait for the first link. A guess, which allows for a few dials."""
+
 
 class LazyComponents:
     """The base of `NodeComponents` that owns files, folders, the puller and `when_caught_up`.
@@ -167,6 +170,11 @@ class LazyComponents:
         has_folders = self._data_dir is not None and os.path.exists(os.path.join(self._data_dir, "folders"))
         return has_folders or (database is not None and database.exists)
 
+    def check_shares_restored(self) -> None:
+        """Raise NotRunning if the start has yet to restore shared files or folders."""
+        if not (self._has_started or self._have_jobs_ended) and self._has_stored_shares():
+            raise NotRunning()
+
     def _start_lazy(self) -> None:
         """Serve and watch what the node shared before its restart. The shell has started."""
         self._has_started = True
@@ -232,7 +240,7 @@ class NodeComponents(LazyComponents):
         self._services: ServiceClient | None = None
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
-        self.inquiries = PendingQueries(shell, call)
+        self.inquiries = PendingQueries(shell, call, is_reconnecting=self._is_reconnecting)
         self.expulsion = ExpulsionGuard(shell)
         self.stream_client = StreamClient(
             self.directs, self.encoder, shell.clock, self.check_running, call_soon, self.expulsion
@@ -255,7 +263,7 @@ class NodeComponents(LazyComponents):
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self.is_stopping = False
-        self.stop_reason = ""
+        self.stop_reason, self._started_at = "", -inf
         self._runs_in_parent = False
         """Whether this process is a forked child, and the node runs in the parent."""
         shell.listeners.append(self.on_shell_event)
@@ -266,6 +274,10 @@ class NodeComponents(LazyComponents):
     def is_joining(self) -> bool:
         """Whether the node is trying to join a network, and is not a member yet."""
         return self.shell.core.member_since is None and bool(self._genesis or self.contacts)
+
+    def _is_reconnecting(self) -> bool:
+        is_recent = self.shell.clock.seconds() < self._started_at + RECONNECT_SECONDS
+        return is_recent and not (self.shell.core.has_company or self.neighbours.is_alone)
 
     @property
     def services(self) -> ServiceClient:
@@ -298,7 +310,7 @@ class NodeComponents(LazyComponents):
         """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
         if not self.is_listening:
             self.shell.start()
-            self.is_listening = True
+            self.is_listening, self._started_at = True, self.shell.clock.seconds()
             self.directory.set_own(self.shell.peer, self.shell.address)
             self.readers.open()
             self._start_lazy()

@@ -58,6 +58,7 @@ class DictionaryHandlers:
         if key and not name:
             raise BadRequest("The name of the dictionary is empty: GET /api/dictionaries/NAME/KEY.")
         if not name:
+            await self._node.dictionaries.when_reopened()
             return _list_dictionaries(self._node)
         async with self._borrow(name, keep_blank=not key) as opened:
             if is_watch:

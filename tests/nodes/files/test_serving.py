@@ -186,6 +186,6 @@ class CopyTests(ServerCase):
         def fail(*_):
             raise DataDirError("The disk is full.")
 
-        self.successResultOf(Deferred.fromCoroutine(self.server.restore_from(SimpleNamespace(read=fail, add=fail))))
+        self.server.restore_from(SimpleNamespace(read=fail, add=fail))
         self.server.offer(self.create("a"))
         self.assertEqual((self.ask(part=0), len(texts(self.events))), (b"content", 1))

@@ -11,7 +11,6 @@ from typing import Any
 from unittest import mock
 
 import attrs
-from twisted.internet.defer import Deferred
 
 from tests.nodes.folders.test_patterns import git, ignored_by_git
 from tests.nodes.folders.test_sharing import FolderCase
@@ -150,7 +149,7 @@ class ExclusionTests(FolderCase):
         self.ann = self.join()
         restarted = self.ann._Node__parts.folders._offers
         restarted.store = offers.store
-        self.network.result(Deferred.fromCoroutine(restarted.restore()))
+        restarted.restore()
         self.assertRaisesRegex(FileError, "--no-exclude", self.share)
         self.assertEqual(self.share(exclude=[".env"])["files"], 3)
         self.ann.unshare(self.source)

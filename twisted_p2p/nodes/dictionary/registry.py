@@ -21,6 +21,7 @@ from twisted_p2p.nodes.dictionary.components import LoadedDictionary
 from twisted_p2p.nodes.dictionary.log_follower import LogFollower
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
 from twisted_p2p.nodes.user_text import normalise_name
+from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.nodes.wire_errors import DICTIONARY_BUSY, NO_HANDLER
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ class DictionaryRegistry:
         self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
         self._timer: IDelayedCall | None = None
         self._turn: Deferred[None] | None = None
+        self._reopening: list[Waiters] = []
         self._is_stopped, self._stop_reason = False, STOPPED
         node.on_change(self._on_change)
 
@@ -129,7 +131,18 @@ class DictionaryRegistry:
                     self.pin(opened)
                 self._log.info("The dictionary {name} has {n} keys.", name=name, n=len(opened.replica.entries))
 
-        Deferred.fromCoroutine(open_all()).addErrback(self._log_failure, "Opening the stored dictionaries failed")
+        def on_ended(_: None) -> None:
+            self._reopening.remove(waiters)
+            waiters.wake()
+
+        self._reopening.append(waiters := Waiters())
+        opening = Deferred.fromCoroutine(open_all())
+        opening.addErrback(self._log_failure, "Opening the stored dictionaries failed").addCallback(on_ended)
+
+    async def when_reopened(self) -> None:
+        """Wait until `list_open` includes the dictionaries of `reopen`."""
+        while self._reopening:
+            await self._reopening[0].wait()
 
     def list_open(self) -> list[LoadedDictionary]:
         """Return the dictionaries that the node keeps up to date."""

@@ -80,6 +80,7 @@ class FileMethods:
 
     def unshare(self, file: Any) -> bool:
         """Stop offering a shared or fetched file or folder. See `Network.unshare`."""
+        self.__parts.check_shares_restored()
         return self.__parts.folders.unshare(file)
 
     @overload

@@ -1,0 +1,143 @@
+"""Calls in the first moment after a restart neither act on nor report state that is only half loaded."""
+
+from __future__ import annotations
+
+import queue
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, TypeVar
+
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.net.memory import Net
+from tests.nodes.folders.trees import write_tree
+from tests.web.client import connect
+from twisted_p2p import Node, NoHandler, NotRunning
+from twisted_p2p.nodes.files import serving
+from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.pending_queries import PendingQueries
+from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.routing_table import make_root
+
+T = TypeVar("T")
+
+
+class DataDirCase(SynchronousTestCase):
+    """The node has disk threads, whose results arrive only while `result` waits."""
+
+    def setUp(self) -> None:
+        self.root, self.net = Path(self.mktemp()).resolve(), Net()
+        self.results = queue.SimpleQueue[tuple[Any, ...]]()
+        self.net.reactor.callFromThread = lambda *call: self.results.put(call)
+        self.patch(serving, "_RESTORE_TIMEOUT", 600.0)
+        write_tree(self.root, {"papers/a": b"a", "kept": b"kept", "edited": b"old"})
+        self.node = self.make_node()
+        self.node.startService()
+        self.addCleanup(self.stop)
+
+    def make_node(self) -> Node:
+        return Node(self.net.reactor, port=5050, genesis=True, plaintext=True, data_dir=self.root / "data")
+
+    def result(self, call: Deferred[T]) -> T:
+        results = list[Any]()
+        call.addBoth(results.append)
+        while not results:
+            function, *arguments = self.results.get(timeout=600)
+            function(*arguments)
+        return self.successResultOf(call.addCallback(lambda _: results[0]))
+
+    def stop(self) -> None:
+        left = self.node.stopService()
+        self.net.run(10)
+        self.successResultOf(left)
+
+    def restart(self, while_stopped: Callable[[], object] = bool) -> None:
+        self.stop()
+        self.node = self.make_node()
+        while_stopped()
+        self.node.startService()
+
+
+class SavedStateTests(DataDirCase):
+    def test_saved_folder_is_listed_and_can_be_withdrawn(self) -> None:
+        folder = self.result(self.node.share(self.root / "papers", watch=True))
+        self.restart()
+        self.assertEqual([each["folder"] for each in self.node.shared_folders], [folder["folder"]])
+        self.assertTrue(self.node.offers(folder["folder"].removeprefix("folder:")))
+        self.assertEqual((self.node.unshare("papers/"), self.node.shared_folders), (True, []))
+
+    def test_unshare_is_saved_even_if_no_disk_thread_runs_again(self) -> None:
+        self.result(self.node.share(self.root / "papers", watch=True))
+        self.patch(internals_of(self.node).serving.disks, "submit", lambda *_: Deferred())
+        self.node.unshare("papers/")
+        self.assertEqual([*(self.root / "data" / "folders").glob("*.source")], [])
+
+    def test_unshare_before_the_start_fails_instead_of_being_ignored(self) -> None:
+        self.result(self.node.share(self.root / "papers", watch=True))
+        self.restart(lambda: self.assertRaises(NotRunning, self.node.unshare, "papers/"))
+
+    def test_file_that_has_changed_meanwhile_is_not_listed(self) -> None:
+        for name in ("kept", "edited"):
+            self.result(self.node.share(self.root / name))
+        self.restart(lambda: write_tree(self.root, {"edited": b"longer"}))
+        for listed in (self.node.shared_lately, self.node.shared):
+            self.assertEqual([each["name"] for each in listed], ["kept"])
+
+    def test_list_of_dictionaries_waits_for_those_that_are_being_reopened(self) -> None:
+        for name in "abc":
+            self.node.dictionary(name).update(dict.fromkeys(map(str, range(600)), 1))
+        self.net.run(1)
+        self.restart()
+        self.node.reopen_dictionaries()
+        connection = connect(make_root(NodeOverview(self.node, self.net.reactor.seconds)))
+        connection.send("GET", "/api/dictionaries")
+        self.net.run(1)
+        self.assertEqual(
+            [(each["name"], each["keys"]) for each in connection.answer.json], [*zip("abc", [600] * 3, strict=True)]
+        )
+
+
+class WaitingPollTests(SynchronousTestCase):
+    def test_cancellation_and_stop_leave_no_timer(self) -> None:
+        clock = Clock()
+        queries = PendingQueries(SimpleNamespace(clock=clock), print, is_reconnecting=lambda: True)
+        cancelled, stopped = queries.ask_all(b"1", "", 5), queries.ask_all(b"1", "", 5)
+        clock.advance(1)
+        cancelled.cancel()
+        queries.stop()
+        self.failureResultOf(cancelled, CancelledError)
+        self.failureResultOf(stopped, NotRunning)
+        self.assertEqual(clock.getDelayedCalls(), [])
+
+
+class FirstLinkTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.network = MemoryNetwork()
+        self.ann, self.bob = self.network.node(), self.network.node()
+        self.bob.on_direct(lambda _: "done", topic="job")
+        self.network.settle()
+        self.network.kill(self.ann)
+
+    def test_ask_all_reaches_the_other_peers(self) -> None:
+        asked = self.network.restart(self.ann).ask_all(1, "job")
+        self.assertEqual(self.network.result(asked), {self.bob.id: "done"})
+
+    def test_ask_any_finds_the_worker(self) -> None:
+        self.assertEqual(self.network.result(self.network.restart(self.ann).ask_any(1, "job")), "done")
+
+    def test_calls_end_in_time_if_no_peer_is_reachable(self) -> None:
+        self.network.partition([self.ann], [self.bob])
+        ann = self.network.restart(self.ann)
+        self.assertEqual(self.network.result(ann.ask_all(1, "job", timeout=1), 1), {})
+        self.assertRaises(NoHandler, self.network.result, ann.ask_any(1, "job"), 10)
+
+    def test_stop_fails_a_waiting_call(self) -> None:
+        ann = self.network.restart(self.ann)
+        asked = ann.ask_all(1, "job")
+        self.network.result(ann.stopService())
+        self.network.advance(1)
+        self.failureResultOf(asked, NotRunning)
