@@ -67,8 +67,8 @@ def copies_bounded(world: World) -> list[str]:
 
     sender = world.rng.choice(world.honest)
     for _ in range(3):
-        broadcast_from([sender])
-        world.run(2)
+        broadcast_from([sender], 1, "x" * 20_000)  # Routed bundles would not prune the shared tree.
+        world.run(5)
     before = duplicates()
     for number in range(LAST_BURST):
         world.callLater(number / 100, broadcast_from, [sender], 1, "x" * 20_000)
