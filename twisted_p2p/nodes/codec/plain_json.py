@@ -10,6 +10,7 @@ from twisted_p2p.errors import NotJSON
 
 MAX_NESTING_DEPTH = 200
 """The maximum nesting depth of the lists and dicts in a message."""
+_CONTAINERS = list, tuple, dict
 _ADVICE = "Use only strings, finite numbers, booleans, None, and lists and dicts of them here."
 
 
@@ -20,7 +21,7 @@ def to_plain_json(value: Any, convert_other: Callable[[Any], Any] | None = None)
     built-in types. So do NumPy scalars.
 
     Args:
-        convert_other: converts any value that is not a list, tuple or dict to built-in types. Raises NotJSON.
+        convert_other: converts any value that is not a list, tuple or dict to plain JSON. Raises NotJSON.
 
     Raises:
         NotJSON: the value cannot be represented as JSON.
@@ -40,20 +41,26 @@ def _is_plain(value: Any, depth: int) -> bool:
     if depth == 0:
         return False
     if kind is list or kind is tuple:
-        for item in value:  # noqa: SIM110  # a generator takes twice as long
-            if not _is_plain(item, depth - 1):
+        for item in value:  # a generator takes twice as long
+            kind = type(item)
+            if not (
+                kind is str or kind is int or (math.isfinite(item) if kind is float else _is_plain(item, depth - 1))
+            ):
                 return False
         return True
     if kind is dict:
-        for key, item in value.items():  # noqa: SIM110  # as above
-            if type(key) is not str or not _is_plain(item, depth - 1):
+        for key, item in value.items():
+            if type(key) is not str:
+                return False
+            # Saving the call for the most frequent types halves the time.
+            if type(item) is not str and type(item) is not int and not _is_plain(item, depth - 1):
                 return False
         return True
     return False
 
 
 def _convert(value: Any, depth: int, convert_other: Callable[[Any], Any]) -> Any:
-    if isinstance(value, list | tuple | dict):
+    if isinstance(value, _CONTAINERS):
         if depth == 0:
             raise NotJSON(f"The value has lists and dicts that are nested more than {MAX_NESTING_DEPTH} levels deep.")
         if isinstance(value, dict):
@@ -63,10 +70,11 @@ def _convert(value: Any, depth: int, convert_other: Callable[[Any], Any]) -> Any
     if kind is str or kind is int or kind is bool or value is None:
         return value
     found = value if kind is float else convert_other(value)
-    if isinstance(found, list | tuple | dict):
-        return found if _is_plain(found, depth) else _convert(found, depth, convert_other)
+    if isinstance(found, _CONTAINERS):
+        # `convert_other` has checked its result, except for the depth at which it is nested.
+        return found if depth == MAX_NESTING_DEPTH or _is_plain(found, depth) else _convert(found, depth, convert_other)
     if isinstance(found, float) and not math.isfinite(found):
-        raise NotJSON(f"JSON cannot represent the number {found}.")
+        raise NotJSON(f"JSON cannot represent the number {found}. Send None or a string instead.")
     return found
 
 
