@@ -1,4 +1,4 @@
-"""A typed value arrives equal, or is refused with the name of a field."""
+"""A typed value that would arrive changed is sent with a warning, and one that would arrive corrupted is refused."""
 
 from __future__ import annotations
 
@@ -19,14 +19,16 @@ import msgspec
 from hypothesis import example, given, reject
 from hypothesis import strategies as st
 
-from tests.logs import logged
+from tests.logs import logged, texts
 from tests.nodes.codec.test_typed import RAW, WHEN, Envelope, Loose, Order, Size, ValueTestCase, model, sent
 from twisted_p2p import NotJSON, TypeMismatch
+from twisted_p2p.nodes.codec.records import CHECK_INTERVAL, FIRST_CHECKS
 from twisted_p2p.nodes.codec.typed import check_type, restore
 
 T = TypeVar("T")
 needs_pydantic = skipUnless(find_spec("pydantic"), "pydantic is not installed; it is part of the dev extra.")
 
+NIL = str(uuid.UUID(int=0))
 SAMPLES = {
     bytes: [b"abcd", RAW, b""],
     str: ["abcd", "é !", ""],
@@ -151,8 +153,8 @@ class Generator:
 
 
 def outline(value: Any) -> Any:
-    """Return the classes and contents of a value. A tuple counts as a list, which it becomes without a declaration."""
-    if isinstance(value, list | tuple):
+    """Return the classes and contents of a value. A tuple or set counts as a list: the manual calls that no change."""
+    if isinstance(value, list | tuple | set):
         return [*map(outline, value)]
     if isinstance(value, float):
         return decimal.Decimal(repr(value))  # which it becomes in a field of that type
@@ -162,22 +164,37 @@ def outline(value: Any) -> Any:
     return (type(value), outline(fields)) if fields else value
 
 
+def quietly_sent(value: Any) -> Any:
+    """Send a value without pydantic's own warning of a field that it has not validated."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Pydantic serializer warnings")
+        return sent(value)
+
+
+class ChangeTestCase(ValueTestCase):
+    def assert_sent(self, value: Any, expected: Any, changed_field: str | None = None) -> None:
+        """Send a value twice, and check its JSON, and that the log has one warning of `changed_field`, or none."""
+        events = logged(self)
+        self.assertEqual([quietly_sent(value), quietly_sent(value)], [expected, expected])
+        self.assertEqual([event["field"] for event in events], [changed_field] if changed_field else [])
+
+
 class GeneratedClassTests(ValueTestCase):
-    def assert_equal_or_refused(self, value: Any) -> None:
+    def assert_equal_or_reported(self, value: Any) -> None:
+        events = logged(self)
         try:
-            with warnings.catch_warnings():
-                warnings.filterwarnings("ignore", "Pydantic serializer warnings")  # caused by the stray values
-                restored = restore(sent(value), type(value))
+            restored = restore(quietly_sent(value), type(value))
         except (NotJSON, TypeMismatch) as error:
             self.assertRegex(str(error), r"(\.|in )field")
         else:
-            self.assertEqual(outline(restored), outline(value))
+            if outline(restored) != outline(value):
+                self.assertRegex("".join(texts(events)), r"The field \w+\.field", f"{value} became {restored}")
 
     @given(st.randoms(use_true_random=False))
     @example(random.Random(5))  # arrives
-    @example(random.Random(2))  # is refused, because a hook changes it
-    def test_record_with_hooks_and_stray_values_arrives_equal_or_is_refused(self, rng: random.Random) -> None:
-        self.assert_equal_or_refused(Generator(rng, is_tame=False, with_pydantic=False).record(2))
+    @example(random.Random(2))  # a hook changes it
+    def test_record_with_hooks_and_stray_values_arrives_equal_or_is_reported(self, rng: random.Random) -> None:
+        self.assert_equal_or_reported(Generator(rng, is_tame=False, with_pydantic=False).record(2))
 
     @given(st.randoms(use_true_random=False))
     @example(random.Random(9))  # has nested records
@@ -187,10 +204,10 @@ class GeneratedClassTests(ValueTestCase):
     @needs_pydantic
     @given(st.randoms(use_true_random=False))
     @example(random.Random(2))  # arrives
-    @example(random.Random(1))  # is refused, because a hook changes it
-    def test_model_with_hooks_and_stray_values_arrives_equal_or_is_refused(self, rng: random.Random) -> None:
+    @example(random.Random(1))  # a hook changes it
+    def test_model_with_hooks_and_stray_values_arrives_equal_or_is_reported(self, rng: random.Random) -> None:
         generator = Generator(rng, is_tame=False, with_pydantic=True)
-        self.assert_equal_or_refused(generator.record(2, libraries=["model", "model dataclass"]))
+        self.assert_equal_or_reported(generator.record(2, libraries=["model", "model dataclass"]))
 
 
 def record(hint: Any, value: Any, **options: Any) -> Any:
@@ -202,29 +219,35 @@ class RepeatedHour(datetime.tzinfo):
         return datetime.timedelta(hours=2 - when.fold)
 
 
-class ChangedRecordTests(ValueTestCase):
-    def test_error_has_the_path_of_the_changed_field(self) -> None:
+class ChangedRecordTests(ChangeTestCase):
+    def test_error_has_the_path_of_the_corrupted_field(self) -> None:
         pair = named_tuple(Any)
         self.assert_refused(record(pair, pair(b"abc")), "Record.data[0]")
-        self.assert_refused(Loose(items=[Loose(), Loose(Order(1, "tea"))]), "Loose.items[1].anything")
         self.assert_refused(Loose(weight=math.inf), "Loose.weight", "inf")
 
-    def test_subclass_in_a_field_of_its_base_class_is_refused(self) -> None:
+    def test_warning_has_the_path_of_the_changed_field(self) -> None:
+        inner = type(record(Any, None))
+        value = record(list[inner], [inner(1), inner(Order(1, "tea"))])
+        self.assert_sent(value, {"data": [{"data": 1}, {"data": {"number": 1, "item": "tea"}}]}, "Record.data[1].data")
+
+    def test_subclass_in_a_field_of_its_base_class_is_warned_of(self) -> None:
         urgent = dataclasses.make_dataclass("Urgent", [("days", int)], bases=(Order,))
-        self.assert_refused(record(Order, urgent(1, "tea", 2)), "Record.data")
+        self.assert_sent(
+            record(Order, urgent(1, "tea", 2)), {"data": {"number": 1, "item": "tea", "days": 2}}, "Record.data"
+        )
 
     def test_tuple_in_an_untyped_field_becomes_a_list(self) -> None:
         self.assertEqual(restore(sent(Loose({"size": (1, 2)})), Loose), Loose({"size": [1, 2]}))
 
     def test_field_that_is_not_compared_may_change(self) -> None:
-        self.assertEqual(sent(record(set[int], [1, 1], compare=False)), {"data": [1, 1]})
-        self.assert_refused(record(set[int], [1, 1]), "Record.data")
+        self.assert_sent(record(set[int], [1, 1], compare=False), {"data": [1, 1]})
+        self.assert_sent(record(set[int], [1, 1]), {"data": [1, 1]}, "Record.data")
 
     def test_class_without_equality_is_compared_by_its_fields(self) -> None:
         kind = dataclasses.make_dataclass("Record", [("data", Size)], eq=False)
-        self.assertEqual(sent([record(kind, kind(Size.LARGE))]), [{"data": {"data": "large"}}])
+        self.assert_sent([record(kind, kind(Size.LARGE))], [{"data": {"data": "large"}}])
         lossy = dataclasses.make_dataclass("Record", [("data", set[int])], eq=False)
-        self.assert_refused(record(lossy, lossy([1, 1])), "Record.data.data")
+        self.assert_sent(record(lossy, lossy([1, 1])), {"data": {"data": [1, 1]}}, "Record.data.data")
 
     def test_plain_value_arrives_as_the_type_that_its_field_declares(self) -> None:
         for hint, value, expected in [
@@ -239,13 +262,14 @@ class ChangedRecordTests(ValueTestCase):
             given = record(hint, value)
             self.assertEqual(restore(sent(given), type(given)).data, expected)
 
-    def test_plain_value_that_a_hook_changes_again_is_refused(self) -> None:
+    def test_plain_value_that_a_hook_changes_again_is_warned_of(self) -> None:
         hooks = {"__post_init__": lambda each: setattr(each, "data", each.data * 2)}
         kind = dataclasses.make_dataclass("Record", [("data", decimal.Decimal)], namespace=hooks)
-        self.assert_refused(kind(1), "Record.data")
+        self.assert_sent(kind(1), {"data": 2}, "Record.data")
 
-    def test_dict_with_a_key_that_its_declared_class_lacks_is_refused(self) -> None:
-        self.assert_refused(record(Order, {"number": 1, "item": "tea", "note": "hot"}), "Record.data")
+    def test_dict_with_a_key_that_its_declared_class_lacks_is_warned_of(self) -> None:
+        fields = {"number": 1, "item": "tea", "note": "hot"}
+        self.assert_sent(record(Order, fields), {"data": fields}, "Record.data")
 
     def test_time_in_the_repeated_hour_of_daylight_saving_is_sent(self) -> None:
         when = datetime.datetime(2026, 10, 25, 2, 30, tzinfo=RepeatedHour(), fold=1)
@@ -256,7 +280,7 @@ class ChangedRecordTests(ValueTestCase):
 
     def test_record_in_a_generic_field_is_checked_against_its_own_class(self) -> None:
         self.assert_round_trip(Envelope([Order(1, "tea")]), Envelope[list[Order]])
-        self.assert_refused(Envelope([record(set[int], [1, 1])]), "Record.data")
+        self.assert_sent(Envelope([record(set[int], [1, 1])]), {"body": [{"data": [1, 1]}]}, "Record.data")
         self.assert_refused(record(Envelope, Envelope(RAW)), "Record.data.body")
 
     def test_generic_type_without_its_parameter_is_warned_of_once(self) -> None:
@@ -273,14 +297,14 @@ def converting(hint: Any, converter: Any) -> Any:
     )
 
 
-class AttrsTests(ValueTestCase):
+class AttrsTests(ChangeTestCase):
     def test_converted_value_is_not_converted_again(self) -> None:
         kind = converting(int, lambda euros: euros * 100)
         self.assert_round_trip(kind(3))
 
     def test_converted_tuple_needs_its_declaration(self) -> None:
         self.assert_round_trip(converting(tuple[int, ...], tuple)([1]))
-        self.assert_refused(converting(Any, tuple)([1]), "Record.data")
+        self.assert_sent(converting(Any, tuple)([1]), {"data": [1]}, "Record.data")
 
     def test_default_that_depends_on_the_instance_can_be_sent_but_is_refused_as_a_type(self) -> None:
         @attrs.define
@@ -297,7 +321,7 @@ class AttrsTests(ValueTestCase):
 
 
 @needs_pydantic
-class ChangedModelTests(ValueTestCase):
+class ChangedModelTests(ChangeTestCase):
     def test_validator_that_turns_base64_into_other_bytes_is_refused(self) -> None:
         import pydantic
 
@@ -330,20 +354,97 @@ class ChangedModelTests(ValueTestCase):
             pydantic.create_model("Secret", key=(pydantic.SecretStr, pydantic.SecretStr("a")))(), ".key"
         )
 
-    def test_default_that_would_arrive_as_another_choice_of_its_union_is_refused(self) -> None:
-        import pydantic
+    def test_extra_field_that_is_not_json_keeps_the_format_of_pydantic(self) -> None:
+        self.assert_sent(model({}, extra="allow")(level=[0.5]), {"level": [0.5]})
+        self.assert_sent(model({}, extra="allow")(level=Size.LARGE), {"level": "large"}, "Model.level")
+        self.assert_sent(model({}, extra="allow")(level=b"abcd"), {"level": "abcd"}, "Model.level")
+        self.assert_sent(model({}, extra="allow")(level=uuid.UUID(int=0)), {"level": NIL}, "Model.level")
 
-        kind = pydantic.create_model("Either", when=(datetime.datetime | str, "2026-01-01T00:00:00"))
-        try:
-            self.assertEqual(restore(sent(kind()), kind), kind())  # the choice depends on the version of pydantic
-        except NotJSON as error:
-            self.assertIn("Either.when", str(error))
+    def test_fields_of_an_unvalidated_update_take_their_declared_types(self) -> None:
+        address = model({"city": str})
+        kind = model({"address": address, "size": Size, "tags": list[str]})
+        stored = kind(address=address(city="Oslo"), size=Size.LARGE, tags=[])
+        updated = stored.model_copy(update={"address": {"city": "Rome"}, "size": "large", "tags": {"gift"}})
+        self.assert_sent(updated, {"address": {"city": "Rome"}, "size": "large", "tags": ["gift"]})
 
-    def test_extra_fields_must_be_json(self) -> None:
-        kind = model({}, extra="allow")
-        self.assert_round_trip(kind(level=[0.5]))
-        for value in math.nan, b"abcd", WHEN:
-            self.assert_refused(kind(level=value), "Model.level")
+    def test_row_of_an_orm_that_skips_validation_is_sent(self) -> None:
+        class Row(model({"owner": uuid.UUID, "price": decimal.Decimal})):
+            def __init__(self, **fields: Any) -> None:
+                self.__setstate__(self.model_construct(**fields).__getstate__())
+
+        row = Row(owner=uuid.UUID(int=0), price=decimal.Decimal("1.10"))
+        self.assert_sent(row, {"owner": NIL, "price": "1.10"}, "Row.owner")
+
+    def test_deliberate_conversion_is_sent_with_a_warning(self) -> None:
+        from pydantic import AfterValidator, PlainSerializer
+
+        for hint, value, expected in [
+            (Annotated[float, PlainSerializer(lambda number: round(number, 1))], 0.25001, 0.3),
+            (Annotated[float | None, PlainSerializer(lambda number: None)], math.nan, None),
+            (Annotated[bytes, PlainSerializer(lambda raw: raw.hex())], b"\xff", "ff"),
+            (Annotated[int, AfterValidator(doubled)], 1, 2),
+        ]:
+            self.assert_sent(model({"data": hint})(data=value), {"data": expected}, "Model.data")
+
+    def test_secret_that_its_serializer_reveals_is_sent(self) -> None:
+        from pydantic import PlainSerializer, SecretStr
+
+        kind = model({"key": Annotated[SecretStr, PlainSerializer(lambda key: key.get_secret_value())]})
+        self.assert_sent(kind(key="hunter2"), {"key": "hunter2"})
+
+    def test_asterisks_in_an_ordinary_string_are_sent(self) -> None:
+        self.assert_sent(model({"text": str})(text="*" * 10), {"text": "*" * 10})
+
+    def test_corruption_is_refused_after_any_number_of_intact_values(self) -> None:
+        from pydantic import BeforeValidator, SecretStr
+
+        encoded, photo = Annotated[bytes, BeforeValidator(as_bytes)], model({"raw": bytes})
+        for hint, intact, corrupted, words in [
+            (encoded, b"", b"abcd", "base64 text"),
+            (list[encoded | None], [None], [None, b"abcd"], "base64 text"),
+            (bytes, b"abcd", "abcd", "decoded as base64"),
+            (list[photo], [photo(raw=RAW)], [photo(raw=RAW), {"raw": b"abcd"}], "decoded as base64"),
+            (SecretStr, SecretStr(""), SecretStr("hunter2"), "asterisks"),
+        ]:
+            kind = model({"data": hint})
+            for _ in range(2 * FIRST_CHECKS):
+                sent(kind.model_construct(data=intact))
+            for _ in range(2):
+                error = self.assertRaises(NotJSON, quietly_sent, kind.model_construct(data=corrupted))
+                self.assertRegex(str(error), rf'Model\.data.*{words}.*model_dump\(mode="json"\)')
+
+    def test_secret_in_a_field_of_another_type_is_refused_after_intact_values(self) -> None:
+        from pydantic import SecretStr
+
+        kind = model({"name": str})
+        for _ in range(2 * FIRST_CHECKS):
+            sent(kind(name="Ann"))
+        self.assertRaisesRegex(NotJSON, r"Model\.name", quietly_sent, kind.model_construct(name=SecretStr("hunter2")))
+
+    def test_nan_is_refused_where_pydantic_would_write_null(self) -> None:
+        kind, loose = model({"number": str}, extra="allow"), model({"anything": Any})
+        for fields in {"number": math.nan}, {"extra": [math.inf]}, {"extra": loose(anything=math.nan)}:
+            value = kind(number="").model_copy(update=fields)
+            self.assertRaisesRegex(NotJSON, "the number|The number", quietly_sent, value)
+
+    def test_sender_validates_only_a_sample_and_still_finds_a_late_change(self) -> None:
+        from pydantic import AfterValidator
+
+        validated: list[int] = []
+        kind = model({"data": Annotated[int, AfterValidator(lambda number: validated.append(number) or abs(number))]})
+        events = logged(self)
+        for number in range(CHECK_INTERVAL + 1):
+            sent(kind.model_construct(data=number if number < FIRST_CHECKS else -number))
+        self.assertEqual(validated, [*range(FIRST_CHECKS), -CHECK_INTERVAL])
+        self.assertEqual([event["field"] for event in events], ["Model.data"])
+
+    def test_cycle_that_a_serializer_breaks_is_sent(self) -> None:
+        from pydantic import PlainSerializer
+
+        kind = model({"raw": bytes, "parent": Annotated[object, PlainSerializer(lambda parent: None)]})
+        value = kind(raw=b"", parent=None)
+        value.parent = [value]
+        self.assert_sent(value, {"raw": "", "parent": None}, "Model.parent")
 
     def test_secret_is_refused_unless_it_is_excluded(self) -> None:
         from pydantic import Field, SecretStr

@@ -1,24 +1,33 @@
-"""Finds the field in which a restored record differs from the record that is being sent."""
+"""Finds the field in which a restored record differs from the record that is being sent, or is corrupted."""
 
 from __future__ import annotations
 
+import base64
+import collections
 import contextlib
 import dataclasses
 import datetime
 import decimal
 import enum
 import functools
+import math
+import types
 import typing
 import uuid
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterator, Mapping
+from itertools import chain
+from typing import Any, Literal
 
 import attrs
 import msgspec
 
-from twisted_p2p.nodes.codec.typed import MAX_CACHED_TYPES, is_pydantic
+from twisted_p2p.nodes.codec.typed import BINARY_TYPES, MAX_CACHED_TYPES, is_pydantic
 
 _PARSED_TYPES = enum.Enum, uuid.UUID, decimal.Decimal, datetime.date, datetime.time, datetime.timedelta
+_INTACT_TYPES = frozenset({int, bool, type(None)})
+_EXTRA_FIELDS = "__pydantic_extra__"
+MASK = b"**********"
+"""What pydantic writes instead of a secret."""
 
 
 @functools.lru_cache(MAX_CACHED_TYPES)
@@ -27,29 +36,197 @@ def is_record(kind: type) -> bool:
     return dataclasses.is_dataclass(kind) or attrs.has(kind) or issubclass(kind, msgspec.Struct) or is_pydantic(kind)
 
 
-def compared_fields(record: Any) -> dict[str, Any]:
-    """Return the values of a record's fields, except those that its class excludes from comparison or sending."""
-    kind = type(record)
+@functools.lru_cache(MAX_CACHED_TYPES)
+def _compared_names(kind: Any) -> list[str]:
     if dataclasses.is_dataclass(kind):
         names = [field.name for field in dataclasses.fields(kind) if field.compare]
     elif attrs.has(kind):
         names = [field.name for field in attrs.fields(kind) if field.eq and not field.name.startswith("_")]
     else:
-        names = [*(kind.__pydantic_fields__ if is_pydantic(kind) else kind.__struct_fields__)]
+        names = [*getattr(kind, "__pydantic_fields__" if is_pydantic(kind) else "__struct_fields__", ())]
     if is_pydantic(kind):
         names = [name for name in names if not getattr(kind.__pydantic_fields__.get(name), "exclude", False)]
-    extra = getattr(record, "__pydantic_extra__", None) or {}
-    return {name: getattr(record, name, None) for name in names} | extra
+    return names
 
 
-def find_changed_field(
-    sent: Any, restored: Any, skipped: frozenset[str] = frozenset(), is_raw: bool = True
-) -> str | None:
-    """Return the path of the first field that differs between two records, such as ".items[2].name".
+def compared_fields(record: Any) -> dict[str, Any]:
+    """Return the values of a record's fields, except those that its class excludes from comparison or sending."""
+    kind: type = type(record)
+    if _role_of(kind) == "model":
+        # Reading an attribute of a model may warn of a deprecated field, or query an ORM's database.
+        return {name: vars(record).get(name) for name in _compared_names(kind)} | (record.__pydantic_extra__ or {})
+    return {name: getattr(record, name, None) for name in _compared_names(kind)}
+
+
+def shape_of(record: Any) -> set[tuple[str, type]]:
+    """Return which types occur in which of the fragile fields of a record, at any depth.
+
+    Values that no serializer corrupts are left out, because their arrival proves nothing about other values: None,
+    booleans, finite numbers, and empty strings, bytes and secrets.
+    """
+    shape: set[tuple[str, type]] = set()
+    seen: dict[str, set[int]] = {}
+    # All values of one field are examined together, which is several times quicker for a list of records.
+    pending = _fragile_values(type(record), [record])
+    for place, values in pending:
+        kinds = {*map(type, values)}
+        for kind in kinds:
+            role, group = _role_of(kind), values if len(kinds) == 1 else [each for each in values if type(each) is kind]
+            if role == "text":
+                is_proof = any(map(_reveal, group))
+            else:
+                is_proof = not all(map(math.isfinite, group)) if kind is float else kind not in _INTACT_TYPES
+            if not is_proof:
+                continue
+            if (place, kind) in shape:  # a field with its own serializer may have a cycle
+                visited = seen.setdefault(place, set())
+                group = [each for each in group if id(each) not in visited]
+                visited.update(map(id, group))
+            shape.add((place, kind))
+            if role == "collection":
+                items: Any = map(dict.values, group) if issubclass(kind, dict) else group
+                pending.append((place, [*chain.from_iterable(items)]))
+            elif role in ("model", "record"):
+                pending += _fragile_values(kind, group)
+    return shape
+
+
+def _fragile_values(kind: type, records: list[Any]) -> list[tuple[str, list[Any]]]:
+    """Return the key of each fragile field of a class, with the values that the records have in it."""
+    return [
+        (
+            key,
+            [each.__dict__.get(name) for each in records]
+            if is_in_dict
+            else [getattr(each, name, None) for each in records],
+        )
+        for name, key, is_in_dict in _fragile_fields(kind)
+    ]
+
+
+@functools.lru_cache(MAX_CACHED_TYPES)
+def _fragile_fields(kind: Any) -> list[tuple[str, str, bool]]:
+    """Return the fields that may hold bytes or a secret.
+
+    Each has its name, a key that no other class has, and whether to read it from `__dict__`, as `compared_fields` does.
+    """
+    names, is_model = _compared_names(kind), _role_of(kind) == "model"
+    config = kind.model_config if is_model else getattr(kind, "__pydantic_config__", {})
+    hints: dict[str, Any] = {}
+    if is_pydantic(kind):
+        hints = {name: field.annotation for name, field in kind.__pydantic_fields__.items()}
+    else:
+        with contextlib.suppress(NameError, TypeError):  # for example, a name that is imported only for type checking
+            hints = typing.get_type_hints(kind)
+    if "ser_json_bytes" not in config:
+        names = [name for name in names if _is_fragile(hints.get(name, object), set())]
+    if is_model and config.get("extra") == "allow":
+        names = [*names, _EXTRA_FIELDS]
+    return [(name, f"{id(kind)}.{name}", is_model and name != _EXTRA_FIELDS) for name in names]
+
+
+def _is_fragile(hint: Any, seen: set[type]) -> bool:
+    """Return whether a declaration may allow bytes or a secret. If in doubt, it does."""
+    if hint in (Any, list, dict, ...):
+        return False  # the conversion itself refuses them in an untyped part
+    if arguments := typing.get_args(hint):
+        origin = typing.get_origin(hint)
+        if origin is typing.Annotated:
+            return _is_fragile(arguments[0], seen)
+        is_transparent = origin in (typing.Union, types.UnionType, list, tuple, set, frozenset, dict)
+        return origin is not Literal and (not is_transparent or any(_is_fragile(each, seen) for each in arguments))
+    if not isinstance(hint, type):
+        return True
+    if _role_of(hint) != "model":
+        return not issubclass(hint, (str, int, float, type(None), *_PARSED_TYPES))
+    model: Any = hint
+    if model.model_config.get("extra") == "allow" or "ser_json_bytes" in model.model_config:
+        return True
+    fields = {} if model in seen else getattr(model, "__pydantic_fields__", {})
+    seen.add(model)
+    return any(_is_fragile(each.annotation, seen) for each in fields.values())
+
+
+@functools.lru_cache(MAX_CACHED_TYPES)
+def _role_of(kind: type) -> Literal["model", "record", "collection", "text", "other"]:
+    """Classify a type. A model is a record of pydantic other than a dataclass; text includes bytes and secrets."""
+    if is_record(kind):
+        return "model" if hasattr(kind, "__pydantic_root_model__") else "record"
+    if issubclass(kind, dict | list | tuple | set | frozenset | collections.deque):
+        return "collection"
+    return "text" if kind is str or issubclass(kind, BINARY_TYPES) or hasattr(kind, "get_secret_value") else "other"
+
+
+def _reveal(value: Any) -> Any:
+    return value.get_secret_value() if hasattr(type(value), "get_secret_value") else value
+
+
+def _leaves_of(value: Any, path: str = "", parents: tuple[int, ...] = ()) -> Iterator[tuple[str, Any]]:
+    """Yield the path and the value of each part that is not a collection. A nested record yields its class."""
+    kind: type = type(value)
+    if _role_of(kind) in ("text", "other"):
+        yield path, value
+    elif id(value) not in parents:
+        if is_record(kind):
+            yield path, kind
+        fields = compared_fields(value) if is_record(kind) else value
+        for key, item in fields.items() if isinstance(fields, dict) else enumerate(fields):
+            yield from _leaves_of(
+                item, path + (f".{key}" if isinstance(key, str) else f"[{key!r}]"), (*parents, id(value))
+            )
+
+
+def find_corrupted_field(sent: Any, restored: Any, is_json: bool) -> tuple[str, str] | None:
+    """Return the path of the first field that arrives corrupted, and a description of the damage.
 
     Args:
-        is_raw: whether the sent values may lack their declared types. With pydantic, only defaults may.
+        is_json: whether `restored` is only the JSON of the record, in which base64 is correct.
     """
+    before, after = dict(_leaves_of(sent)), {path: _reveal(leaf) for path, leaf in _leaves_of(restored)}
+    # Aliases and sets move a value to another path, so look for its corrupted form among all that have changed.
+    new = [leaf for path, leaf in after.items() if path not in before or not _compare(_reveal(before[path]), leaf)]
+    texts = {_as_bytes(leaf) for leaf in new} - {b""}
+    decoded = {_from_base64(text) for text in texts} - {b""}
+    binary = {bytes(leaf) for leaf in new if isinstance(leaf, BINARY_TYPES)} - {b""}
+    for path, leaf in before.items():
+        value = _reveal(leaf)
+        if path in after and _compare(value, after[path]):
+            continue
+        if value is not leaf and value and texts & {MASK, _as_bytes(str(leaf))}:
+            return path, "A secret would arrive as asterisks. Exclude it, or reveal it in a field serializer"
+        if is_json:
+            continue
+        # Pydantic writes a model that no field declares with its original settings. Elsewhere, null is deliberate.
+        is_null = isinstance(value, float) and not math.isfinite(value) and after.get(path, value) is None
+        if is_null and any(path.startswith(f"{outer}.") for outer in before.keys() - after.keys()):
+            return path, f"The number {value} would arrive as null. Replace it"
+        if isinstance(value, BINARY_TYPES) and bytes(value) in decoded:
+            return (
+                path,
+                "Bytes would arrive as base64 text. Declare them as bytes, and let no validator encode the text",
+            )
+        if _from_base64(_as_bytes(value)) in binary:
+            return path, "The value would be decoded as base64, and arrive as other bytes. Give it its declared type"
+    return None
+
+
+def _as_bytes(value: Any) -> bytes:
+    """Return the content of text or bytes. Any other value has none."""
+    if isinstance(value, str):
+        return value.encode(errors="replace")
+    return bytes(value) if isinstance(value, BINARY_TYPES) else b""
+
+
+def _from_base64(text: bytes) -> bytes:
+    """Decode either alphabet of base64. Invalid text has no content."""
+    try:
+        return base64.b64decode(text.strip(), b"-_", validate=True)
+    except ValueError:
+        return b""
+
+
+def find_changed_field(sent: Any, restored: Any, skipped: frozenset[str] = frozenset()) -> str | None:
+    """Return the path of the first field that differs between two records, such as ".items[2].name"."""
     if _compare(sent, restored):
         return None
     if type(sent) is not type(restored):
@@ -62,32 +239,29 @@ def find_changed_field(
             continue
         if name not in received or (name in converted and isinstance(value, tuple) and type(received[name]) is list):
             return f".{name}"
-        if is_pydantic(kind):
-            field = kind.__pydantic_fields__.get(name)
-            is_default = field is not None and bool(_compare(value, field.default))
-            if is_default and isinstance(value, enum.Enum) and _compare(value.value, received[name]):  # use_enum_values
-                continue
-            is_raw = is_default and type(value) not in typing.get_args(field.annotation)  # a union may declare both
-        if (path := _find_change(value, received[name], is_raw)) is not None:
+        is_declared = name in getattr(kind, "__pydantic_fields__", ())
+        if is_declared and isinstance(value, enum.Enum) and _compare(value.value, received[name]):
+            continue  # use_enum_values
+        if (path := _find_change(value, received[name])) is not None:
             return f".{name}{path}"
     return None
 
 
-def _find_change(sent: Any, restored: Any, is_raw: bool) -> str | None:
+def _find_change(sent: Any, restored: Any) -> str | None:
     """Return the path of the first difference, which is "" for the whole value. A tuple may become a list."""
     kind: type = type(sent)
     if is_record(kind):
-        return find_changed_field(sent, restored, is_raw=is_raw)
+        return find_changed_field(sent, restored)
     is_equal = _compare(sent, restored)
-    if is_equal or (is_raw and _is_declared_form(sent, restored)):
+    if is_equal or _is_declared_form(sent, restored):
         return None
     restored_kind: type = type(restored)
-    if is_raw and isinstance(sent, Mapping) and is_record(restored_kind):
+    if isinstance(sent, Mapping) and is_record(restored_kind):
         restored = {name: value for name, value in compared_fields(restored).items() if name in sent}
     if isinstance(sent, list | tuple) and isinstance(restored, list | tuple):
         sent, restored = dict(enumerate(sent)), dict(enumerate(restored))
     if isinstance(sent, Mapping) and isinstance(restored, Mapping) and sent.keys() == restored.keys():
-        changes = ((key, _find_change(item, restored[key], is_raw)) for key, item in sent.items())
+        changes = ((key, _find_change(item, restored[key])) for key, item in sent.items())
         return next((f"[{key!r}]{path}" for key, path in changes if path is not None), None)
     return None if is_equal is None and kind is restored_kind else ""
 

@@ -46,7 +46,9 @@ class PydanticCodec:
             try:
                 for each in complete:
                     setattr(each, _COMPLETE, False)
-                self._validator, self._serializer = SchemaValidator(schema), SchemaSerializer(schema)
+                self._validator = SchemaValidator(schema)
+                # This setting covers the parts without a schema, such as extra fields.
+                self._serializer = SchemaSerializer(schema, {"ser_json_inf_nan": "constants"})
             finally:
                 for each in complete:
                     setattr(each, _COMPLETE, True)
@@ -96,7 +98,9 @@ class PydanticCodec:
             return {**wrapped, **own}
         if kind in ("model", "definition-ref") and node.get("serialization", {}).get("type") == "any":
             # Pydantic would write the instance with its class's original schema.
-            node["serialization"] = _serialized_by(self._convert_untyped)
+            node["serialization"] = _serialized_by(
+                lambda value: self._convert_untyped(value) if hasattr(value, "__pydantic_validator__") else value
+            )
         if kind == "any":
             node.setdefault("serialization", _serialized_by(self._convert_untyped))
         elif kind == "dict" and node.get("keys_schema", {}).get("type") == "any":
@@ -132,7 +136,7 @@ def _serialized_by(function: Callable[[Any], Any]) -> core_schema.SerSchema:
 
 
 def _to_base64(value: Any) -> Any:
-    if not isinstance(value, bytes | bytearray):
+    if not isinstance(value, (bytes, bytearray)):
         raise PydanticSerializationUnexpectedValue("Expected bytes")  # a union then tries its next choice
     return msgspec.to_builtins(value)
 

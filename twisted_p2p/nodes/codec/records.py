@@ -1,23 +1,35 @@
 """Converts records to plain JSON values: instances of dataclasses, attrs classes, msgspec structs and pydantic models.
 
 Bytes, datetimes and similar values become strings, so they are allowed only where an annotation lets the receiver
-restore them. A record that would arrive changed is refused.
+restore them. A class decides how it is serialised: a record that would arrive changed is sent with a warning, and
+only one that would arrive corrupted is refused.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import functools
+import itertools
+import marshal
 import types
 import typing
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 import attrs
 import msgspec
+from twisted.logger import Logger
 
 from twisted_p2p.errors import NotJSON, TypeMismatch
-from twisted_p2p.nodes.codec.comparison import compared_fields, find_changed_field, is_record
+from twisted_p2p.nodes.codec.comparison import (
+    MASK,
+    compared_fields,
+    find_changed_field,
+    find_corrupted_field,
+    is_record,
+    shape_of,
+)
 from twisted_p2p.nodes.codec.plain_json import check_key, to_plain_json, to_scalar
 from twisted_p2p.nodes.codec.typed import (
     BINARY_TYPES,
@@ -28,6 +40,11 @@ from twisted_p2p.nodes.codec.typed import (
     restore,
 )
 
+FIRST_CHECKS, CHECK_INTERVAL = 16, 256
+"""The sender restores this many of the first records of a class, and then one in this many."""
+MAX_SHAPE_SIZE = 10_000
+"""The most pairs of a field and a type that are remembered per class, in case a program keeps creating classes."""
+
 _SCALARS = frozenset({str, int, float, bool, type(None)})
 _ADVICE = (
     "Send a JSON value, bytes, or an instance of a dataclass, attrs class, msgspec struct or pydantic model. Fields "
@@ -37,12 +54,11 @@ _NESTED_BYTES = (
     "JSON cannot represent the type bytes inside a list, a dict or an untyped field: the receiver could not restore "
     "them. Send the bytes as the whole value, or in a dataclass field that is declared as bytes."
 )
-_CHANGED = (
-    "The receiver would get another value. Declare the field with the exact type of its value, and make sure that its "
-    "validators and serializers restore that value."
-)
+_WAY_OUT = ", or send a dict of JSON values"
+_WAY_OUT_OF_MODEL = ', or send model_dump(mode="json") to use pydantic\'s own format'
 _CANNOT_SEND = "Cannot send the"
 _UNCONVERTIBLE = TypeError, ValueError, BufferError
+_log = Logger()
 
 
 class _FieldError(Exception):
@@ -50,6 +66,20 @@ class _FieldError(Exception):
 
     def __init__(self, kind: type, path: str, reason: str) -> None:
         super().__init__(f"{_CANNOT_SEND} field {kind.__name__}{path}: {reason.rstrip('.')}.")
+
+
+@attrs.define
+class _ClassChecks:
+    """What the round trips of a class have shown. A race between threads at most repeats a check or the warning."""
+
+    numbers: Iterator[int] = attrs.Factory(itertools.count)
+    safe_shape: set[tuple[str, type]] = attrs.Factory(set)
+    has_warned: bool = False
+
+
+@functools.lru_cache(MAX_CACHED_TYPES)
+def _checks_of(kind: type) -> _ClassChecks:
+    return _ClassChecks()
 
 
 def to_json_value(value: Any) -> Any:
@@ -67,15 +97,35 @@ def convert_record(value: Any) -> Any:
     try:
         if not is_pydantic(kind):
             _check_fields(value)
-        plain = _to_plain(value)
-        _check_round_trip(value, plain)
-        return plain
+        return _convert_and_check(value)
     except RecursionError:
         raise NotJSON(f"{_CANNOT_SEND} {kind.__name__}: it contains itself, or is nested too deeply.") from None
     except _FieldError as error:
         raise NotJSON(str(error)) from None
     except (*_UNCONVERTIBLE, NameError) as error:
         raise NotJSON(f"{_CANNOT_SEND} {kind.__name__}: {str(error).rstrip('.')}.") from None
+
+
+def _convert_and_check(record: Any) -> Any:
+    """Convert a record, and check its round trip if it may show something new.
+
+    A round trip costs several times as much as the conversion. Corruption depends on the types of the values, so a
+    record is checked whenever a fragile field has a type that has not yet arrived intact in it. Other changes, such as
+    rounding, are found by sampling.
+    """
+    kind: type = type(record)
+    plain, checks, shape = _to_plain(record), _checks_of(kind), shape_of(record)
+    number = next(checks.numbers)
+    is_sample = number % CHECK_INTERVAL == 0 and number > 0
+    is_known = number >= FIRST_CHECKS and not is_sample and shape <= checks.safe_shape
+    # Any unvalidated field may hold a secret. `marshal` is the quickest way to search all strings for its mask.
+    if is_known and MASK not in marshal.dumps(plain):
+        return plain
+    checks.safe_shape -= shape if len(checks.safe_shape) < MAX_SHAPE_SIZE else checks.safe_shape
+    # A record that its class rejects proves little, but some classes reject all their records.
+    if _check_round_trip(record, plain) or is_sample:
+        checks.safe_shape |= shape
+    return plain
 
 
 def _to_plain(record: Any) -> Any:
@@ -111,23 +161,41 @@ def _convert_field(value: Any) -> Any:
     return _pydantic_converter(kind)(value) if is_pydantic(kind) else to_scalar(value, "")
 
 
-def _check_round_trip(record: Any, plain: Any) -> None:
-    """Restore a record as a receiver with the same class would, and raise _FieldError if a field has changed.
+def _check_round_trip(record: Any, plain: Any) -> bool:
+    """Restore a record as a receiver with the same class would, and warn once per class if a field has changed.
 
     Validators and serializers can do anything, so no inspection of the class could replace this.
+
+    Returns:
+        False if the class rejects the record. It is still sent, because other receivers may accept it.
+
+    Raises:
+        _FieldError: a field would arrive corrupted.
     """
     kind: type = type(record)
     unknown = _fields_of_unknown_type(kind)
-    if unknown is None or unknown:
-        _check_records_in([value for name, value in compared_fields(record).items() if not unknown or name in unknown])
+    fields = compared_fields(record)
+    skipped = {name: fields.pop(name) for name in [*fields] if unknown is None or name in unknown}
+    _check_records_in(skipped)
     if unknown is None:
-        return
-    try:
-        restored: Any = restore(msgspec.json.decode(msgspec.json.encode(plain)), kind)
-    except TypeMismatch:
-        return  # a receiver with this class reports the field, and other receivers may accept the value
-    if (path := find_changed_field(record, restored, unknown)) is not None:
-        raise _FieldError(kind, path, _CHANGED)
+        return True
+    restored = plain
+    with contextlib.suppress(TypeMismatch):
+        restored = restore(msgspec.json.decode(msgspec.json.encode(plain)), kind)
+    if damage := find_corrupted_field(fields, restored, is_json=restored is plain):
+        raise _FieldError(kind, damage[0], damage[1] + (_WAY_OUT_OF_MODEL if is_pydantic(kind) else _WAY_OUT))
+    if restored is plain:
+        return False
+    checks = _checks_of(kind)
+    with contextlib.suppress(RecursionError):  # a validator may restore a cycle
+        if not checks.has_warned and (path := find_changed_field(record, restored, unknown)) is not None:
+            checks.has_warned = True
+            _log.warn(
+                "The field {field} is sent, but a receiver with the same class gets another value. If that is not "
+                "intended, check the field's declaration, validators and serializers. This is logged once per class.",
+                field=kind.__name__ + path,
+            )
+    return True
 
 
 @functools.lru_cache(MAX_CACHED_TYPES)
@@ -143,10 +211,11 @@ def _fields_of_unknown_type(kind: type) -> frozenset[str] | None:
 
 
 def _check_records_in(value: Any) -> None:
-    """Check each record in nested collections against its own class. Raises NotJSON."""
+    """Check each record in nested collections against its own class. Raises _FieldError."""
     kind: type = type(value)
     if is_record(kind):
-        convert_record(value)
+        with contextlib.suppress(*_UNCONVERTIBLE):  # the outer class may have its own serializer for it
+            _convert_and_check(value)
     elif isinstance(value, list | tuple | set | frozenset | dict):
         for item in value.values() if isinstance(value, dict) else value:
             _check_records_in(item)
