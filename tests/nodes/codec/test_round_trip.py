@@ -354,6 +354,11 @@ class ChangedModelTests(ChangeTestCase):
             pydantic.create_model("Secret", key=(pydantic.SecretStr, pydantic.SecretStr("a")))(), ".key"
         )
 
+    def test_string_that_arrives_as_another_choice_of_its_union_is_warned_of(self) -> None:
+        kind, text = model({"when": datetime.datetime | str}), "2026-01-01T00:00:00"
+        is_changed = kind.model_validate_json(f'{{"when": "{text}"}}').when != text  # depends on pydantic's version
+        self.assert_sent(kind(when=text), {"when": text}, "Model.when" if is_changed else None)
+
     def test_extra_field_that_is_not_json_keeps_the_format_of_pydantic(self) -> None:
         self.assert_sent(model({}, extra="allow")(level=[0.5]), {"level": [0.5]})
         self.assert_sent(model({}, extra="allow")(level=Size.LARGE), {"level": "large"}, "Model.level")

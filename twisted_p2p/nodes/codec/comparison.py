@@ -239,9 +239,11 @@ def find_changed_field(sent: Any, restored: Any, skipped: frozenset[str] = froze
             continue
         if name not in received or (name in converted and isinstance(value, tuple) and type(received[name]) is list):
             return f".{name}"
-        is_declared = name in getattr(kind, "__pydantic_fields__", ())
-        if is_declared and isinstance(value, enum.Enum) and _compare(value.value, received[name]):
-            continue  # use_enum_values
+        if declared := getattr(kind, "__pydantic_fields__", {}).get(name):
+            if isinstance(value, enum.Enum) and _compare(value.value, received[name]):
+                continue  # use_enum_values
+            if type(value) in typing.get_args(declared.annotation) and _is_declared_form(value, received[name]):
+                return f".{name}"  # another choice of a union
         if (path := _find_change(value, received[name])) is not None:
             return f".{name}{path}"
     return None
