@@ -59,6 +59,17 @@ class RelayedResendTests(RequestClientCase):
         self.stage.pass_time(16)
         self.assertEqual(self.relayed_requests(), [(self.number, self.first_run)])
 
+    def test_large_request_is_not_resent_while_it_is_still_on_its_way_to_the_relay(self) -> None:
+        self.line.answers = False
+        self.ask(b'"%b"' % (b"x" * 100_000), timeout=None, peer=self.carol.peer)
+        for number in range(1, 17):
+            self.line.send(wire.Ping(number))
+            self.stage.pass_time(1)
+        self.assertEqual([number for number, _ in self.relayed_requests()], [self.number + 1, self.number])
+        self.line.answers = True
+        self.stage.pass_time(25)
+        self.assertIn((self.number + 1, self.first_run), self.relayed_requests())
+
     def test_new_request_after_a_restart_is_addressed_to_the_new_run(self) -> None:
         self.restart()
         self.ask(peer=self.carol.peer)
