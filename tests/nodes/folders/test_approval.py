@@ -143,6 +143,15 @@ class MissingPatternFileTests(ApprovalCase):
         write_tree(self.root, {".git/HEAD": b"x", ".gitignore": b".env"})
         self.assert_paused_by(lambda: write_tree(self.source, {".git/HEAD": b"x"}))
 
+    def test_global_gitignore_above_the_folder_is_not_taken_for_a_missing_one(self) -> None:
+        write_tree(self.root, {".gitignore": b".env"})
+        self.share(gitignore=True, exclude_from=[self.root / ".gitignore"], watch=True)
+        write_tree(self.source, {"new": b"x"})
+        self.network.advance(5)
+        self.assertEqual((".env" in self.listed(), "new" in self.listed(), self.error()), (False, True, ""))
+        self.share(exclude_from=[])
+        self.assertIn(".env", self.listed())
+
     def test_gitignore_in_a_version_of_release_1_3_is_missed_at_the_first_scan(self) -> None:
         write_tree(self.source, {"keys/.gitignore": b"caf*"})
         self.assert_paused_by(lambda: (self.store_as_release_1_3(), (self.source / "keys" / ".gitignore").unlink()))
