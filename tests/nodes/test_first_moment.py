@@ -76,9 +76,12 @@ class SavedStateTests(DataDirCase):
         self.node.unshare("papers/")
         self.assertEqual([*(self.root / "data" / "folders").glob("*.source")], [])
 
-    def test_unshare_before_the_start_fails_instead_of_being_ignored(self) -> None:
+    def test_unshare_before_the_start_takes_effect_at_the_start(self) -> None:
         self.result(self.node.share(self.root / "papers", watch=True))
-        self.restart(lambda: self.assertRaises(NotRunning, self.node.unshare, "papers/"))
+        file = self.result(self.node.share(self.root / "edited"))
+        self.result(self.node.share(self.root / "kept"))
+        self.restart(lambda: [self.node.unshare(each) for each in ("papers/", "unknown/", file)])
+        self.assertEqual((self.node.shared_folders, [each["name"] for each in self.node.shared]), ([], ["kept"]))
 
     def test_file_that_has_changed_meanwhile_is_not_listed(self) -> None:
         for name in ("kept", "edited"):

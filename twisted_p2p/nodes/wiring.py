@@ -90,6 +90,7 @@ class LazyComponents:
         self._puller: Puller | None = None
         self._catching_up: CatchingUp | None = None
         self._sharing: tuple[FileManager, FolderManager] | None = None
+        self._early_unshares: list[Any] = []
         self._has_started = self._have_jobs_ended = False
         self._restarted_at = -inf
         self.directs.set_internal_handler(FILE, lambda direct: self.serving.answer(direct))
@@ -160,6 +161,8 @@ class LazyComponents:
     def _restore_shares(self) -> None:
         self.files.restore()
         self.folders.restore()
+        while self._early_unshares:
+            self.folders.unshare(self._early_unshares.pop())
 
     def _end_sharing(self) -> None:
         self.folders.end()
@@ -170,10 +173,12 @@ class LazyComponents:
         has_folders = self._data_dir is not None and os.path.exists(os.path.join(self._data_dir, "folders"))
         return has_folders or (database is not None and database.exists)
 
-    def check_shares_restored(self) -> None:
-        """Raise NotRunning if the start has yet to restore shared files or folders."""
-        if not (self._has_started or self._have_jobs_ended) and self._has_stored_shares():
-            raise NotRunning()
+    def unshare(self, file: Any) -> bool:
+        """Stop offering a file or folder. A call before the start is repeated once the saved shares are loaded."""
+        was_offered = self.folders.unshare(file)
+        if not self._has_started:
+            self._early_unshares.append(file)
+        return was_offered
 
     def _start_lazy(self) -> None:
         """Serve and watch what the node shared before its restart. The shell has started."""

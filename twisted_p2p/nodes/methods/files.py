@@ -79,9 +79,11 @@ class FileMethods:
         return self.__parts.folders.shared if self.__parts.may_offer else []
 
     def unshare(self, file: Any) -> bool:
-        """Stop offering a shared or fetched file or folder. See `Network.unshare`."""
-        self.__parts.check_shares_restored()
-        return self.__parts.folders.unshare(file)
+        """Stop offering a shared or fetched file or folder. See `Network.unshare`.
+
+        Before the start, it takes a descriptor, an id or a folder name, returns False, and takes effect at the start.
+        """
+        return self.__parts.unshare(file)
 
     @overload
     def fetch(
