@@ -16,9 +16,12 @@ from tests.net.memory import Net
 from tests.nodes.folders.trees import write_tree
 from tests.web.client import connect
 from twisted_p2p import Node, NoHandler, NotRunning
+from twisted_p2p.nodes import wiring
+from twisted_p2p.nodes.caught_up import SETTLED_AFTER
 from twisted_p2p.nodes.files import serving
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.pending_queries import PendingQueries
+from twisted_p2p.nodes.positions import request_positions
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.routing_table import make_root
@@ -83,6 +86,17 @@ class SavedStateTests(DataDirCase):
         self.restart(lambda: [self.node.unshare(each) for each in ("papers/", "unknown/", file)])
         self.assertEqual((self.node.shared_folders, [each["name"] for each in self.node.shared]), ([], ["kept"]))
 
+    def test_slow_loading_does_not_use_up_the_wait_for_the_first_link(self) -> None:
+        self.result(self.node.share(self.root / "papers"))
+        self.stop()
+        self.node = self.make_node()
+        parts = internals_of(self.node)
+        self.patch(parts.folders, "restore", lambda: self.net.reactor.advance(2 * wiring.RECONNECT_SECONDS))
+        self.patch(wiring, "has_shared_baseline", lambda _: True)
+        self.patch(parts, "neighbours", SimpleNamespace(is_alone=False, end=bool))
+        self.node.startService()
+        self.assertTrue(parts.inquiries.is_reconnecting())
+
     def test_file_that_has_changed_meanwhile_is_not_listed(self) -> None:
         for name in ("kept", "edited"):
             self.result(self.node.share(self.root / name))
@@ -118,8 +132,10 @@ class WaitingPollTests(SynchronousTestCase):
 
 
 class FirstLinkTests(SynchronousTestCase):
+    latency = 0.0005, 0.005
+
     def setUp(self) -> None:
-        self.network = MemoryNetwork()
+        self.network = MemoryNetwork(latency=self.latency)
         self.ann, self.bob = self.network.node(), self.network.node()
         self.bob.on_direct(lambda _: "done", topic="job")
         self.network.settle()
@@ -131,6 +147,14 @@ class FirstLinkTests(SynchronousTestCase):
 
     def test_ask_any_finds_the_worker(self) -> None:
         self.assertEqual(self.network.result(self.network.restart(self.ann).ask_any(1, "job")), "done")
+
+    def test_restarted_peer_is_no_complete_holder_until_it_has_settled(self) -> None:
+        ann = self.network.restart(self.ann)
+        request: Any = SimpleNamespace(message=request_positions(self.bob.shell.core))
+        for seconds, is_complete in ((5, False), (SETTLED_AFTER, True)):
+            self.network.advance(seconds)
+            self.assertEqual(internals_of(ann).catching_up.answer(request)[0], is_complete)
+            self.assertTrue(internals_of(self.bob).catching_up.answer(request)[0])
 
     def test_calls_end_in_time_if_no_peer_is_reachable(self) -> None:
         self.network.partition([self.ann], [self.bob])
@@ -144,3 +168,14 @@ class FirstLinkTests(SynchronousTestCase):
         self.network.result(ann.stopService())
         self.network.advance(1)
         self.failureResultOf(asked, NotRunning)
+
+
+class SlowFirstLinkTests(FirstLinkTests):
+    """If the peer has missed a message, its link is open for a round trip before it carries a poll."""
+
+    latency = 0.05, 0.05
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.bob.broadcast("missed")
+        self.network.advance(1)

@@ -25,7 +25,7 @@ from twisted_p2p.core.actions import (
     ReceiptUpdate,
     SizeMismatch,
 )
-from twisted_p2p.core.queries import directory_of
+from twisted_p2p.core.queries import directory_of, has_joining_neighbour, has_shared_baseline
 from twisted_p2p.core.shell_interface import ApplicationEvent, IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
@@ -183,12 +183,13 @@ class LazyComponents:
     def _start_lazy(self) -> None:
         """Serve and watch what the node shared before its restart. The shell has started."""
         self._has_started = True
-        if self.shell.core.member_since is not None:
-            self._restarted_at = self.shell.clock.seconds()
         if self._sharing is not None:
             self._restore_shares()
         elif self._has_stored_shares():
             self._load_sharing()
+        # Loading may take seconds, in which no link can open.
+        if has_shared_baseline(self.shell.core):
+            self._restarted_at = self.shell.clock.seconds()
 
     def _end_jobs(self) -> None:
         """Cancel all transfers and pull jobs, because the node is stopping."""
@@ -268,7 +269,7 @@ class NodeComponents(LazyComponents):
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self.is_stopping = False
-        self.stop_reason, self._started_at = "", -inf
+        self.stop_reason = ""
         self._runs_in_parent = False
         """Whether this process is a forked child, and the node runs in the parent."""
         shell.listeners.append(self.on_shell_event)
@@ -281,8 +282,9 @@ class NodeComponents(LazyComponents):
         return self.shell.core.member_since is None and bool(self._genesis or self.contacts)
 
     def _is_reconnecting(self) -> bool:
-        is_recent = self.shell.clock.seconds() < self._started_at + RECONNECT_SECONDS
-        return is_recent and not (self.shell.core.has_company or self.neighbours.is_alone)
+        is_recent = self.shell.clock.seconds() < self._restarted_at + RECONNECT_SECONDS
+        core = self.shell.core
+        return is_recent and (not core.has_company or has_joining_neighbour(core)) and not self.neighbours.is_alone
 
     @property
     def services(self) -> ServiceClient:
@@ -315,7 +317,7 @@ class NodeComponents(LazyComponents):
         """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
         if not self.is_listening:
             self.shell.start()
-            self.is_listening, self._started_at = True, self.shell.clock.seconds()
+            self.is_listening = True
             self.directory.set_own(self.shell.peer, self.shell.address)
             self.readers.open()
             self._start_lazy()
