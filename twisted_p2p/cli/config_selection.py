@@ -55,6 +55,7 @@ def apply_join_settings(options: Namespace) -> None:
     options.network = options.network or found.get("network", [None])[0]
     options.network_key_file = options.network_key_file or found.get("network-key-file", [None])[0]
     options.plaintext = options.plaintext or "plaintext" in found
+    options.proxy = options.proxy or found.get("proxy", [None])[0]
 
 
 def _read(name: str) -> tuple[str, dict[str, list[str]]]:

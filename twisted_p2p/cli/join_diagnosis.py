@@ -19,6 +19,7 @@ from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind, is_invit
 from twisted_p2p.core.ip_ranges import is_this_machine
 from twisted_p2p.core.links.network_check import is_on_lan
 from twisted_p2p.core.memberlist.admission_rules import Denial
+from twisted_p2p.core.proxy_url import PROXY_ERRORS
 from twisted_p2p.errors import JoinError, NotRunning
 from twisted_p2p.net.own_address import address_towards
 from twisted_p2p.nodes import user_text
@@ -32,7 +33,10 @@ DISCOVERY_WAIT = 3.0
 """Seconds to wait after all addresses of an invitation have failed: LAN discovery may still find the inviter."""
 STEPS = {
     "name": ("the host in {address} resolves", (Reason.UNKNOWN_HOST, Reason.NO_NAME_SERVER)),
-    "port": ("{address} accepts connections", (Reason.UNREACHABLE, Reason.NO_RESOURCES, Reason.OWN_ADDRESS)),
+    "port": (
+        "{address} accepts connections",
+        (Reason.UNREACHABLE, Reason.NO_RESOURCES, Reason.OWN_ADDRESS, Reason.PROXY_FAILED),
+    ),
     "protocol": (
         "the server is a peer with a compatible version",
         (Reason.BAD_FRAME, Reason.HANDSHAKE_TIMEOUT, Reason.NO_TLS, Reason.WRONG_VERSION, Reason.CLOSED),
@@ -83,7 +87,8 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
     # The peer is short-lived, so warnings about its reachability are irrelevant.
     logging.getLogger("twisted_p2p").setLevel(logging.ERROR)
     # Other peers see this peer join and leave, and log its address.
-    own = address_towards(min((host for host, _ in contacts), key=is_this_machine))
+    is_proxied = settings.get("proxy") is not None
+    own = "127.0.0.1" if is_proxied else address_towards(min((host for host, _ in contacts), key=is_this_machine))
     peer = Network(network=network, about={"nick": "p2p doctor"}, advertise=(own, None), **settings)
     peer.on_change(changed)
     peer.start()
@@ -164,6 +169,8 @@ def check_steps(
         is_invited: Whether the address comes from an invitation.
     """
     for step, (text, fails) in STEPS.items():
+        if step == "name" and why is not None and why.met in PROXY_ERRORS:
+            continue  # only the proxy can resolve the name
         if why is not None and (why.reason in fails or not fails):
             message = explain_join_failure(address, why.reason, network, why.met, is_invited)
             yield {"check": step, "ok": False, "text": message, "do": ""}

@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
 from twisted_p2p.core.actions import (
     Actions,
     Changed,
     Dial,
+    DialFailure,
     HandOver,
     Hangup,
     JoinCircuit,
@@ -17,19 +21,27 @@ from twisted_p2p.core.actions import (
     Reason,
     WriteLines,
 )
+from twisted_p2p.core.address_parsing import address_text
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import accepts_marks, is_link_congested, is_link_open
+from twisted_p2p.core.proxy_url import PROXY_ERRORS, Proxy
+from twisted_p2p.core.queries import accepts_marks, has_met_peers, is_link_congested, is_link_open
 from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.dial_errors import DialErrorHistory
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory, LinkProtocol, RawLinkHandler
 from twisted_p2p.net.piece_links import PieceLinks
+from twisted_p2p.net.proxy import ProxyError
 from twisted_p2p.net.relay_circuits import CircuitRateLimiter, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
 from twisted_p2p.net.tls import TLSCredentials, TLSFactory
 from twisted_p2p.net.turn_runner import TurnRunner
 from twisted_p2p.net.wrong_protocol import WrongProtocolLog
+
+PROXY_WARNING_INTERVAL = 3600.0
+"""The minimum seconds between two warnings about the same kind of proxy failure."""
+
+_log = Logger(namespace="p2p")
 
 
 class ConnectionManager:
@@ -44,6 +56,7 @@ class ConnectionManager:
         pieces: Takes over the connections that carry only file pieces.
         may_connect: Returns whether connections from a host are allowed.
         on_connection: Called for each new connection, before the core is notified.
+        proxy: The proxy for all outbound connections.
 
     Attributes:
         links: The connections by link id.
@@ -66,7 +79,9 @@ class ConnectionManager:
         *,
         may_connect: Callable[[str], bool],
         on_connection: Callable[[], object],
+        proxy: Proxy | None = None,
     ) -> None:
+        self._proxy, self._next_proxy_warning = proxy, dict[str, float]()
         self.clock, self.config, self.may_connect = clock, config, may_connect
         self._credentials, self._turns, self.tally = credentials, turns, tally
         self._pieces, self._on_connection = pieces, on_connection
@@ -83,8 +98,22 @@ class ConnectionManager:
 
     def _make_dialer(self) -> Dialer:
         return Dialer(
-            self.clock, self._make_factory, self._on_dial_failed, self._resolver, self._dial_errors.record_failure
+            self.clock,
+            self._make_factory,
+            self._on_dial_failed,
+            self._resolver,
+            self._record_failure,
+            proxy=self._proxy,
         )
+
+    def _record_failure(self, failure: Failure, dial: Dial) -> Failure:
+        """Record a failed attempt. Log a failure of the proxy, unless this peer is new: its join then reports it."""
+        error, now = failure.value, self.clock.seconds()
+        is_from_proxy = isinstance(error, ProxyError) and error.cause is not DialFailure.PROXY_NO_TARGET
+        if is_from_proxy and has_met_peers(self._turns.core) and now >= self._next_proxy_warning.get(str(error), now):
+            self._next_proxy_warning[str(error)] = now + PROXY_WARNING_INTERVAL
+            _log.warn(PROXY_ERRORS[str(error)], address=address_text(dial.host, dial.port))
+        return self._dial_errors.record_failure(failure, dial)
 
     def _make_factory(self, dial: int | None, answers: bool = False) -> Any:
         """Return a factory for inbound connections, or for one outbound dial.
@@ -180,7 +209,7 @@ class ConnectionManager:
         link.assign_id(self._last_link_id)
         self.links[self._last_link_id] = link
         self._on_connection()
-        local, remote = link.transport.getHost(), link.transport.getPeer()
+        local, remote = link.transport.getHost(), link.proxied or link.transport.getPeer()
         host, ports = getattr(remote, "host", ""), (getattr(local, "port", 0), getattr(remote, "port", 0))
         proves = self._credentials is not None or self.is_authenticated
         self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports))

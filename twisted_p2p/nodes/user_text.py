@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
@@ -156,6 +157,7 @@ _PUBLIC_DIAL_ERRORS = {
     "no-way": "No route to {host} across the Internet: that machine, or a link on the path, is down.",
 }
 """The explanations that differ for a public address."""
+_PROXY_HINT = " HTTPS_PROXY is set, but ignored; to connect through a proxy, add --proxy URL (in Python: proxy=URL)."
 
 
 def explain_join_failure(address: str, reason: str, network: str, met: str = "", is_invited: bool = False) -> str:
@@ -168,16 +170,22 @@ def explain_join_failure(address: str, reason: str, network: str, met: str = "",
         is_invited: whether the address comes from an invitation.
     """
     from twisted_p2p.core.ip_ranges import is_public  # imported lazily: the `p2p` command must start quickly
+    from twisted_p2p.core.proxy_url import PROXY_ERRORS
 
     host, _, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
     text = _JOIN_FAILURES.get(reason, "Cannot join the network through {address}: {reason}.")
+    if met in PROXY_ERRORS:
+        return PROXY_ERRORS[met].format(address=sanitise_text(address))
     if reason == "unreachable" and met in _DIAL_ERRORS and not is_local(address):
         text = (_DIAL_ERRORS | _PUBLIC_DIAL_ERRORS if is_public(host) else _DIAL_ERRORS)[met]
     elif reason == "not-admitted" and met in _MEMBER_LIST_DENIALS:
         text = _MEMBER_LIST_DENIALS[met]
     elif reason == "not-admitted" and is_invited:
         text = _OUTDATED_INVITATION
+    is_blocked = reason in ("unreachable", "unknown-host", "no-name-server") and not is_local(address)
+    if is_blocked and (os.environ.get("HTTPS_PROXY") or os.environ.get("https_proxy")):
+        text += _PROXY_HINT
     return text.format(
         address=sanitise_text(address),
         reason=sanitise_text(reason),

@@ -91,7 +91,8 @@ class NatStatusReporter:
                 f"This peer is not publicly reachable; "
                 f"it participates through {relay_count} relay{'s' * (relay_count != 1)}."
             )
-            self._advise(changed.ip_addr)
+            if self._settings.proxy is None or self._map_port:
+                self._advise(changed.ip_addr)
 
     def _advise(self, public_ip: str) -> None:
         """Report how to make the peer reachable, or request a port mapping.

@@ -1,4 +1,4 @@
-"""Keeps invitations and database passwords on the command line out of error messages.
+"""Keeps invitations and passwords on the command line out of error messages.
 
 Errors quote arguments in many forms: escaped, cut at "=", joined, or as part of a path. So `redact` does not edit a
 message. It replaces a message that contains any part of a secret.
@@ -25,7 +25,8 @@ _HIDDEN_INVITATION = (
 )
 _HIDDEN_DATABASE = (
     "An argument is misplaced or malformed. It is not shown, because it may contain a password. "
-    "Give one database URL, in quotes, after p2p archive; percent-encode special characters in the password."
+    "Give one database URL, in quotes, after p2p archive, or a proxy URL after --proxy; percent-encode special "
+    "characters in the password."
 )
 
 

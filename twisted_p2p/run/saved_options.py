@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from twisted_p2p.core.proxy_url import hide_credentials
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.run.option_hints import negation_of
 from twisted_p2p.store.datadir import data_dir_errors, write_file
@@ -51,11 +52,11 @@ class SavedOptions(msgspec.Struct):
             write_file(data_dir / OPTIONS_FILE, f"{json.dumps(msgspec.structs.asdict(self))}\n", 0o600)
 
     def arguments(self) -> str:
-        """Return the options as they are typed in a shell."""
+        """Return the options as they are typed in a shell, but without the credentials of a proxy."""
         words = [f"--{negation_of(name)}" for name in self.switched_off]
         for name, values in self.options.items():
             words += [] if values else [f"--{name}"]
-            for value in values:
+            for value in map(hide_credentials, values) if name == "proxy" else values:
                 words += [f"--{name}={value}"] if value.startswith("-") else [f"--{name}", value]
         return " ".join(map(machine.quoted, words))
 
