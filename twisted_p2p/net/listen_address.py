@@ -21,7 +21,8 @@ from twisted.internet.tcp import Port
 from twisted.logger import Logger
 from zope.interface import implementer
 
-from twisted_p2p.core.ip_ranges import is_this_machine, parse_ip_address
+from twisted_p2p.core.address_parsing import address_text
+from twisted_p2p.core.ip_ranges import is_public, is_this_machine, parse_ip_address
 from twisted_p2p.errors import FIND_RUNNING_ADVICE, CannotListen
 from twisted_p2p.net.discovery import Address, PeerDiscovery, TrustedLans
 from twisted_p2p.net.own_address import OFFLINE_ADDRESS, AddressMonitor
@@ -184,7 +185,13 @@ def _advice(error: CannotListenError) -> str:
         return "Choose another port (0 selects a free one), or stop the program that uses it."
     if error.socketError.errno == errno.EACCES:
         return machine.PORT_DENIED_HINT
-    return "Choose an interface address of this machine."
+    advice = "Choose an interface address of this machine."
+    if is_public(error.interface):
+        advice += (
+            " If a provider or a container maps that address to this machine, use --interface 0.0.0.0 "
+            f"--advertise {address_text(error.interface, error.port) if error.port else error.interface}."
+        )
+    return advice
 
 
 class Endpoint(Protocol):

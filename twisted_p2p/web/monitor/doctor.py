@@ -74,10 +74,14 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         reach = "through the connections of the main network"
     elif advice := ipv6_advice(internals_of(node).settings, node.address[0], ""):
         reach = f"only from this machine. {advice}"
+    elif state.is_hidden:
+        reach = f"through {count(state.relays, 'relay')}; other peers cannot connect to {address}"
     elif is_local(address):
         reach = "only from this machine (listening on loopback); start the peer with --lan to accept other machines"
-    elif any(each.has_dialled for each in state.neighbours.values()):
+    elif state.is_reached:
         reach = f"other peers have connected to {address}"
+    elif any(each.has_dialled for each in state.neighbours.values()):
+        reach = f"other peers have connected, but none has confirmed that it dialled {address}"
     else:
         reach = f"no incoming connection to {address} has been observed yet"
     yield "reachable", reach
