@@ -86,6 +86,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is under backpressure: it broadcasts faster than the network accepts"
 
+      - alert: P2PUnsent
+        expr: p2p_unsent_seconds > 600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has messages that no other peer has confirmed for ten minutes"
+          description: "They exist only on that machine. Run p2p doctor there, and check its network connection."
+
       - alert: P2PLinksEnd
         expr: sum by (job, instance) (rate(p2p_links_ended_total[10m])) > 1 or sum by (job, instance) (rate(p2p_refused_total[10m])) > 1
         for: 10m

@@ -96,6 +96,10 @@ class AddressFamilyTests(SynchronousTestCase):
         for code, advice in (errno.EACCES, machine.PORT_DENIED_HINT), (errno.EADDRNOTAVAIL, "Choose an interface"):
             self.assertIn(advice, str(self.assertRaises(CannotListen, self.open, code, interface=IPV6, port=7)))
 
+    def test_error_for_a_public_address_gives_the_advertise_option(self) -> None:
+        error = self.assertRaises(CannotListen, self.open, errno.EADDRNOTAVAIL, interface="2001:db8::7", port=7)
+        self.assertIn("--interface 0.0.0.0 --advertise [2001:db8::7]:7.", str(error))
+
     def test_machine_without_ipv6_listens_on_ipv4_with_a_warning(self) -> None:
         self.open(errno.EAFNOSUPPORT, lan=True, advertise=IPV6, port=7)
         self.assertEqual(self.reactor.ports, [(ALL_IPV4, 7)])

@@ -268,6 +268,16 @@ class DialBackTests(ReachCase):
         befriend(self.stage, NATPuppet(0x41), "20.65.1.1")
         self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [("20.65.1.1", 5050)])
 
-    def test_neighbour_on_same_machine_is_not_dialled_back(self) -> None:
-        befriend(self.stage, Puppet(0x40), "127.0.0.1")
+    def test_neighbour_from_loopback_is_dialled_back_because_it_may_use_a_tunnel(self) -> None:
+        line = befriend(self.stage, Puppet(0x40), "127.0.0.1")
         self.assertEqual(self.stage.take_dials(), [])
+        self.stage.pass_time(12)
+        [dial] = self.stage.take_dials()
+        self.stage.fail(dial)
+        self.assertEqual(line.take_kind(NotReached), [NotReached()])
+
+    def test_dial_back_that_reaches_another_peer_has_failed(self) -> None:
+        line, dial = self.add_inbound_neighbour()
+        self.stage.connect(Puppet(0x41), dial, host="127.0.0.1").shake_hands()
+        self.assertEqual(line.take_kind(NotReached), [NotReached()])
+        self.assertEqual(self.stage.core.detection.suspicions, {})

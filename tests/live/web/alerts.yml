@@ -105,3 +105,19 @@ tests:
               summary: "back has lost messages"
               description: "It was offline for longer than other peers retain messages."
       - {alertname: P2PMessagesLost, eval_time: 60m, exp_alerts: []}
+
+  - name: a peer whose unsent messages grow old, and one whose messages are soon confirmed
+    interval: 1m
+    input_series:
+      - {series: 'p2p_unsent_seconds{job="p", instance="stuck"}', values: "0+60x15 0x10"}
+      - {series: 'p2p_unsent_seconds{job="p", instance="busy"}', values: "2x25"}
+    alert_rule_test:
+      - {alertname: P2PUnsent, eval_time: 9m, exp_alerts: []}
+      - alertname: P2PUnsent
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: p, instance: stuck}
+            exp_annotations:
+              summary: "stuck has messages that no other peer has confirmed for ten minutes"
+              description: "They exist only on that machine. Run p2p doctor there, and check its network connection."
+      - {alertname: P2PUnsent, eval_time: 17m, exp_alerts: []}

@@ -232,6 +232,33 @@ class WarningTests(FindingsCase):
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "reachable"]
         self.assertTrue(check["text"].startswith(f"{self.bob.peer[:8]} and cccccccc cannot connect to "), check)
 
+    def reachable_check(self) -> tuple[bool, str]:
+        """Return whether the doctor's check of reachability passes once its delay is over, and its text and advice."""
+        self.network.advance(12.0)
+        (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "reachable"]
+        return check["ok"], f"{check['text']} {check['do']}"
+
+    def test_relay_client_is_healthy_unless_it_was_meant_to_be_reachable(self) -> None:
+        core = self.ann.shell.core
+        core.membership.reachability = behind_nat([self.bob.peer])
+        is_ok, text = self.reachable_check()
+        self.assertEqual((is_ok, text[:15], self.codes()), (True, "through 1 relay", []))
+        self.overview.findings.maps_port = True
+        self.assertFalse(self.reachable_check()[0])
+        self.overview.findings.maps_port = False
+        self.patch(internals_of(self.ann), "settings", Settings(advertise="203.0.113.7"))
+        self.assertFalse(self.reachable_check()[0])
+
+    def test_doctor_gives_the_advertise_option_if_only_another_address_was_reached(self) -> None:
+        self.assertIn("other peers have connected to ", self.reachable_check()[1])
+        core = self.ann.shell.core
+        core.reach._reached_at, core.reach._dialled_elsewhere = None, ("2001:db8::7", 443)
+        self.assertIn("--advertise [2001:db8::7]:443", str(self.get("/api/doctor").json))
+        is_ok, text = self.reachable_check()
+        self.assertFalse(is_ok)
+        self.assertIn("--advertise [2001:db8::7]:443.", text)
+        self.assertFalse(self.get("/api/status").json["reachable"])
+
     def test_peer_with_lan_but_no_ipv4_address_is_not_advised_to_use_lan(self) -> None:
         self.patch(internals_of(self.ann), "settings", Settings(lan=True))
         self.patch(type(self.ann), "address", ("127.0.0.1", 5050))

@@ -74,6 +74,9 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         reach = "through the connections of the main network"
     elif advice := ipv6_advice(internals_of(node).settings, node.address[0], ""):
         reach = f"only from this machine. {advice}"
+    elif state.other_address is not None:
+        other = address_text(*state.other_address)
+        reach = f"so far only through {other}, and not at {address}; if that remains so, use --advertise {other}"
     elif state.is_hidden:
         reach = f"through {count(state.relays, 'relay')}; other peers cannot connect to {address}"
     elif is_local(address):

@@ -1,0 +1,170 @@
+"""Every feature works between a server and two clients that cannot dial the address that the server advertises.
+
+To add a layout, write a function that prepares the lab, and list it in `LAYOUTS`.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from itertools import permutations
+from typing import Any
+
+import attrs
+import pytest
+
+from tests.live.gateways import SSHServer
+from tests.live.natlab import PORT, NatLab, available
+from tests.live.processes import Host, Peers, Process
+
+PROGRAM = """
+import json, sys, time
+from twisted_p2p import Kind, Network
+
+def wait(find):
+    while not (found := find()):
+        time.sleep(0.05)
+    return found
+
+nick, settings, seed = sys.argv[1], json.loads(sys.argv[2]), json.loads(sys.argv[3])
+peer, files, greetings = Network(**settings, about={"nick": nick}, genesis=not seed), {}, []
+peer.on_change(lambda change: change.kind is Kind.FAILED and print("reported as failed:", change.peer))
+peer.on_change(lambda change: change.kind is Kind.HIDDEN and print("uses a relay"))
+peer.on_message(lambda message: files.update(message.value))
+peer.on_direct(lambda request: f"{nick} greets {request.message}")
+with peer:
+    if seed:
+        peer.join_network(*seed)
+    shelf = peer.dictionary("shelf")
+    print("joined")
+    for line in sys.stdin:
+        step, other = line.split()
+        ids = lambda: {peer.about(node["peer"]).get("nick"): node["peer"] for node in peer.nodes_in_network}
+        other_id = wait(lambda: ids().get(other))
+        if step == "publish":
+            peer.broadcast({nick: peer.share(nick.encode() * 100_000)})
+            shelf.set(nick, nick.upper())
+            result = "done"
+        elif step == "broadcast":
+            result = wait(lambda: files.get(other))["size"]
+        elif step == "request":
+            result = peer.ask(other_id, nick)
+        elif step == "dictionary":
+            result = wait(lambda: shelf.get(other))
+        elif step == "file":
+            result = peer.fetch(files[other]) == other.encode() * 100_000
+        elif step == "join":
+            group = peer.group(other)
+            group.on_message(lambda message: greetings.append(message.value))
+            group.join_network()
+            result = "done"
+        elif step == "greet":
+            peer.group(other).broadcast(other)
+            result = "done"
+        elif step == "greeted":
+            result = wait(lambda: other in greetings)
+        print(f"{step} {other}: {result}")
+"""
+FORWARDER = """
+import sys
+from twisted.internet import reactor
+from twisted.protocols.portforward import ProxyFactory
+reactor.listenTCP(443, ProxyFactory(sys.argv[1], int(sys.argv[2])), interface=sys.argv[1])
+print("forwarding")
+reactor.run()
+"""
+
+
+@attrs.frozen
+class Layout:
+    """How the clients, on the first machines of LANs 0 and 1, reach the server.
+
+    Attributes:
+        seed: The address through which the clients join.
+        server_settings: The server's arguments for `Network`.
+        client_settings: Each client's arguments for `Network`.
+    """
+
+    server: Host
+    seed: tuple[str, int]
+    server_settings: dict[str, Any]
+    client_settings: tuple[dict[str, Any], dict[str, Any]] = ({"port": PORT}, {"port": PORT})
+
+
+def allow_only(host: Host, port: int) -> None:
+    """Drop new connections from other machines, except those to `port`."""
+    rule = f'iifname "eth0" ct state new tcp dport != {port} drop'
+    table = f"table ip wall {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
+    subprocess.run([*host.command, "nft", "-f", "-"], input=table + "\n", text=True, check=True)
+
+
+def published_port(lab: NatLab, peers: Peers) -> Layout:
+    """A container started with `-p 5050:5050`, or a cloud VM behind a one-to-one NAT."""
+    lab.forward(2)
+    return Layout(lab.lans[2][0], (lab.router(2), PORT), {"host": "0.0.0.0", "port": PORT})
+
+
+def forwarder_on_443(lab: NatLab, peers: Peers) -> Layout:
+    """The server's firewall admits only port 443, where a forwarder hides the clients' addresses."""
+    server = lab.public[0]
+    allow_only(server, 443)
+    peers.process(*server.command, sys.executable, "-c", FORWARDER, server.address, str(PORT)).wait_output("forwarding")
+    return Layout(server, (server.address, 443), {"host": server.address, "port": PORT})
+
+
+def ssh_tunnel(lab: NatLab, peers: Peers) -> Layout:
+    """All three peers advertise 127.0.0.1:5050, and each client runs `ssh -L`."""
+    server = lab.public[0]
+    allow_only(server, 22)
+    sshd = SSHServer(peers, server)
+    for lan in lab.lans[:2]:
+        sshd.forward(lan[0], "-L", 6000, f"127.0.0.1:{PORT}")
+    return Layout(server, ("127.0.0.1", 6000), {"port": PORT})
+
+
+LAYOUTS = [published_port, forwarder_on_443, ssh_tunnel]
+
+
+@pytest.mark.parametrize("prepare", LAYOUTS)
+def test_all_features_work_and_no_peer_is_reported_as_failed(
+    peers: Peers, prepare: Callable[[NatLab, Peers], Layout]
+) -> None:
+    if why_not := available():
+        pytest.skip(why_not)
+    nodes = dict[str, Process]()
+
+    def start(nick: str, host: Host, settings: dict[str, Any], seed: tuple[str, int] | None = None) -> None:
+        arguments = nick, json.dumps(settings), json.dumps(seed)
+        nodes[nick] = peers.process(*host.command, sys.executable, "-c", PROGRAM, *arguments, name=nick)
+
+    def run(nick: str, step: str, other: str, result: object = "done") -> None:
+        nodes[nick].say(f"{step} {other}")
+        assert f"{step} {other}: {result}\n" in nodes[nick].wait_output(f"{step} {other}: ")
+
+    # The second public host is free for a proxy.
+    with NatLab(public=2, machines=[1, 1, 1]) as lab:
+        layout = prepare(lab, peers)
+        start("server", layout.server, layout.server_settings)
+        nodes["server"].wait_output("joined\n")
+        for nick, lan, settings in zip(("ann", "bob"), lab.lans, layout.client_settings, strict=False):
+            start(nick, lan[0], settings, layout.seed)
+        for nick in "ann", "bob":
+            nodes[nick].wait_output("joined\n")
+            nodes[nick].wait_output("uses a relay\n")
+        for nick in nodes:
+            run(nick, "publish", nick)
+        for nick, other in permutations(nodes, 2):
+            run(nick, "broadcast", other, len(other) * 100_000)
+            run(nick, "request", other, f"{other} greets {nick}")
+            run(nick, "dictionary", other, other.upper())
+            run(nick, "file", other, True)
+        # The second group consists of the clients, so it needs a hole punch or a relay circuit.
+        for creator in "server", "ann":
+            run(creator, "join", creator)
+            run("bob", "join", creator)
+            run(creator, "greet", creator)
+            run("bob", "greeted", creator, True)
+        for node in nodes.values():
+            assert "reported as failed" not in node.stdout, node.output
