@@ -45,7 +45,9 @@ def banner(peer: str, address: tuple[str, int], options: Options) -> list[str]:
         *how_to_restart(options),
         how_to_join(address, options),
     ]
-    if is_local(options["interface"]):
+    if options["proxy"] is not None:
+        lines.append(f"It connects through the proxy at {address_text(options['proxy'].host, options['proxy'].port)}.")
+    elif is_local(options["interface"]):
         lines.append(
             "Other machines cannot reach this peer. To allow that, start it with --lan, or with --interface and an "
             "address of this machine."

@@ -15,7 +15,7 @@ from typing import Any
 import attrs
 import pytest
 
-from tests.live.gateways import SSHServer
+from tests.live.gateways import SSHServer, start_squid
 from tests.live.natlab import PORT, NatLab, available
 from tests.live.processes import Host, Peers, Process
 
@@ -95,7 +95,16 @@ class Layout:
 
 def allow_only(host: Host, port: int) -> None:
     """Drop new connections from other machines, except those to `port`."""
-    rule = f'iifname "eth0" ct state new tcp dport != {port} drop'
+    _drop(host, f"tcp dport != {port}")
+
+
+def allow_only_from(host: Host, source: Host) -> None:
+    """Drop new connections from all machines except `source`."""
+    _drop(host, f"ip saddr != {source.address}")
+
+
+def _drop(host: Host, condition: str) -> None:
+    rule = f'iifname "eth0" ct state new {condition} drop'
     table = f"table ip wall {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
     subprocess.run([*host.command, "nft", "-f", "-"], input=table + "\n", text=True, check=True)
 
@@ -124,7 +133,25 @@ def ssh_tunnel(lab: NatLab, peers: Peers) -> Layout:
     return Layout(server, ("127.0.0.1", 6000), {"port": PORT})
 
 
-LAYOUTS = [published_port, forwarder_on_443, ssh_tunnel]
+def http_proxy(lab: NatLab, peers: Peers) -> Layout:
+    """Only Squid can resolve the server's name and connect to it, and it allows only port 443."""
+    server, gateway = lab.public
+    allow_only_from(server, gateway)
+    url = start_squid(peers, gateway, ("ann", "secret"), {"server.test": server.address})
+    settings = {"proxy": url.replace("//", "//ann:secret@")}
+    return Layout(server, ("server.test", 443), {"host": server.address, "port": 443}, (settings, settings))
+
+
+def socks_proxy(lab: NatLab, peers: Peers) -> Layout:
+    """Each client runs `ssh -D` to the only host that can connect to the server."""
+    server, gateway = lab.public
+    allow_only_from(server, gateway)
+    sshd = SSHServer(peers, gateway)
+    ann, bob = ({"proxy": sshd.socks_proxy(lan[0])} for lan in lab.lans[:2])
+    return Layout(server, (server.address, PORT), {"host": server.address, "port": PORT}, (ann, bob))
+
+
+LAYOUTS = [published_port, forwarder_on_443, ssh_tunnel, http_proxy, socks_proxy]
 
 
 @pytest.mark.parametrize("prepare", LAYOUTS)
