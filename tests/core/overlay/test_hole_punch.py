@@ -99,6 +99,18 @@ class CircuitInitiatorTests(PunchingCase):
         self.assertEqual(self.told(HandOver), [HandOver(0, self.bob.peer, False, True)])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
+    def test_relay_that_the_proxy_refuses_is_avoided(self) -> None:
+        forbidden = public(0x21)
+        forbidden.more = f"p2p={PUNCH_LEVEL}"
+        self.to_relay.send(wire.JoinedInNetwork(forbidden.record()))
+        self.stage.perform(self.stage.core.carry(forbidden.peer, False, self.stage.now))
+        self.stage.fail(self.stage.take_dials()[-1], Reason.PROXY_FAILED)
+        self.assertEqual(self.stage.core.detection.suspicions, {})
+        for number in range(0x40, 0x48):
+            self.bob = NATPuppet(number, forbidden.peer, self.relay.peer)
+            self.know(self.bob)
+            self.joined()
+
     def test_no_dial_is_made_if_target_or_relay_is_too_old(self) -> None:
         failed = HandOver(0, self.bob.peer, False, True)
         self.bob.level = 2
