@@ -9,6 +9,7 @@ from tests.run.test_config_file import ConfigFileCase
 from tests.run.test_options import parsed
 from tests.systems import posix_only
 from twisted_p2p.core.proxy_url import Proxy
+from twisted_p2p.run.archive_command import _split_database
 
 URL = "http://ann:hunter2@proxy.example:3128"
 PROXY = Proxy(False, "proxy.example", 3128, b"ann", b"hunter2")
@@ -39,6 +40,10 @@ class ProxyOptionTests(ConfigFileCase):
                 self.assertEqual(self.read(f'proxy = "{URL}"')["proxy"], PROXY)
             self.assertEqual("Other users can read the proxy's password" in stderr.getvalue(), is_warned)
             self.assertNotIn("hunter2", stderr.getvalue())
+
+    def test_archive_does_not_take_the_proxy_for_its_database(self) -> None:
+        for words in (["--proxy", URL], [f"--proxy={URL}"]):
+            self.assertEqual(_split_database([*words, "sqlite:///a"]), (["sqlite:///a"], words))
 
     def test_released_abbreviations_of_profile_keep_their_meaning(self) -> None:
         for words in (["--pr", "wan"], ["--pro", "wan"], ["--pro=wan"]):

@@ -97,8 +97,8 @@ def archive(words: Sequence[str]) -> int:
 def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the database URL, in a list that is empty if there is none, and the other arguments."""
     for index, word in enumerate(words):
-        is_origin = index > 0 and words[index - 1].startswith("--web-o") and "=" not in words[index - 1]
-        if _is_url(word) and not is_origin:
+        is_value = index > 0 and words[index - 1].startswith(("--web-o", "--prox")) and "=" not in words[index - 1]
+        if _is_url(word) and not is_value:
             return [word], [*words[:index], *words[index + 1 :]]
     return [], [*words]
 
