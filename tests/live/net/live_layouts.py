@@ -29,10 +29,10 @@ def wait(find):
     return found
 
 nick, settings, seed = sys.argv[1], json.loads(sys.argv[2]), json.loads(sys.argv[3])
-peer, files, greetings = Network(**settings, about={"nick": nick}, genesis=not seed), {}, []
+peer, offered, greetings = Network(**settings, about={"nick": nick}, genesis=not seed), {}, []
 peer.on_change(lambda change: change.kind is Kind.FAILED and print("reported as failed:", change.peer))
 peer.on_change(lambda change: change.kind is Kind.HIDDEN and print("uses a relay"))
-peer.on_message(lambda message: files.update(message.value))
+peer.on_message(lambda message: offered.update(message.value))
 peer.on_direct(lambda request: f"{nick} greets {request.message}")
 with peer:
     if seed:
@@ -48,13 +48,13 @@ with peer:
             shelf.set(nick, nick.upper())
             result = "done"
         elif step == "broadcast":
-            result = wait(lambda: files.get(other))["size"]
+            result = wait(lambda: offered.get(other))["size"]
         elif step == "request":
             result = peer.ask(other_id, nick)
         elif step == "dictionary":
             result = wait(lambda: shelf.get(other))
         elif step == "file":
-            result = peer.fetch(files[other]) == other.encode() * 100_000
+            result = peer.fetch(offered[other]) == other.encode() * 100_000
         elif step == "join":
             group = peer.group(other)
             group.on_message(lambda message: greetings.append(message.value))
