@@ -5,7 +5,6 @@
 name: p2p
 
 x-peer: &peer
-  image: twisted-p2p
   build:
     context: ../..
     dockerfile: docs/operate/Containerfile
@@ -19,22 +18,26 @@ services:
     <<: *peer
     command: ["--genesis", "--advertise=ann", "--about=nick=ann", "--web=0.0.0.0:8080"]
     ports: ["127.0.0.1:8080:8080"]
-    volumes: ["ann:/data"]
+    volumes: ["ann:/data", "ann-files:/files"]
   bob:
     <<: *peer
     command: ["--join=ann:5050", "--advertise=bob", "--about=nick=bob"]
-    volumes: ["bob:/data"]
+    volumes: ["bob:/data", "bob-files:/files"]
   carol:
     <<: *peer
     command: ["--join=ann:5050", "--advertise=carol", "--about=nick=carol"]
-    volumes: ["carol:/data"]
+    volumes: ["carol:/data", "carol-files:/files"]
   dave:
     <<: *peer
     command: ["--join=ann:5050", "--advertise=dave", "--about=nick=dave"]
-    volumes: ["dave:/data"]
+    volumes: ["dave:/data", "dave-files:/files"]
 
 volumes:
   ann:
+  ann-files:
   bob:
+  bob-files:
   carol:
+  carol-files:
   dave:
+  dave-files:

@@ -42,6 +42,8 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        # Otherwise each start of a pod changes all files, which a peer may take for a restore from a backup.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: p2p
@@ -74,12 +76,17 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: files, mountPath: /files}
             - {name: key, mountPath: /key, readOnly: true}
       volumes:
         - name: key
           secret: {secretName: p2p-key, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 1Gi}}
+    - metadata: {name: files}
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 1Gi}}

@@ -1,5 +1,6 @@
 """Requests beyond the limits of the HTTP API get a status, and those below them take bounded memory."""
 
+import tempfile
 from typing import Any
 
 from twisted.internet.task import Clock
@@ -48,6 +49,12 @@ class ConnectionLimitTests(ApiCase):
         self.assertFalse(connection.transport.disconnecting)
         self.clock.advance(CLOSE_TIMEOUT)
         self.assertTrue(connection.transport.disconnecting)
+
+    def test_large_body_needs_no_temporary_directory(self) -> None:
+        self.patch(tempfile, "tempdir", self.mktemp())  # it does not exist
+        connection = self.connect()
+        connection.send("GET", "/healthz", b" " * 200_000)
+        self.assertEqual(connection.answer.status, 200)
 
     def test_site_applies_its_own_body_limit(self) -> None:
         self.factory = HttpConnectionLimiter(QuietSite(make_root(self.overview), self.clock, 2 * BODY_MAX))

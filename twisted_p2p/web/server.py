@@ -89,7 +89,8 @@ class BoundedRequest(Request):
 
     def gotLength(self, length: int | None) -> None:
         """Refuse the request if its Content-Length, which may be None, exceeds the limit."""
-        super().gotLength(min(length or 0, self._body_max))
+        # Twisted would store a large body in a temporary file, which a read-only container cannot create.
+        super().gotLength(0)
         if length is not None and length > self._body_max:
             self._refuse()
 
