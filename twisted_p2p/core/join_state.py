@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from twisted_p2p.core.actions import Changed, Kind, ReplaceCore
 from twisted_p2p.core.component_factory import CoreComponents
-from twisted_p2p.core.links.link_state import Address
+from twisted_p2p.core.links.link_state import Address, Link
 
 
 class JoinState:
@@ -16,6 +16,8 @@ class JoinState:
         self._core = core
         self.member_since: float | None = None
         """When this peer joined, or started as a genesis. The delivery guarantee holds from then on."""
+        self._introduction: Link | None = None
+        """The link to the contacted peer, while that peer has not acknowledged our record."""
 
     def join(self, addresses: Sequence[Address], genesis: bool) -> None:
         """Join through any of `addresses`. A genesis is ready at once, and merges with those peers later.
@@ -96,11 +98,40 @@ class JoinState:
         if core.peer not in core.membership.entries:
             core.reach.renew()
             core.membership.enter()
+        # A sample lists only some peers in any case.
+        if self.member_since is None and not core.membership.is_sample:
+            self._introduce(core.join_steps.take_genesis_link())
         core.join_steps.finish()
+
+    def _introduce(self, link: Link | None) -> None:
+        """Send our record to the contacted peer, so that it lists this peer by the time READY is reported."""
+        if link is not None:
+            self._introduction = link
+            self._core.flood.announce(link)
+            self._core.links.pings.ping(link, lambda: self.end_introduction(link))
+
+    def end_introduction(self, link: Link) -> None:
+        """Stop waiting for the contacted peer, if this is its link: it has acknowledged our record, or is gone."""
+        core = self._core
+        if link is self._introduction:
+            self._introduction = None
+            if link.end is None and not link.is_neighbour:
+                core.antientropy.compare_once(link)
+            if core.turn.before_delivery is not None and not core.leaving.has_started:
+                self._report_synchronised()
 
     def on_synchronised(self) -> None:
         """Become ready, if possible, after an anti-entropy exchange with a neighbour has completed."""
         core = self._core
+        if self._introduction is not None and self.member_since is None:
+            # A program may add its callbacks on READY, so a message or gap that arrives first ends the wait.
+            core.turn.before_delivery = self._report_synchronised
+        else:
+            self._report_synchronised()
+
+    def _report_synchronised(self) -> None:
+        core = self._core
+        core.turn.before_delivery = None
         if core.baseline.is_ready and core.peer in core.membership.entries:
             self._become_ready()
             core.network_merge.on_neighbour_up()

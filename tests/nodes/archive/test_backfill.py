@@ -85,7 +85,7 @@ class FillingTests(FillingCase):
         self.network.kill(self.first.node)
         self.network.advance(60)
         both = [self.archive(), self.archive()]
-        self.network.advance(5)
+        self.network.advance(10)
         self.assertEqual([each.writer.is_filling for each in both], [False, False])
         self.send(50, 51)
         self.assertEqual([each.texts()[-1] for each in both], ["50", "50"])
