@@ -2,8 +2,10 @@
 
 import inspect
 import os
+import socket
 import typing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -11,7 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import AsyncNetwork, Network, Node
 from twisted_p2p.core.config import LAN
-from twisted_p2p.settings import PeerSettings, Settings
+from twisted_p2p.errors import BadAddress
+from twisted_p2p.settings import PeerSettings, Settings, read_interface
 
 PEERS: tuple[Any, ...] = (Network, AsyncNetwork, Node)
 
@@ -78,3 +81,23 @@ class SettingsTests(SynchronousTestCase):
         settings = Settings.read(given, interface="::1", port="80")
         self.assertEqual(settings, Settings(**attrs.asdict(settings, recurse=False)))
         self.assertEqual((settings.advertise, settings.join, settings.port), (("h", 7), [("a", 1), ("b", 2)], 80))
+
+
+class InterfaceNameTests(SynchronousTestCase):
+    """The name of an interface stands for one of its addresses."""
+
+    def read(self, name: str, *hosts: str) -> str:
+        entries = [
+            SimpleNamespace(family=socket.AF_INET6 if ":" in host else socket.AF_INET, address=host) for host in hosts
+        ]
+        return read_interface(name, lambda: {"Ethernet 2": entries})
+
+    def test_ipv4_is_preferred_to_ipv6(self) -> None:
+        self.assertEqual(self.read("Ethernet 2", "2001:db8::1", "192.0.2.1", "192.0.2.2"), "192.0.2.1")
+        self.assertEqual(self.read("Ethernet 2", "fe80::1%7", "2001:db8::1"), "2001:db8::1")
+
+    def test_interface_without_a_usable_address_is_an_error(self) -> None:
+        self.assertIn("no usable IP address", str(self.assertRaises(BadAddress, self.read, "Ethernet 2", "fe80::1%7")))
+
+    def test_other_names_are_host_names(self) -> None:
+        self.assertEqual(self.read("peer.example", "192.0.2.1"), "peer.example")

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import LoopingCall, deferLater
 from twisted.trial.unittest import SynchronousTestCase
+from zope.interface.verify import verifyObject
 
 from twisted_p2p import History, Kind, Message, Node, NotRunning
 from twisted_p2p.testing import MemoryNetwork, make_direct, make_message
@@ -234,7 +238,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(2)]
         network.settle()
-        network.partition(nodes[:1], nodes[1:])
+        network.freeze(nodes[1])
         network.advance(40)
         error = self.assertRaises(AssertionError, network.settle, 1)
         self.assertIn("lacks", str(error))
@@ -290,3 +294,71 @@ class HandlerArgumentTests(SynchronousTestCase):
     def test_origin_that_is_not_a_peer_id_is_refused(self) -> None:
         for make in (make_message, make_direct):
             self.assertRaises(ValueError, make, 1, origin="ann")
+
+
+class ApplicationProcessTests(SynchronousTestCase):
+    """Timers, restarts and partitions behave as for a real process."""
+
+    def setUp(self) -> None:
+        self.network = MemoryNetwork()
+        self.ann, self.bob = self.network.node(), self.network.node()
+        self.network.settle()
+
+    def test_clock_provides_the_twisted_interfaces(self) -> None:
+        clock, calls = self.network.clock(self.bob), list[str]()
+        call = clock.callLater(1, calls.append, "late")
+        self.assertTrue(verifyObject(IReactorTime, clock) and verifyObject(IDelayedCall, call))
+        call.reset(5)
+        self.assertEqual((call.getTime(), clock.getDelayedCalls()), (clock.seconds() + 5, [call]))
+        self.assertEqual(self.network.result(deferLater(clock, 4, len, calls)), 0)
+        self.network.advance(2)
+        self.assertEqual((calls, clock.getDelayedCalls()), (["late"], []))
+
+    def test_timers_pause_while_frozen_and_end_with_the_process(self) -> None:
+        ticks: list[int] = []
+        loop = LoopingCall(ticks.append, 1)
+        loop.clock = self.network.clock(self.bob)
+        loop.start(1, now=False)
+        for fault, total in ((self.network.freeze, 0), (self.network.thaw, 3), (self.network.kill, 3)):
+            fault(self.bob)
+            self.network.advance(2.25)
+            self.assertEqual(len(ticks), total)
+        self.network.restart(self.bob)
+        self.network.advance(3)
+        loop.stop()
+        self.assertEqual(len(ticks), 3)
+
+    def test_restart_keeps_shared_files_and_folders_but_not_bytes(self) -> None:
+        root = Path(self.mktemp()).absolute()
+        (root / "folder").mkdir(parents=True)
+        (root / "folder" / "a").write_bytes(b"in the folder")
+        (root / "file").write_bytes(b"alone")
+        shares = root / "file", root / "folder", b"volatile"
+        file, folder, data = (self.network.result(self.bob.share(each)) for each in shares)
+        self.network.kill(self.bob)
+        bob = self.network.restart(self.bob)
+        self.network.settle()
+        self.assertEqual(self.network.result(self.ann.fetch(file)), b"alone")
+        self.network.result(self.ann.fetch(folder, root / "copy"))
+        self.assertEqual((root / "copy" / "a").read_bytes(), b"in the folder")
+        self.assertFalse(bob.offers(data["file"]))
+
+    def test_restart_keeps_bans(self) -> None:
+        self.bob.ban(self.ann.id, 600)
+        self.network.advance(1)
+        self.network.kill(self.bob)
+        bob = self.network.restart(self.bob)
+        self.network.advance(1)
+        self.assertEqual([ban.subject for ban in bob.bans], [self.ann.id])
+
+    def test_settle_in_a_partition_delivers_within_each_side(self) -> None:
+        carol = self.network.node()
+        near, far = received_by(self.bob), received_by(carol)
+        self.network.settle()
+        self.network.partition([self.ann, self.bob], [carol])
+        self.ann.broadcast("split")
+        self.network.settle()
+        self.assertEqual((near, far), (["split"], []))
+        self.network.heal()
+        self.network.settle()
+        self.assertEqual(far, ["split"])

@@ -145,7 +145,7 @@ class UnknownMessage(P2PError, ValueError):
 
 
 class NotRunning(P2PError, RuntimeError):
-    __doc__ = "This peer is not running; call start() first."
+    __doc__ = "This peer is not running: it has stopped, or start() (for a Node: startService()) has not been called."
 
 
 class WrongThread(P2PError, RuntimeError):

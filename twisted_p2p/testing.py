@@ -22,14 +22,17 @@ from __future__ import annotations
 import hashlib
 import secrets
 from collections.abc import Coroutine, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from zope.interface import implementer
 
 from twisted_p2p.core import queries
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.wire import History
+from twisted_p2p.net.clocks import MonotonicReactor
 from twisted_p2p.nodes.argument_checks import read_topic
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.direct_messaging import Direct, check_peer
@@ -39,7 +42,7 @@ from twisted_p2p.sim.core_checks import members_known
 from twisted_p2p.sim.delivery_checks import validity
 from twisted_p2p.sim.groups import memberships
 from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
-from twisted_p2p.sim.node_shell import SimProcess
+from twisted_p2p.sim.node_shell import ProcessClock, SimProcess
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
@@ -80,6 +83,20 @@ def make_direct(
     return Direct(value, check_peer(origin), read_topic(topic), time, is_question)
 
 
+@implementer(IReactorTime)
+class _ApplicationClock(MonotonicReactor):
+    """The timers of the application in a simulated process."""
+
+    def getDelayedCalls(self) -> Sequence[IDelayedCall]:
+        return [*self.calls]
+
+    def set_frozen(self, is_frozen: bool) -> None:
+        """Suspend the timers, or resume them. Those that have become due meanwhile then fire in order."""
+        self.reactor.is_killed = is_frozen
+        for call in sorted(self.calls, key=lambda call: call.getTime()):
+            call.reschedule()
+
+
 class MemoryNetwork:
     """A network of nodes in virtual time.
 
@@ -104,6 +121,7 @@ class MemoryNetwork:
         self._peers: dict[Node, SimPeer] = {}
         self._processes: dict[Node, tuple[SimProcess, dict[str, Any]]] = {}
         """The process and settings of each node that has not been replaced by `restart`."""
+        self._clocks: dict[Node, _ApplicationClock] = {}
 
     def node(
         self,
@@ -138,8 +156,8 @@ class MemoryNetwork:
             start: As for `node`.
 
         Returns:
-            The new node. It has the id of the old node, but none of its callbacks. The old node receives no further
-            events, and does nothing more.
+            The new node. It has the id, log, dictionaries, bans, and shared files and folders of the old node, but none
+            of its callbacks. The old node receives no further events, and does nothing more.
 
         Raises:
             ValueError: The node is still running, or has already been restarted.
@@ -162,11 +180,19 @@ class MemoryNetwork:
 
         node = Node(process.clock, config=self.world.config, shell=shell, **settings)
         self._peers[node], self._processes[node] = peer, (process, settings)
+        self._clocks[node] = _ApplicationClock(ProcessClock(cast(Any, process.clock)), self.world.seconds)
         if start:
             node.startService()
         return node
 
     # --- time
+
+    def clock(self, node: Node) -> IReactorTime:
+        """Return the virtual clock for the application of a node, to pass to `LoopingCall` or `deferLater`.
+
+        Like those of a real process, its timers end with `kill` or `restart`, and pause between `freeze` and `thaw`.
+        """
+        return self._clocks[node]
 
     def advance(self, seconds: float) -> None:
         """Advance the virtual clock by `seconds`."""
@@ -175,7 +201,7 @@ class MemoryNetwork:
     def settle(self, limit: float = 60.0) -> None:
         """Advance the clock until every running node knows every other node and has received all messages.
 
-        The same holds among the members of each group.
+        The same holds among the members of each group. During a partition, it holds within each side.
 
         A node that another node has banned is not waited for, and neither are its messages.
 
@@ -197,6 +223,14 @@ class MemoryNetwork:
             checks = (validity, members_known) if banned else AT_REST
             parts = [(world, members, checks)]
             parts += [(group, part, AT_REST) for group in world.groups.values() for part in memberships(group)]
+            if len(sides := world.connected_parts(world.honest)) > 1:
+                # The sides cannot agree on positions or on failures.
+                ids = [{peer.peer for peer in side} for side in sides]
+                parts = [
+                    (of, [peer for peer in part if peer.peer in side], (validity, members_known))
+                    for of, part, _ in parts
+                    for side in ids
+                ]
             if all(is_at_rest(*part) for part in parts) or world.now >= end:
                 return [violation for part in parts for violation in violations(*part)]
             world.run(0.25)
@@ -235,11 +269,13 @@ class MemoryNetwork:
         """Suspend a node, as with SIGSTOP, until `thaw` is called."""
         for peer in self._with_groups(node):
             peer.freeze()
+        self._clocks[node].set_frozen(True)
 
     def thaw(self, node: Node) -> None:
         """Resume a suspended node, as with SIGCONT."""
         for peer in self._with_groups(node):
             peer.thaw()
+        self._clocks[node].set_frozen(False)
 
     def partition(self, left: Sequence[Node], right: Sequence[Node]) -> None:
         """Cut all connections between two groups of nodes."""

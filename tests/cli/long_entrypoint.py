@@ -20,7 +20,7 @@ class SendAndAskTests(SendAndAskCase):
             )
         self.assertEqual(self.run_p2p("send", "--lines", typed=b"a\n" + much + b"\nb\n"), EXIT_FAILURE)
         self.assertEqual(self.received, ["a", "b"])
-        self.assertIn(f"Not sent: line 2 is longer than {LARGEST_BODY} bytes.", self.err.getvalue())
+        self.assertIn("Not sent: line 2 is too large for a message.", self.err.getvalue())
 
 
 class InspectionCommandTests(InspectionCommandCase):

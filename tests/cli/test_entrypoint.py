@@ -680,3 +680,11 @@ class StoredBansTests(CommandCase):
                 "x",
                 peer=ControlClient(self.folder),
             )
+
+
+class InvalidJsonTests(SendAndAskCase):
+    def test_quotes_are_suggested_only_where_they_would_help(self) -> None:
+        cases = {"hello": True, "{a: 1}": True, "['a']": True, "NaN": False, "[1,]": False, '{"a": 1,}': False}
+        for text, is_suggested in (cases | {"[" * 200_000: False}).items():
+            error = self.assertRaises(CommandLineError, self.run_p2p, "send", "--value", text)
+            self.assertEqual("Strings need double quotes" in str(error), is_suggested, text[:10])

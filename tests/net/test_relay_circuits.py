@@ -119,7 +119,6 @@ class RelayCircuitTests(SynchronousTestCase):
         self.assertTrue(self.two.has_ended)
         self.two.handler.on_data(b"late")
         self.two.handler.on_connection_lost()
-        self.clock.advance(10)
         self.assertEqual((self.one.transport.take(), self.clock.getDelayedCalls()), (b"", []))
 
 

@@ -9,10 +9,11 @@ from typing import Any
 import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.defer import DeferredQueue, gatherResults
+from twisted.internet.task import deferLater
 
 from tests.live.patient import PATIENT
 from tests.live.processes import TIMEOUT
-from twisted_p2p import Node
+from twisted_p2p import MonitoredNode, Node
 
 
 class Inbox:
@@ -77,3 +78,21 @@ async def test_restarted_peer_receives_what_it_missed(start: Callable[..., Node]
 
     await sender.broadcast("meanwhile")
     assert await Inbox(start(**options)).take(1) == ["meanwhile"]
+
+
+@pytest_twisted.ensureDeferred
+async def test_stopped_nodes_leave_no_timer(start: Callable[..., Node], tmp_path: Path) -> None:
+    before = {*reactor.getDelayedCalls()}
+    ann = Node(reactor, config=PATIENT, genesis=True)
+    monitored = MonitoredNode(reactor, ann, web_port=0)
+    monitored.startService()
+    bob = await ready(start(join=[ann.address]))
+    await bob.fetch(await ann.share(bytes(2_000_000)), tmp_path / "file", timeout=TIMEOUT)
+    for node in (ann, bob):
+        group = node.group("g")
+        group.startService()
+        await group.join_network(timeout=TIMEOUT)
+        await node.dictionary("d").when_complete(timeout=TIMEOUT)
+    await gatherResults([bob.stopService(), monitored.stopService()])
+    await deferLater(reactor, 0)
+    assert {*reactor.getDelayedCalls()} <= before

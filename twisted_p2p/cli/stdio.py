@@ -75,8 +75,8 @@ class Screen:
         data = self.source.read(LARGEST_BODY + 1)
         if len(data) > LARGEST_BODY:
             raise RequestRejected(
-                f"Standard input is too large for one message (over {LARGEST_BODY:,} bytes). Send it in smaller "
-                "parts, or share it as a file: p2p share FILE"
+                "Standard input is too large for one message, whose limit is the peer's setting message_max. Send it "
+                "in smaller parts, or share it as a file: p2p share FILE"
             )
         return data
 

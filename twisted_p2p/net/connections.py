@@ -30,6 +30,7 @@ from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.dial_errors import DialErrorHistory
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory, LinkProtocol, RawLinkHandler
+from twisted_p2p.net.log_limits import RateLimitedLog, is_debugging
 from twisted_p2p.net.piece_links import PieceLinks
 from twisted_p2p.net.proxy import ProxyError
 from twisted_p2p.net.relay_circuits import CircuitRateLimiter, Tunnel, splice
@@ -88,7 +89,8 @@ class ConnectionManager:
         self.links: dict[int, LinkProtocol] = {}
         self.on_trunk: Callable[[HandOver, LinkProtocol | None], RawLinkHandler | None] | None = None
         self._last_link_id = 0
-        self._wrong_protocol_log, self._dial_errors = WrongProtocolLog(), DialErrorHistory()
+        self._log = RateLimitedLog(Logger(namespace="p2p"))
+        self._wrong_protocol_log, self._dial_errors = WrongProtocolLog(), DialErrorHistory(self.debug)
         self._relay_limiter = relay_limiter
         self._resolver = Resolver(clock)
         self._dialer = self._make_dialer()
@@ -132,6 +134,10 @@ class ConnectionManager:
         """Return the transports of all connections."""
         return [link.transport for link in self.links.values()]
 
+    def debug(self, text: str, **values: object) -> None:
+        """Log a connection event, with the network or group that it belongs to. Never pass payloads or secrets."""
+        self._log.debug("{network}: " + text, network=self._turns.core.network, **values)
+
     # --- actions of the core
 
     def write(self, action: WriteLines) -> None:
@@ -142,12 +148,15 @@ class ConnectionManager:
 
     def dial(self, action: Dial) -> None:
         """Connect to an address."""
+        self.debug("Dial {dial} to {to}.", dial=action.dial, to=address_text(action.host, action.port))
         self._dialer.dial(action)
 
     def hang_up(self, action: Hangup) -> None:
         """Close a connection."""
         link = self.links.get(action.link)
         if link is not None:
+            by = "the remote peer" if action.is_remote else "this peer"
+            self.debug("Link {link} is closed by {by}: {why}.", link=action.link, by=by, why=action.reason.value)
             link.hang_up(action.abort)
 
     def pause(self, action: PauseReading) -> None:
@@ -211,11 +220,14 @@ class ConnectionManager:
         self._on_connection()
         local, remote = link.transport.getHost(), link.proxied or link.transport.getPeer()
         host, ports = getattr(remote, "host", ""), (getattr(local, "port", 0), getattr(remote, "port", 0))
+        origin = "inbound" if link.dial is None else f"dial {link.dial}"
+        self.debug("Link {link} with {at} ({how}).", link=link.number, at=address_text(host, ports[1]), how=origin)
         proves = self._credentials is not None or self.is_authenticated
         self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports))
 
     def on_link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
         """Report the peer id that TLS has authenticated. `binding` is the connection's unique channel binding."""
+        self.debug("Link {link} is encrypted, and the remote key is {peer!r}.", link=link.number, peer=peer)
         self._turns.run(lambda core, now: core.link_secured(link.number, peer, now, binding))
 
     def is_open(self, link: LinkProtocol) -> bool:
@@ -228,7 +240,10 @@ class ConnectionManager:
 
     def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
         """Pass complete lines to the core."""
+        is_watched = is_debugging() and not self.is_open(link)
         self._turns.run(lambda core, now: core.lines_received(link.number, lines, now))
+        if is_watched and self.is_open(link):
+            self.debug("Link {link} has completed the handshake.", link=link.number)
 
     def on_wrong_protocol(self, link: LinkProtocol, protocol_name: str) -> None:
         """Reject a connection whose first bytes belong to another protocol."""
@@ -270,6 +285,8 @@ class ConnectionManager:
     def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
         """Unregister a closed connection and notify the core."""
         was_known = self.links.pop(link.number, None) is not None
+        if was_known and not link.hung_up:
+            self.debug("Link {link} is lost: {why}.", link=link.number, why=reason.value)
         if self._on_closed is None:
             if was_known:
                 self._turns.run(lambda core, now: core.link_down(link.number, reason, now))
@@ -277,6 +294,7 @@ class ConnectionManager:
             self._on_closed()
 
     def _on_dial_failed(self, dial: int, reason: Reason) -> None:
+        self.debug("Dial {dial} has failed: {why}.", dial=dial, why=reason.value)
         self._turns.run(lambda core, now: core.dial_failed(dial, now, reason))
 
     def add_dial_error(self, changed: Changed) -> Changed:

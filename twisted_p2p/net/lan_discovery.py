@@ -263,6 +263,8 @@ class LanDiscovery:
         self._memberships: GroupMemberships | None = None
         self._has_warned = False
         self._timer: IDelayedCall | None = None
+        self._polls: dict[str, IDelayedCall] = {}
+        """The timer of each pending query, by its nonce."""
         if port is not None:
             self._reconcile()
 
@@ -322,15 +324,15 @@ class LanDiscovery:
             """Check for replies. After the first reply, wait one more interval for further peers."""
             others = [each for each in found if each[0] not in self._hosts or each[1] != self._port]
             if is_answered or polls == MAX_POLLS or self._client_port is None:
-                del self._client.pending[nonce]
+                del self._client.pending[nonce], self._polls[nonce]
                 done.callback(others)
                 return
             if polls == RESEND_AT_POLL:
                 self._query(nonce)
-            self._reactor.callLater(POLL_INTERVAL, poll, polls + 1, bool(others))
+            self._polls[nonce] = self._reactor.callLater(POLL_INTERVAL, poll, polls + 1, bool(others))
 
         self._query(nonce)
-        self._reactor.callLater(POLL_INTERVAL, poll, 1, False)
+        self._polls[nonce] = self._reactor.callLater(POLL_INTERVAL, poll, 1, False)
         return done
 
     def stop(self) -> None:
@@ -344,3 +346,5 @@ class LanDiscovery:
             if port is not None:
                 port.stopListening()
         self._responder_port = self._client_port = None
+        for poll in self._polls.values():
+            poll.reset(0)  # it reports the replies so far

@@ -31,6 +31,7 @@ from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
+from twisted_p2p.net.stdlib_logging import use_standard_log
 from twisted_p2p.nodes import positions
 from twisted_p2p.nodes.argument_checks import TopicFilter, read_seconds, read_topic
 from twisted_p2p.nodes.bootstrap import Contacts
@@ -86,7 +87,8 @@ class LazyComponents:
 
     def __init__(self, reactor: Any, data_dir: AnyPath | None) -> None:
         """Register the request handlers. The attributes above must be set first."""
-        self._call_from_thread, self._data_dir = getattr(reactor, "callFromThread", None), data_dir
+        self._call_from_thread = getattr(reactor, "callFromThread", None)
+        self._data_dir = data_dir or getattr(self.shell, "disk", None)
         self._puller: Puller | None = None
         self._catching_up: CatchingUp | None = None
         self._sharing: tuple[FileManager, FolderManager] | None = None
@@ -149,6 +151,8 @@ class LazyComponents:
             from twisted_p2p.nodes.files.serving import FileServer
             from twisted_p2p.nodes.folders.manager import FolderManager
 
+            # An in-memory node gets a directory for the records of its folders only now.
+            self._data_dir = self._data_dir or getattr(self.shell, "create_disk", lambda: None)()
             serving = FileServer(DiskThreadPool(self.shell.clock, self._call_from_thread))
             files = FileManager(self.shell, self.puller, call, serving)
             self._sharing = files, FolderManager(files, self.date, self._data_dir)
@@ -216,7 +220,7 @@ class NodeComponents(LazyComponents):
         expulsion: fails the calls that need other peers, if this peer is expelled.
         neighbours: the first step of `when_caught_up` and of a dictionary's `when_complete`.
         dictionaries: None until the first dictionary is opened.
-        listening, ready: the calls that wait until the node is listening, or has joined a network.
+        listening, ready, stopped: the calls that wait until the node is listening, has joined a network, or has left.
         stop_reason: if not empty, the message of the NotRunning error for calls after the stop.
     """
 
@@ -266,7 +270,7 @@ class NodeComponents(LazyComponents):
             shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
         )
         super().__init__(reactor, settings.data_dir)
-        self.listening, self.ready = Waiters(), Waiters()
+        self.listening, self.ready, self.stopped = Waiters(), Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self.is_stopping = False
         self.stop_reason = ""
@@ -316,6 +320,7 @@ class NodeComponents(LazyComponents):
     def listen(self) -> None:
         """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
         if not self.is_listening:
+            use_standard_log()  # not in the constructor, which twistd calls before it sets up its log
             self.shell.start()
             self.is_listening = True
             self.directory.set_own(self.shell.peer, self.shell.address)
@@ -358,6 +363,7 @@ class NodeComponents(LazyComponents):
         self.directs.end()
         self.listening.close()
         self.ready.close()
+        self.stopped.wake()
         return result
 
     def _close_after_fork(self) -> None:

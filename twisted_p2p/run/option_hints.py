@@ -8,7 +8,7 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Collection, Iterator, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from twisted.python.usage import UsageError
 
@@ -31,6 +31,7 @@ class KnownOptions(NamedTuple):
         parameters: The names of options with a value.
         short_flags, short_parameters: The corresponding single-letter options.
         negations: The names that switch a flag off. They cannot be abbreviated, so --con still means --config.
+        parent: The options of twistd or twist, if one of them runs the command.
     """
 
     flags: Collection[str]
@@ -38,6 +39,7 @@ class KnownOptions(NamedTuple):
     short_flags: str
     short_parameters: str
     negations: Collection[str] = ()
+    parent: Any = None
 
     @classmethod
     def of(cls, long: Collection[str], short: str, negations: Collection[str] = ()) -> KnownOptions:
@@ -67,6 +69,10 @@ class KnownOptions(NamedTuple):
     def suggest(self, word: str) -> str:
         """Return a suggestion such as " Did you mean --port?" for a misspelt option, or "" if no option is similar."""
         written = _NAME.sub("", _DASHES.sub("", word)).replace("_", "-").lower()
+        if (parent := self.parent) and written not in self.names:
+            is_short = not word.startswith("--") and word[1:2] in [*parent.short_flags, *parent.short_parameters]
+            if written in parent.names or (is_short and len(word) == 2):
+                return " Options of twistd and twist go before p2p, as in: twistd -n p2p --genesis."
         names = [*self.names, *(name for name in self.negations if name[:3] == written[:3] == "no-")]
         near = difflib.get_close_matches(written, names, n=1, cutoff=0.7)
         return f" Did you mean --{near[0]}?" if near else ""

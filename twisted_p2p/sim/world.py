@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import blake2b
 from heapq import heappop, heappush
-from itertools import count, takewhile
+from itertools import chain, count, takewhile
 from typing import Any
 
 from twisted_p2p.core.actions import Dial, OpenTunnel, PauseReading, Reason, WriteLines
@@ -259,6 +259,14 @@ class World:
 
     def _is_open(self, way: DirectedPath) -> bool:
         return way not in self._cuts and way[0] not in self._unplugged and way[1] not in self._unplugged
+
+    def connected_parts(self, peers: Sequence[SimPeer]) -> list[list[SimPeer]]:
+        """Divide peers into the sets that can reach each other, directly or through other peers of the set."""
+        parts: list[list[SimPeer]] = []
+        for peer in peers:
+            reached = [part for part in parts if any(self._is_open((peer, other)) for other in part)]
+            parts = [part for part in parts if part not in reached] + [[*chain.from_iterable(reached), peer]]
+        return parts
 
     def partition(self, left: Sequence[SimPeer], right: Sequence[SimPeer]) -> None:
         """Cut every path between two groups."""

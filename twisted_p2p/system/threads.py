@@ -1,4 +1,4 @@
-"""Waits for a thread in a way that a signal handler can repeat."""
+"""Waits for a thread in a way that a signal handler can repeat, and identifies the threads that must not block."""
 
 from __future__ import annotations
 
@@ -8,6 +8,12 @@ import time
 _POLL_INTERVAL = 0.01
 _joins: set[tuple[int, threading.Thread]] = set()
 """The joins in progress: the id of the waiting thread, and the thread for which it waits."""
+thread_state = threading.local()
+
+
+def is_reactor_thread() -> bool:
+    """Return whether the caller is in the thread of any `ReactorThread`, which must not block."""
+    return getattr(thread_state, "runs_reactor", False)
 
 
 def join_thread(thread: threading.Thread, timeout: float) -> bool:

@@ -15,23 +15,16 @@ from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR
 from twisted_p2p.net.clocks import make_monotonic
 from twisted_p2p.net.reactor_selection import make_reactor
-from twisted_p2p.system.threads import join_thread
+from twisted_p2p.system.threads import join_thread, thread_state
 from twisted_p2p.threaded import interruptible_waits
 
 END_TIMEOUT = 30.0
 """Seconds for which `end` waits for the thread."""
 
-_local = threading.local()
-
 T = TypeVar("T")
 
 PendingCall = tuple[Future[T], Callable[[], object]]
 """A call in the reactor thread: the Future of its result, and a thread-safe function that cancels the call."""
-
-
-def is_reactor_thread() -> bool:
-    """Return whether the caller is in the thread of any `ReactorThread`, which must not block."""
-    return getattr(_local, "runs_reactor", False)
 
 
 class _WakeUpPipe:
@@ -120,7 +113,7 @@ class ReactorThread:
             raise
 
     def _run(self) -> None:
-        _local.runs_reactor = True
+        thread_state.runs_reactor = True
         try:
             self.reactor.run(installSignalHandlers=False)
         finally:

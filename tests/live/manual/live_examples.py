@@ -337,10 +337,21 @@ def test_python_guide_asyncio_node_program_prints_message_id_and_exits(peers: Pe
     genesis.wait("left")
 
 
-def test_python_guide_application_tests_pass_in_memory_and_with_real_peers(peers: Peers) -> None:
-    for name, before in (("memory", "## Testing your application"), ("real", "`config=TEST`")):
-        program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", before), name=name)
-        assert program.wait_end() == 0, program.output
+def test_examples_of_the_testing_guide_pass_under_their_runners(peers: Peers) -> None:
+    page = DOCS / "guides/testing.md"
+    for name, heading in (
+        ("memory", "An in-memory"),
+        ("trial", "Real nodes under trial"),
+        ("py", "Real nodes under py"),
+    ):
+        (peers.folder / f"test_{name}.py").write_text(page_block(page, f"## {heading}"), encoding="utf-8")
+    for name, arguments, summary in (
+        ("trial", ("-m", "twisted.trial", "test_memory", "test_trial"), "PASSED (successes=2)"),
+        ("pytest", ("-m", "pytest", "test_py.py"), "1 passed"),
+        ("asyncio", ("-c", page_block(page, "## Blocking and asyncio programs")), ""),
+    ):
+        program = peers.process(sys.executable, *arguments, name=name)
+        assert program.wait_end() == 0 and summary in program.output, program.output
 
 
 def test_chat_example_prints_one_error_line_if_it_cannot_join(peers: Peers) -> None:

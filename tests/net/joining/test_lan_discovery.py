@@ -356,6 +356,13 @@ class LanDiscoveryTests(SynchronousTestCase):
         self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
+    def test_stop_ends_a_pending_query_without_delay(self) -> None:
+        peer = self.peer(2)
+        found = peer.find()
+        peer.stop()
+        self.air.clock.advance(0)
+        self.assertEqual((self.successResultOf(found), self.air.clock.getDelayedCalls()), ([], []))
+
     def test_stop_leaves_no_timer_or_socket(self) -> None:
         """A stopped peer does not keep the reactor busy."""
         self.peer(2).stop()

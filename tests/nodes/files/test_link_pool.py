@@ -53,6 +53,13 @@ class PieceLinkPoolTests(SynchronousTestCase):
         self.connections.acquire(PEER)
         return Deferred.fromCoroutine(self.connections.open(PEER, file, size))
 
+    def test_stop_cancels_the_linger_timer(self) -> None:
+        for file in "ab":
+            self.fetch(file, 1)
+            self.connections.release(PEER, file, None)
+        self.connections.stop()
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
     def test_medium_files_share_one_link_that_closes_after_the_linger_time(self) -> None:
         for self.can_dial in (True, False):
             waiting = [self.fetch(f"{number}", 3 * SMALL_FILE_SIZE) for number in range(30)]

@@ -8,15 +8,22 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogBeginner, globalLogPublisher
+from twisted.logger import (
+    FilteringLogObserver,
+    ILogObserver,
+    LogLevel,
+    LogLevelFilterPredicate,
+    formatEvent,
+    globalLogBeginner,
+    globalLogPublisher,
+)
 from zope.interface import implementer
 
 from twisted_p2p.net import log_limits
+from twisted_p2p.net.log_limits import LOGGER_NAME
 from twisted_p2p.net.nonblocking_log import LogQueue, Write
-from twisted_p2p.threaded.reactor_thread import is_reactor_thread
+from twisted_p2p.system.threads import is_reactor_thread
 
-LOGGER_NAME = "twisted_p2p"
-"""The name of the `logging` logger."""
 _OWN_NAMESPACES = LOGGER_NAME, "p2p"
 """The first components of this package's log namespaces."""
 _LEVELS = {
@@ -47,8 +54,7 @@ class _LoggingBridge:
         self._logger = logging.getLogger(LOGGER_NAME)
 
     def __call__(self, event: dict[str, Any]) -> None:
-        is_ours = str(event.get("log_namespace", "")).partition(".")[0] in _OWN_NAMESPACES
-        if not is_ours or len(_observers_of(globalLogPublisher)) > 1:
+        if not _is_ours(event) or len(_observers_of(globalLogPublisher)) > 1:
             for other in self._others:
                 if event.get("log_level") is LogLevel.critical:
                     _emit(functools.partial(other, event), 0)
@@ -70,6 +76,10 @@ class _LoggingBridge:
             _emit(functools.partial(self._logger.handle, record), len(text))
 
 
+def _is_ours(event: dict[str, Any]) -> bool:
+    return str(event.get("log_namespace", "")).partition(".")[0] in _OWN_NAMESPACES
+
+
 def _emit(write: Write, characters: int) -> None:
     if is_reactor_thread():
         _queue.put(write, characters)
@@ -89,11 +99,28 @@ def _observers_of(publisher: object) -> Sequence[ILogObserver]:
 def use_standard_log() -> None:
     """Log to `logging` from now on. Twisted's logging takes precedence if the program sets it up, before or later.
 
+    The events that Twisted has only buffered so far are logged first.
+
     Twisted has no public API for this. If a later Twisted renames the private attributes, this function does nothing.
     """
     temporary: Any = getattr(globalLogBeginner, "_temporaryObserver", None)
     others = [*_observers_of(temporary)]
     if others and not isinstance(others[0], _LoggingBridge):
-        temporary.addObserver(_LoggingBridge(others))
+        bridge, earlier = _LoggingBridge(others), list[dict[str, Any]]()
+        temporary.addObserver(bridge)
         for other in others:
             temporary.removeObserver(other)
+            if hasattr(other, "replayTo") and len(_observers_of(globalLogPublisher)) == 1:
+                other.replayTo(earlier.append)
+        for event in earlier:
+            # Twisted has printed the critical events already.
+            if _is_ours(event) and event.get("log_level") is not LogLevel.critical:
+                globalLogPublisher(event)
+
+
+def set_log_level(level: Any, publisher: Any = globalLogPublisher) -> None:
+    """Apply `--log-level` to the log observers that twistd, twist or `p2p run` has installed."""
+    logging.getLogger(LOGGER_NAME).setLevel(_LEVELS[level])
+    for observer in [*_observers_of(publisher)] if level > LogLevel.info else ():
+        publisher.removeObserver(observer)
+        publisher.addObserver(FilteringLogObserver(observer, [LogLevelFilterPredicate(level)]))
