@@ -119,8 +119,10 @@ def use_standard_log() -> None:
 
 
 def set_log_level(level: Any, publisher: Any = globalLogPublisher) -> None:
-    """Apply `--log-level` to the log observers that twistd, twist or `p2p run` has installed."""
+    """Apply `--log-level` to the log observers that twistd or `p2p run` has installed."""
     logging.getLogger(LOGGER_NAME).setLevel(_LEVELS[level])
     for observer in [*_observers_of(publisher)] if level > LogLevel.info else ():
-        publisher.removeObserver(observer)
-        publisher.addObserver(FilteringLogObserver(observer, [LogLevelFilterPredicate(level)]))
+        # twist replaces the temporary observer later, and has a filter of its own.
+        if observer is not getattr(globalLogBeginner, "_temporaryObserver", None):
+            publisher.removeObserver(observer)
+            publisher.addObserver(FilteringLogObserver(observer, [LogLevelFilterPredicate(level)]))

@@ -320,7 +320,8 @@ class NodeComponents(LazyComponents):
     def listen(self) -> None:
         """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
         if not self.is_listening:
-            use_standard_log()  # not in the constructor, which twistd calls before it sets up its log
+            # twistd and twist set up their log only just before the reactor runs. A simulated one always runs.
+            getattr(self._reactor, "callWhenRunning", lambda run: run())(use_standard_log)
             self.shell.start()
             self.is_listening = True
             self.directory.set_own(self.shell.peer, self.shell.address)

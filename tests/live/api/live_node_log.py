@@ -31,11 +31,11 @@ def test_warnings_of_a_node_appear_once_with_and_without_twistd(peers: Peers) ->
     assert "#warn] before the start" in hosted.output
 
 
-@pytest.mark.parametrize("runner", [("twistd", "-n"), ("twist",)])
+@pytest.mark.parametrize("runner", [("twistd", "-n"), ("twist", "--log-format=text")])
 def test_log_level_applies_under_twistd_and_twist(peers: Peers, runner: tuple[str, ...]) -> None:
     options = "p2p", "--no-console", "--plaintext", "--join", f"127.0.0.1:{free_port()}", "--log-level"
     debug = peers.process(*twisted_command(*runner, *options, "debug"), name="debug")
     warn = peers.process(*twisted_command(*runner, *options, "warn"), name="warn")
     wait_until(lambda: "Dial 1 cannot connect: refused" in debug.output and "NOT ENCRYPTED" in warn.output, "log lines")
-    assert "[p2p#info]" in debug.output
+    assert "[p2p#info]" in debug.output and debug.output.count("NOT ENCRYPTED") == 1
     assert "[p2p#info]" not in warn.output and "#debug]" not in warn.output

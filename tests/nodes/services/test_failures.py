@@ -152,11 +152,11 @@ class RestartTests(FailureCase):
 
 
 class JoinTests(SynchronousTestCase):
-    def test_call_finds_a_first_worker_that_has_only_just_become_ready(self):
+    def test_call_finds_a_first_worker_whose_record_is_still_in_transit(self):
         network = MemoryNetwork()
         caller, worker = network.node(), network.node()
         worker.on_direct(lambda _: "ok", "jobs")
-        network.result(worker.when_ready())
+        network.world.run_until(lambda: worker.shell.core.baseline.is_member, 5)
         self.assertEqual((caller.peers, network.result(caller.ask_any(1, "jobs"))), ([], "ok"))
 
     def test_first_call_finds_a_worker_that_has_only_just_returned(self):
