@@ -177,7 +177,7 @@ class ConnectionLimitFactory:
 def _advice(error: CannotListenError) -> str:
     """Return advice for a port that cannot be opened."""
     if isinstance(error.socketError, socket.gaierror):
-        return "No interface with an address has that name, and no host. Check the name, or give an IP address."
+        return "No interface or host has that name. Check it, or give an IP address."
     if error.socketError.errno == errno.EADDRINUSE:
         if is_listening(error.interface, error.port):
             return (
