@@ -256,6 +256,17 @@ class ProxiedPeerTests(SynchronousTestCase):
         self.assertIn(self.proxy.targets.count("198.51.100.2:5050"), range(1, 10))
         self.assertEqual(sum("The proxy refuses connections to 198.51.100.2" in text for text in texts(events)), 1)
 
+    def test_crash_is_detected_although_the_proxy_keeps_the_only_witness_from_dialling(self) -> None:
+        self.join(seconds=3)
+        # The peer of this record is gone: nothing listens on its port.
+        gone = Net().service(5050, plaintext=False, advertise="198.51.100.2")
+        gone.start()
+        record = gone.core.membership.own
+        self.relay.run(lambda core, now: core._run_turn(now, core.membership.merge, [record]))
+        self.net.run(45)
+        self.assertIn(Kind.FAILED, self.net.kinds(self.relay))
+        self.assertIn(Kind.FAILED, self.net.kinds(self.peer))
+
     def test_local_address_is_dialled_only_if_the_user_gave_it(self) -> None:
         """Through the proxy, an address from discovery leads to another machine."""
         self.join("127.0.0.1")
