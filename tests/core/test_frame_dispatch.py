@@ -46,8 +46,9 @@ class PeerRequestTests(SynchronousTestCase):
     def test_random_node_excludes_departed_peers(self) -> None:
         line = self.stage.lines[1]
         line.send(wire.Disconnect(Puppet(0x30).record(2, "left")))
-        line.send(wire.FailedInNetwork(self.friends[0].claim(self.friends[1].peer)))
-        self.assertEqual(set(self.random_nodes(50)), {self.friends[0].peer})
+        failed = Puppet(0x60)
+        line.send(wire.JoinedInNetwork(failed.record()), wire.FailedInNetwork(self.friends[0].claim(failed.peer)))
+        self.assertEqual(set(self.random_nodes(50)), {self.friends[0].peer, self.friends[1].peer})
 
     def test_random_node_is_null_without_other_peers(self) -> None:
         stage = Stage()

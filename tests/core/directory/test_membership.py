@@ -52,6 +52,9 @@ class DirectoryListener:
     def is_pinned(self, peer: str) -> bool:
         return False
 
+    def dispute(self, claim: Claim) -> bool:
+        return False
+
     def on_duplicate_identity(self) -> None:
         self.duplicates += 1
 

@@ -194,3 +194,25 @@ class ForwarderTests(SynchronousTestCase):
         client = self.join(home="20.0.1.1")
         server.kill()
         self.assertTrue(self.world.run_until(lambda: client.core.membership.has_failed(server.peer), 30))
+
+    def test_crashed_server_behind_nat_is_declared_failed_although_no_witness_can_dial_it(self) -> None:
+        server = self.serve(("172.17.0.2", 5050), (PUBLIC, 5050))
+        relay = self.join(("30.1.0.1", 5050))
+        self.entry = "30.1.0.1", 5050
+        self.join(home="20.0.1.1")
+        self.world.run(10)
+        self.assertTrue(server.core.membership.reachability.has_relay(relay.peer))
+        server.kill()
+        self.assertTrue(self.world.run_until(lambda: relay.core.membership.has_failed(server.peer), 30))
+
+    def test_neighbour_that_answers_refutes_a_claim_without_being_reported_as_failed(self) -> None:
+        server = self.serve((PUBLIC, 5050), (PUBLIC, 443))
+        neighbour = self.join(("30.1.0.1", 5050))
+        self.entry = "30.1.0.1", 5050
+        accuser = self.join(home="20.0.1.1")
+        self.world.run_until(lambda: accuser.core.membership.is_alive(server.peer), 10)
+        accuser.run(lambda core, now: core._run_turn(now, core.membership.accuse, server.peer))
+        self.world.run(0.5)
+        self.assertNotIn(Kind.FAILED, [change.kind for change in neighbour.changes])
+        self.assertEqual(server.core.turn.counts["refuted"], 1)
+        self.assertTrue(accuser.core.membership.is_alive(server.peer))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from twisted_p2p.core.wire import Record
+from twisted_p2p.core.wire import Claim, Record
 
 
 class DirectoryEvents(Protocol):
@@ -12,6 +12,9 @@ class DirectoryEvents(Protocol):
 
     def is_pinned(self, peer: str) -> bool:
         """Return whether a peer must stay in a sample, as neighbours must."""
+
+    def dispute(self, claim: Claim) -> bool:
+        """Return whether another peer's claim is to be ignored, because the accused peer is responding."""
 
     def on_duplicate_identity(self) -> None:
         """Handle a record of ours that we did not create, which means that another process uses our key."""
