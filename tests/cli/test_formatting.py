@@ -31,6 +31,15 @@ class StatusFormatTests(SynchronousTestCase):
         lines = status_lines(STATUS | more, TerminalColours(False))
         return [line.partition("  ")[2].strip() for line in lines if line.startswith("relay")]
 
+    def test_only_an_address_that_was_reached_is_called_reachable(self) -> None:
+        for reachable, reached, expected in (
+            (True, True, "reachable by other peers"),
+            (True, False, "not yet confirmed by another peer"),
+            (False, True, "not publicly reachable"),
+        ):
+            lines = status_lines(STATUS | {"reachable": reachable, "reached": reached}, TerminalColours(False))
+            self.assertIn(f"address     203.0.113.7:5050, {expected}", lines)
+
     def test_missing_bundles_are_reported_as_a_minimum_number_of_messages(self) -> None:
         for behind, expected in ((1, "at least 1 message behind."), (3, "at least 3 messages behind.")):
             headline, *_ = status_lines(STATUS | {"behind": behind}, TerminalColours(False))

@@ -45,7 +45,9 @@ def padded(text: str, width: int) -> str:
 def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]:
     """Return the output of `p2p status`: a headline, details and warnings."""
     others, address = status["peers"] - 1, status["address"]
-    reach = "reachable by other peers" if status["reachable"] else "not publicly reachable"
+    reach = "reachable by other peers" if status.get("reached") else "not yet confirmed by another peer"
+    if not status["reachable"]:
+        reach = "not publicly reachable"
     if is_local(address):
         reach = "reachable only from this machine"
     neighbours = str(status["neighbours"])

@@ -259,6 +259,14 @@ class WarningTests(FindingsCase):
         self.assertIn("--advertise [2001:db8::7]:443.", text)
         self.assertFalse(self.get("/api/status").json["reachable"])
 
+    def test_status_and_metrics_distinguish_a_reached_address_from_an_untested_one(self) -> None:
+        for is_reached in (True, False):
+            self.network.advance(2.0)
+            status = self.get("/api/status").json
+            self.assertEqual((status["reachable"], status["reached"]), (True, is_reached))
+            self.assertIn(f"\np2p_reached {is_reached:d}", self.get("/metrics").body.decode())
+            self.ann.shell.core.reach._reached_at = None
+
     def test_peer_with_lan_but_no_ipv4_address_is_not_advised_to_use_lan(self) -> None:
         self.patch(internals_of(self.ann), "settings", Settings(lan=True))
         self.patch(type(self.ann), "address", ("127.0.0.1", 5050))
