@@ -26,6 +26,13 @@ class JoinedTests(SynchronousTestCase):
         network.advance(20)
         self.assertEqual(received, ["ready", "earlier"])
 
+    def test_handler_added_after_the_join_answers_a_neighbour_although_the_contacted_peer_hangs(self) -> None:
+        network, received = self.join_with_hanging_contact(None)
+        self.newcomer.when_ready().addCallback(lambda _: self.newcomer.on_direct(lambda request: "welcome"))
+        network.advance(1)
+        self.assertEqual(network.result(self.member.ask(self.newcomer.id, "hello")), "welcome")
+        self.assertEqual(received, ["ready"])
+
     def test_join_completes_once_the_link_to_a_hanging_contacted_peer_has_timed_out(self) -> None:
         network, received = self.join_with_hanging_contact(None)
         network.advance(1)
@@ -41,6 +48,7 @@ class JoinedTests(SynchronousTestCase):
         member.broadcast("earlier")
         network.settle()
         newcomer = network.node(history=history)
+        self.member, self.newcomer = member, newcomer
 
         def on_ready(_: None) -> None:
             received.append("ready")

@@ -124,7 +124,7 @@ class JoinState:
         """Become ready, if possible, after an anti-entropy exchange with a neighbour has completed."""
         core = self._core
         if self._introduction is not None and self.member_since is None:
-            # A program may add its callbacks on READY, so a message or gap that arrives first ends the wait.
+            # A program may add its callbacks on READY, so a message, gap or request that comes first ends the wait.
             core.turn.before_delivery = self._report_synchronised
         else:
             self._report_synchronised()
