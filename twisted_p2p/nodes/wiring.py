@@ -321,7 +321,8 @@ class NodeComponents(LazyComponents):
         """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
         if not self.is_listening:
             # twistd and twist set up their log only just before the reactor runs. A simulated one always runs.
-            getattr(self._reactor, "callWhenRunning", lambda run: run())(use_standard_log)
+            # `callWhenRunning` would never fire in a program that runs the asyncio loop itself.
+            (self._call_from_thread or (lambda run: run()))(use_standard_log)
             self.shell.start()
             self.is_listening = True
             self.directory.set_own(self.shell.peer, self.shell.address)

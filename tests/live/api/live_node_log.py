@@ -18,6 +18,21 @@ Logger(namespace="p2p").warn("before the start")
 reactor.callLater(0, node.log.warn, "after the start")
 reactor.callLater(0, reactor.stop)
 """
+ASYNCIO_NODE = """
+import asyncio
+from twisted.internet import asyncioreactor
+loop = asyncio.SelectorEventLoop()
+asyncioreactor.install(loop)
+from twisted.internet import reactor
+from twisted_p2p import Node
+async def main():
+    node = Node(reactor, genesis=True)
+    node.startService()
+    node.log.warn("a warning")
+    await asyncio.sleep(0.01)
+    await node.stopService().asFuture(loop)
+loop.run_until_complete(main())
+"""
 
 
 def test_warnings_of_a_node_appear_once_with_and_without_twistd(peers: Peers) -> None:
@@ -39,3 +54,8 @@ def test_log_level_applies_under_twistd_and_twist(peers: Peers, runner: tuple[st
     wait_until(lambda: "Dial 1 cannot connect: refused" in debug.output and "NOT ENCRYPTED" in warn.output, "log lines")
     assert "[p2p#info]" in debug.output and debug.output.count("NOT ENCRYPTED") == 1
     assert "[p2p#info]" not in warn.output and "#debug]" not in warn.output
+
+
+def test_warnings_appear_if_asyncio_runs_the_loop_without_reactor_run(peers: Peers) -> None:
+    program = peers.process(sys.executable, "-c", ASYNCIO_NODE, name="asyncio")
+    assert (program.wait_end(), program.output.count("a warning")) == (0, 1), program.output
