@@ -314,6 +314,16 @@ class ApplicationProcessTests(SynchronousTestCase):
         self.network.advance(2)
         self.assertEqual((calls, clock.getDelayedCalls()), (["late"], []))
 
+    def test_looping_call_runs_once_per_fractional_interval(self) -> None:
+        for interval, expected in ((0.1, 30), (0.3, 10), (0.01, 300)):
+            ticks: list[int] = []
+            loop = LoopingCall(ticks.append, 1)
+            loop.clock = self.network.clock(self.bob)
+            loop.start(interval, now=False)
+            self.network.advance(3)
+            loop.stop()
+            self.assertEqual(len(ticks), expected)
+
     def test_timers_pause_while_frozen_and_end_with_the_process(self) -> None:
         ticks: list[int] = []
         loop = LoopingCall(ticks.append, 1)

@@ -20,19 +20,21 @@ To test one callback or handler without a network, call it with the result of `m
 from __future__ import annotations
 
 import hashlib
+import math
 import secrets
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import LoopingCall
 from zope.interface import implementer
 
 from twisted_p2p.core import queries
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.wire import History
-from twisted_p2p.net.clocks import MonotonicReactor
+from twisted_p2p.net.clocks import MonotonicCall, MonotonicReactor
 from twisted_p2p.nodes.argument_checks import read_topic
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.direct_messaging import Direct, check_peer
@@ -86,6 +88,15 @@ def make_direct(
 @implementer(IReactorTime)
 class _ApplicationClock(MonotonicReactor):
     """The timers of the application in a simulated process."""
+
+    def callLater(
+        self, delay: float, callable: Callable[..., object], *args: object, **kwargs: object
+    ) -> MonotonicCall:
+        now = self.seconds()
+        # A Unix time is a coarse float, and a LoopingCall that is rounded down runs twice in one interval.
+        if isinstance(callable, LoopingCall) and round((now + delay) - now - delay, 9) < 0:
+            delay = math.nextafter(now + delay, math.inf) - now
+        return super().callLater(delay, callable, *args, **kwargs)
 
     def getDelayedCalls(self) -> Sequence[IDelayedCall]:
         return [*self.calls]
