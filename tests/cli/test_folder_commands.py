@@ -14,6 +14,7 @@ from tests.systems import posix_only
 from twisted_p2p.cli.client import RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.web.monitor.overview import NodeOverview
 
 
@@ -96,6 +97,7 @@ class FolderCommandTests(FolderCommandCase):
         self.assertRaisesRegex(RequestRejected, "not know the file typo.*folder named 'typo'", self.fetch, "typo")
 
     def test_publisher_without_a_data_directory_is_warned(self) -> None:
+        self.patch(SimPeer, "create_disk", lambda peer: None)
         self.share()
         self.assertIn("a restart gives it a new id", self.err.getvalue())
 

@@ -84,6 +84,7 @@ class CostTests(NetworkCase):
         """The flood costs two frames per link, minus one per receiver (Plumtree, section 4.1)."""
         peers, bundles = sized(30, 60), sized(60, 200)
         self.begin(peers)
+        self.world.run(5)  # The last joins still add links, and each new link starts out eager.
         links = sum(len(peer.core.overlay.active) for peer in self.members) // 2
         speaker = self.members[7]
         for n in range(bundles):
