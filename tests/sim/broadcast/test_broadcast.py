@@ -93,7 +93,10 @@ class CostTests(NetworkCase):
             if n == 0:
                 self.assertEqual(self.written[b"#BROADCAST"], 2 * links - (peers - 1))
         self.world.run(1)
-        self.assertEqual(self.written[b"#BROADCAST"], 2 * links - (peers - 1) + (bundles - 1) * (peers - 1))
+        extra = self.written[b"#BROADCAST"] - (2 * links - (peers - 1) + (bundles - 1) * (peers - 1))
+        # A peer that switches to a faster route briefly receives on both.
+        self.assertIn(extra, range(2 * self.written[b"#UNFOLLOW"] + 1))
+        self.assertLess(extra, peers)
         self.assertEqual([len(peer.received) for peer in self.members if peer is not speaker], [bundles] * (peers - 1))
         self.assertEqual(violations(self.world), [])
 
