@@ -18,7 +18,6 @@ from tests.sim.release_fuzz import MixedPeer, generate_plan
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.fault_plan import FaultPlan
-from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
@@ -73,7 +72,7 @@ def copies_bounded(world: World) -> list[str]:
     for number in range(LAST_BURST):
         world.callLater(number / 100, broadcast_from, [sender], 1, "x" * 20_000)
     world.run(1)
-    found = settles(world, fuzz.SETTLE_LIMIT, step=1)
+    found = fuzz._wait_until_settled(world)
     copies = 1 + (duplicates() - before) / (LAST_BURST * max(1, len(world.honest) - 1))
     return [*found, f"copies: {copies:.1f} per delivery"] if copies > MAX_COPIES else found
 
