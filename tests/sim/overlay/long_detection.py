@@ -90,11 +90,12 @@ class FalsePositiveTests(SynchronousTestCase):
         self.assertGreater(world.count("suspicions"), 0)
 
     def test_one_way_cuts_cause_no_false_positives(self) -> None:
-        """One outbound path of each peer is cut, but indirect probes succeed."""
+        """One path to each peer and one from it are cut, so that at least one of any two witnesses reaches it."""
         world = World(1)
         members = build(world, sized(12, 20))
-        for source in members:
-            world.cut(source, world.rng.choice([peer for peer in members if peer is not source]), both=False)
+        ring = world.rng.sample(members, len(members))
+        for source, target in zip(ring, [*ring[1:], ring[0]], strict=True):
+            world.cut(source, target, both=False)
         world.run(180)
         self.assertEqual(count_changes(members, Kind.FAILED), {})
         self.assertGreater(sum(peer.core.turn.counts["cleared"] for peer in members), len(members))
