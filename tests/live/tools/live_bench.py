@@ -83,3 +83,12 @@ def test_growth_benchmark_shows_one_payload_frame_per_delivery() -> None:
     cells = [cell.strip() for cell in done.stdout.splitlines()[2].strip("|").split("|")]
     assert cells[:2] == ["12", "11"]
     assert 1.0 <= float(cells[5]) <= 1.1  # One bundle in 64 is flooded, to find quicker paths.
+
+
+@pytest.mark.skipif(bool(netlab.available()), reason=str(netlab.available()))
+def test_lines_benchmark_counts_at_least_one_upload_of_a_backlog() -> None:
+    command = [sys.executable, "-m", "tests.bench.lines", "--parts", "backlog", "--peers", "3", "--scale", "0.2"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    rows = [json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")]
+    assert [row["uplink"] > 1 and math.isfinite(row["seconds"]) for row in rows] == [True, True]
