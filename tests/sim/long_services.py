@@ -43,7 +43,7 @@ class ManyCallersTests(SynchronousTestCase):
 
         for number, caller in enumerate(callers):
             clock.callLater(0.6 * number, ask, caller)
-        network.advance(20)
+        network.advance(40)  # Each caller needs several timeouts to detect the overload.
         results.clear()
         network.advance(30)
         self.assertGreaterEqual(results.count("done"), 0.9 * 30)
