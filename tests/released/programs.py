@@ -131,6 +131,10 @@ def main(arguments: Sequence[str]) -> int:
         excuses = read_excuses((HERE / "excused.txt").read_text(encoding="utf-8"), version)
         tests = options.tests or public_tests(old)
         failed = failures(new, [*pytest_options, *tests])
+        if (others := [test for test in failed if test not in excuses]) and others != failed:
+            # An excused test can leave an unhandled error behind, which then fails some later test.
+            print("Repeating the unexcused failures without the excused tests.", flush=True)
+            failed = [test for test in failed if test in excuses] + failures(new, [*pytest_options, *others])
         unexcused = [test for test in failed if test not in excuses]
         failed_before = failures(old, [*pytest_options, "--tb=no", *unexcused]) if unexcused else []
     is_passed = report(failed, failed_before, excuses)
