@@ -30,7 +30,7 @@ from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.dial_errors import DialErrorHistory
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory, LinkProtocol, RawLinkHandler
-from twisted_p2p.net.log_limits import RateLimitedLog, is_debugging
+from twisted_p2p.net.log_limits import RateLimitedLog, RepeatFilter, is_debugging
 from twisted_p2p.net.piece_links import PieceLinks
 from twisted_p2p.net.proxy import ProxyError
 from twisted_p2p.net.relay_circuits import CircuitRateLimiter, Tunnel, splice
@@ -82,14 +82,14 @@ class ConnectionManager:
         on_connection: Callable[[], object],
         proxy: Proxy | None = None,
     ) -> None:
-        self._proxy, self._next_proxy_warning = proxy, dict[str, float]()
+        self._proxy, self._proxy_warnings = proxy, RepeatFilter(PROXY_WARNING_INTERVAL)
         self.clock, self.config, self.may_connect = clock, config, may_connect
         self._credentials, self._turns, self.tally = credentials, turns, tally
         self._pieces, self._on_connection = pieces, on_connection
         self.links: dict[int, LinkProtocol] = {}
         self.on_trunk: Callable[[HandOver, LinkProtocol | None], RawLinkHandler | None] | None = None
         self._last_link_id = 0
-        self._log = RateLimitedLog(Logger(namespace="p2p"))
+        self._log = RateLimitedLog(_log)
         self._wrong_protocol_log, self._dial_errors = WrongProtocolLog(), DialErrorHistory(self.debug)
         self._relay_limiter = relay_limiter
         self._resolver = Resolver(clock)
@@ -112,8 +112,7 @@ class ConnectionManager:
         """Record a failed attempt. Log a failure of the proxy, unless this peer is new: its join then reports it."""
         error, now = failure.value, self.clock.seconds()
         is_from_proxy = isinstance(error, ProxyError) and error.cause is not DialFailure.PROXY_NO_TARGET
-        if is_from_proxy and has_met_peers(self._turns.core) and now >= self._next_proxy_warning.get(str(error), now):
-            self._next_proxy_warning[str(error)] = now + PROXY_WARNING_INTERVAL
+        if is_from_proxy and has_met_peers(self._turns.core) and self._proxy_warnings.count(str(error), now):
             _log.warn(PROXY_ERRORS[str(error)], address=address_text(dial.host, dial.port))
         return self._dial_errors.record_failure(failure, dial)
 

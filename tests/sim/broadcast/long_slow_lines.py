@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.broadcast.first_upload import MAX_DEFERRAL
-from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.invariants import settles, violations
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -78,6 +78,15 @@ class SlowHostTests(LineCase):
     def test_pong_behind_many_small_messages_does_not_close_the_link(self) -> None:
         self.start(2)
         self.assert_crosses_once(self.peers[0], self.peers[1], 2_000, count=100)
+
+
+class DrainCheckTests(LineCase):
+    def test_network_is_not_at_rest_while_a_line_has_a_queue(self) -> None:
+        self.start(2)
+        self.world.shape(self.peers[0], 64 * KBIT)
+        self.world.lines[self.peers[0]].down.carry(8_000, self.world.now)
+        self.assertEqual([found.partition(":")[0] for found in violations(self.world)], ["lines"])
+        self.assertEqual(settles(self.world, 5), [])
 
 
 class ReturningSenderTests(LineCase):
