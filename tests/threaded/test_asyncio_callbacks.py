@@ -73,6 +73,25 @@ class LoopCallerTests(SynchronousTestCase):
 
         self.run_in(loop, wait())
 
+    def test_consecutive_requests_share_one_check_for_a_closed_loop(self) -> None:
+        for number in range(5):
+            asked = self.caller.answer(Callback(lambda direct: direct.message), Direct(number, "a", "", 0.0, True))
+            self.run_until(self.loop, lambda asked=asked: asked.called)
+        self.assertEqual(len(self.reactor.getDelayedCalls()), 1)
+        self.reactor.advance(LOOP_CHECK_INTERVAL)
+        self.assertEqual(self.reactor.getDelayedCalls(), [])
+
+    def test_requests_that_arrive_together_wake_a_running_loop_once(self) -> None:
+        async def burst() -> list[Any]:
+            return [self.caller.answer(Callback(lambda _: None), Direct(1, "a", "", 0.0, True)) for _ in range(5)]
+
+        wake = self.loop.call_soon_threadsafe
+        self.patch(self.loop, "call_soon_threadsafe", lambda call: self.called.append(wake(call)))
+        for wake_ups in 1, 2:
+            asked = self.run_in(self.loop, burst())
+            self.run_until(self.loop, lambda asked=asked: all(each.called for each in asked))
+            self.assertEqual(len(self.called), wake_ups)
+
     def queue_events(self, function: Any, *items: Any) -> threading.Thread:
         """Start a thread that queues a call of `function` for each item."""
         callback = Callback(function)

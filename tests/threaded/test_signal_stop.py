@@ -15,7 +15,7 @@ from tests.fakenode import THREAD_TIMEOUT, NetworkCase
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.threaded import node_thread, reactor_thread
 
-WAKE_UP = ("callFromThread", "wakeUp")
+WAKE_UP = ("put", "callFromThread", "wakeUp")
 
 
 def interrupt(call: Callable[[], object], functions: tuple[str, ...], line: int, handler: Callable[[], object]) -> bool:

@@ -9,21 +9,49 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
+from twisted_p2p.threaded.call_queue import CallQueue
 from twisted_p2p.threaded.reactor_thread import PendingCall
 
 P = TypeVar("P")
 T = TypeVar("T")
 
 
+_queues: WeakValueDictionary[asyncio.AbstractEventLoop, CallQueue] = WeakValueDictionary()
+"""The queue of each event loop that awaits a result."""
+
+
 async def outcome(begun: PendingCall[T]) -> T:
     """Await the result of a call. Cancelling this coroutine cancels the call."""
     future, cancel = begun
+    loop = asyncio.get_running_loop()
+    waiter: asyncio.Future[T] = loop.create_future()
+    queue = _queues.get(loop)
+    if queue is None:
+        queue = _queues[loop] = CallQueue(loop.call_soon_threadsafe)
+
+    def on_done(done: Future[T]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop is closed, so the result has no consumer
+            queue.put(_copy_result, done, waiter)
+
+    future.add_done_callback(on_done)
     try:
-        return await asyncio.wrap_future(future)
+        return await waiter
     except asyncio.CancelledError:
         cancel()
         raise
+
+
+def _copy_result(done: Future[T], waiter: asyncio.Future[T]) -> None:
+    if waiter.cancelled():
+        return
+    if done.cancelled():
+        waiter.cancel()
+    elif (error := done.exception()) is not None:
+        waiter.set_exception(error)
+    else:
+        waiter.set_result(done.result())
 
 
 async def follow(

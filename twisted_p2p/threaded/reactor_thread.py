@@ -17,6 +17,7 @@ from twisted_p2p.net.clocks import make_monotonic
 from twisted_p2p.net.reactor_selection import make_reactor
 from twisted_p2p.system.threads import join_thread, thread_state
 from twisted_p2p.threaded import interruptible_waits
+from twisted_p2p.threaded.call_queue import CallQueue
 
 END_TIMEOUT = 30.0
 """Seconds for which `end` waits for the thread."""
@@ -87,6 +88,8 @@ class ReactorThread:
         if host is None:
             make_monotonic(self.reactor)
             self._pipe = _WakeUpPipe(self.reactor)
+            # All callers share one queue, which keeps the order of their calls.
+            self.reactor.callFromThread = CallQueue(self.reactor.callFromThread).put
         self.make_stopped_error: Callable[[], NotRunning | SystemExit] = NotRunning
         self.stop_reason = ""
         self.is_inherited = False
