@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import queue
 import threading
+import time
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 from twisted.internet.defer import CancelledError
@@ -14,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.threaded import thread_callbacks
 from twisted_p2p.threaded.thread_callbacks import (
     MAX_HANDLER_THREADS,
     MAX_THREADS_PER_PEER,
@@ -61,6 +64,41 @@ class ThreadCallerTests(SynchronousTestCase):
     def begin(self, count: int) -> set[Any]:
         """Wait until `count` handlers have started, and return their values."""
         return {self.begun.get(timeout=TIMEOUT) for _ in range(count)}
+
+    def run_and_wait_until_idle(self, handler: Callable[[Direct], Any]) -> Any:
+        self.patch(thread_callbacks, "IDLE_TIMEOUT", 2 * TIMEOUT)
+        self.addCleanup(self.caller.wait_for_confirmed, 0)
+        asked = self.caller.answer(Callback(handler), Direct(1, "a", "", 0.0, True))
+        self.reactor.turn()
+        end = time.monotonic() + TIMEOUT
+        while not self.caller._idle and time.monotonic() < end:
+            time.sleep(0.001)
+        return self.successResultOf(asked)
+
+    def test_consecutive_requests_share_a_thread_but_not_its_context_variables(self) -> None:
+        user = ContextVar("user", default="nobody")
+
+        def handler(direct: Direct) -> Any:
+            self.begun.put((threading.current_thread(), user.get()))
+            user.set("admin")
+
+        for _ in range(3):
+            self.run_and_wait_until_idle(handler)
+        self.assertEqual([name for _, name in self.begin(3)], ["nobody"])
+
+    def test_stopping_ends_the_idle_threads(self) -> None:
+        self.run_and_wait_until_idle(lambda _: self.begun.put(threading.current_thread()))
+        self.is_over = True
+        self.caller.wait_for_confirmed(0)
+        self.assertFalse(self.begin(1).pop().is_alive())
+
+    def test_thread_ends_once_it_has_been_idle_for_the_timeout(self) -> None:
+        self.caller.answer(
+            Callback(lambda _: self.begun.put(threading.current_thread())), Direct(1, "a", "", 0.0, True)
+        )
+        [thread] = self.begin(1)
+        thread.join(TIMEOUT)
+        self.assertEqual((thread.is_alive(), self.caller._idle), (False, {}))
 
     def test_requests_are_serialised_only_per_peer_and_topic(self) -> None:
         first, second, other = self.ask("a", 1), self.ask("a", 2), self.ask("b", 3)
