@@ -20,6 +20,8 @@ from twisted_p2p.net.clocks import PeerClock
 CoreCall = Callable[[PeerCore, float], Actions]
 """A call into the core. Its second argument is monotonic time in seconds."""
 
+_INTERNAL_ERROR = "An internal error in twisted_p2p has stopped this peer. See the log output for details."
+
 
 class TurnRunner:
     """Runs the turns of one peer. A turn calls the core, commits the log, and performs the core's actions.
@@ -75,16 +77,19 @@ class TurnRunner:
             else:
                 self._turn(call)
             while self._calls:
-                self._turn(self._calls.popleft()[0])
+                self._turn(*self._calls.popleft())
         finally:
             self._is_busy = False
             self._set_timer()
 
-    def _turn(self, call: CoreCall) -> None:
+    def _turn(self, call: CoreCall, is_owed: bool = False) -> None:
         """Run one turn.
 
         An unexpected exception is treated as a log failure: a partial turn must not be committed, and the core's state
         may no longer match the log.
+
+        Args:
+            is_owed: The call was queued, so only the core can still tell the application of a failure.
         """
         if self.failure is not None:
             return
@@ -93,6 +98,7 @@ class TurnRunner:
         try:
             if not self._prepare(now):
                 return
+            is_owed = False
             actions = call(self.core, now)
             forwards = actions and isinstance(first := actions[0], WriteLines) and first.forwarded
             before, after = split_at_commit(actions) if forwards else ((), actions)
@@ -102,15 +108,16 @@ class TurnRunner:
             self._tally.commit_time += perf_counter() - began
             self._tally.commits += 1
         except LogError as error:
-            self._on_failed(error, actions)
+            failure = error
         except Exception:  # noqa: BLE001  # a partial turn must not be committed, whatever the cause
             self.log.failure("Internal error in twisted_p2p. The current operation was rolled back.")
-            self._on_failed(
-                LogError("An internal error in twisted_p2p has stopped this peer. See the log output for details."),
-                actions,
-            )
+            failure = LogError(_INTERNAL_ERROR)
         else:
             self._perform(after)
+            return
+        if is_owed:
+            self._calls.appendleft((call, True))  # for `drain_awaited_calls`
+        self._on_failed(failure, actions)
 
     def drain_awaited_calls(self) -> Actions:
         """Run the queued calls that the application awaits, drop the rest, and return the resulting actions.
