@@ -59,8 +59,8 @@ class CallBacklog:
     def __init__(self) -> None:
         self._calls: list[WaitingCall] = []
         self._durations: deque[float] = deque(maxlen=MAX_DURATIONS)
-        self._typical = self._margin = 0.0
-        """The median duration, and the seconds that a call needs in order not to be late."""
+        self._estimates: tuple[float, float] | None = None
+        """The cached result of `_estimate`."""
         self._busy_since, self._starved_at, self._congested_until = 0.0, -inf, -inf
         self._is_repeated = False
         """Whether a call has timed out that began after an earlier timeout of the same congestion."""
@@ -73,11 +73,14 @@ class CallBacklog:
 
     def add(self, call: WaitingCall) -> None:
         """Queue a call at its place."""
-        insort(self._calls, call, key=_rank)
+        if not self._calls or _rank(self._calls[-1]) < _rank(call):
+            self._calls.append(call)
+        else:
+            insort(self._calls, call, key=_rank)
 
     def discard(self, call: WaitingCall) -> bool:
         """Remove a call, and return whether it was waiting."""
-        index = bisect_left(self._calls, _rank(call), key=_rank)
+        index = 0 if self._calls[:1] == [call] else bisect_left(self._calls, _rank(call), key=_rank)
         is_waiting = self._calls[index : index + 1] == [call]
         if is_waiting:
             del self._calls[index]
@@ -98,10 +101,15 @@ class CallBacklog:
     def record(self, seconds: float) -> None:
         """Note the time from sending a request to its response, or to its timeout."""
         self._durations.append(seconds)
-        # The longest never counts, because a single warm-up or stuck job does not predict the next job.
-        if ordered := sorted(self._durations)[:-1]:
-            self._typical = ordered[len(ordered) // 2]
-            self._margin = MARGIN_FACTOR * ordered[int(MARGIN_QUANTILE * len(ordered))]
+        self._estimates = None
+
+    def _estimate(self) -> tuple[float, float]:
+        """Return the median duration, and the seconds that a call needs in order not to be late."""
+        if self._estimates is None:
+            # The longest never counts, because a single warm-up or stuck job does not predict the next job.
+            ordered = sorted(self._durations)[:-1] or [0.0]
+            self._estimates = ordered[len(ordered) // 2], MARGIN_FACTOR * ordered[int(MARGIN_QUANTILE * len(ordered))]
+        return self._estimates
 
     def spare_time(self, call: WaitingCall, now: float) -> float:
         """Return the seconds for which a call can wait before it should give way; negative once it should.
@@ -111,9 +119,9 @@ class CallBacklog:
         """
         left = call.deadline - now
         if call.is_late:
-            return left - self._typical
+            return left - self._estimate()[0]
         is_sustained = self._is_repeated or self._busy_since + call.deadline - call.began < now
-        return left - self._margin if is_sustained and now < self._congested_until else inf
+        return left - self._estimate()[1] if is_sustained and now < self._congested_until else inf
 
     def in_order(self, now: float) -> Iterator[WaitingCall]:
         """Yield the calls in the order in which they get workers. Do not add or remove any meanwhile."""
