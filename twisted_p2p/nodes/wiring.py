@@ -354,6 +354,7 @@ class NodeComponents(LazyComponents):
         self.inquiries.stop()
         if self.dictionaries is not None:
             self.dictionaries.end(self.stop_reason)
+        self.directs.flush()
         left = self.shell.leave()
         self.directory.stopService()
         return left.addBoth(self._on_left, calling_consumer.get())
