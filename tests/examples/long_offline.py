@@ -41,3 +41,28 @@ class StoppedReceiverTests(SynchronousTestCase):
     def test_retention_of_the_sensor_recipe_loses_nothing(self):
         config = config_of("sensor.py")
         self.assertEqual(self.outage(72, config=config, history=History()), (18, 0))
+
+
+class VisitorTests(SynchronousTestCase):
+    def test_message_that_only_a_departed_visitor_has_confirmed_expires(self):
+        network = MemoryNetwork()
+        sender, receiver = network.node(), network.node()
+        network.settle()
+        network.kill(receiver)
+        visitor = network.node()
+        network.advance(60)
+        network.result(sender.broadcast("confirmed"))
+        network.advance(30)
+        network.result(visitor.stopService())
+        network.result(sender.broadcast("unsent"))
+        network.advance(30)
+        self.assertEqual(sender.unsent().messages, 1)
+        network.freeze(sender)
+        network.advance(13 * HOUR)
+        network.thaw(sender)
+        network.advance(70)
+        receiver, values, gaps = network.restart(receiver), [], []
+        receiver.on_message(lambda message: values.append(message.value))
+        receiver.on_gap(gaps.append)
+        network.advance(100)
+        self.assertEqual((values, len(gaps)), (["unsent"], 1))

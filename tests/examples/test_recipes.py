@@ -43,6 +43,20 @@ class SensorTests(SynchronousTestCase):
         self.assertGreater(config.retention_bytes, 10 * seconds * (log.size - before))
         self.assertEqual(config_of("collector.py"), config)
 
+    def test_documented_rule_predicts_the_size_of_a_message_in_the_log(self) -> None:
+        page = (EXAMPLES.parent / "reference" / "guarantees.md").read_text(encoding="utf-8")
+        overhead = int(re.findall(r"counts as \*\*(\d+)", page)[0])
+        network = MemoryNetwork(real_keys=True)
+        sensor = network.node()
+        network.settle()
+        log = sensor.shell.core.log
+        for topic, value in (("readings.cellar", "-20.1"), ("t", "x" * 1000)):
+            before = log.size
+            network.result(sensor.broadcast(value, topic=topic))
+            network.advance(1)
+            predicted = overhead + len(topic) + len(f'"{value}"')
+            self.assertLess(abs(log.size - before - predicted), 20)
+
 
 class ExactlyOnceTests(SynchronousTestCase):
     def test_loop_of_the_guide_resumes_with_the_message_whose_handler_has_failed(self) -> None:

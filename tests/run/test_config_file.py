@@ -72,6 +72,12 @@ class ConfigFileTests(ConfigFileCase):
         options = self.read(page.partition("```toml")[2].partition("```")[0])
         self.assertEqual((options["port"], options.protocol.retention_age), (5050, 604_800))
 
+    def test_file_for_ten_sensors_holds_15_days_of_readings(self) -> None:
+        page = (Path(__file__).parents[2] / "docs" / "reference" / "guarantees.md").read_text(encoding="utf-8")
+        config, seconds = self.read(page.partition("```toml")[2].partition("```")[0]).protocol, 15 * 86_400
+        self.assertEqual((config.retention_age, config.retention_count), (seconds, 10 * seconds))
+        self.assertGreater(config.retention_bytes, 500 * config.retention_count)
+
     def test_bom_crlf_and_utf16_are_accepted(self) -> None:
         text = '# peer\r\nnetwork = "a"\r\n'
         for data in (codecs.BOM_UTF8 + text.encode(), text.encode("utf-16")):

@@ -1,10 +1,11 @@
-"""Runs the commands and the program of docs/guides/quickstart.md, and compares their output with the page."""
+"""Runs the commands and the programs of the quickstart and the migration page, and compares their output."""
 
 from __future__ import annotations
 
 import re
 import shlex
 import shutil
+import signal
 import sys
 from collections.abc import Iterator
 
@@ -107,9 +108,19 @@ def test_p2p_run_prints_the_documented_session(peers: Peers, host: Host) -> None
     assert normalised(second.stdout.partition("^C")[0]) == normalised(block_with("Joined the network") + conversation)
 
 
+def test_python_program_greets_the_genesis_prints_its_line_and_leaves_on_ctrl_c(peers: Peers) -> None:
+    genesis = peers.genesis()
+    program = peers.process(sys.executable, "-c", page_block(PAGE).replace("5050", str(genesis.port)))
+    genesis.wait_messages("hello from Python")
+    genesis.say("and back")
+    program.wait_output("Received: and back\n")
+    program.stop(signal.SIGINT)
+    genesis.wait("left")
+
+
 def test_migrated_p2p_network_programs_exchange_messages(peers: Peers, isolated_host: Host) -> None:
     """The page's program and the genesis variant that the page describes print each other's input."""
-    program = page_block(PAGE, "## Migrating from vnknt/p2p_network")
+    program = page_block(PAGE.with_name("migrating.md"))
 
     def start(source: str, name: str) -> Process:
         source = source.replace("while True:", "print('started')\nwhile True:")
