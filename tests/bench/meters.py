@@ -6,6 +6,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 _INSIDE = "BENCH_ALONE"
@@ -23,6 +24,11 @@ def thread_seconds(pid: int) -> float:
         sum(int(path.read_text(encoding="utf-8").split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
         / 1e9
     )
+
+
+def process_seconds(pid: int) -> float:
+    """Return a process's CPU seconds, including those of its finished threads, with nanosecond resolution."""
+    return time.clock_gettime(~pid << 3 | 2)  # the clock id of clock_getcpuclockid(3), which Python does not wrap
 
 
 def machine_seconds() -> tuple[float, float]:

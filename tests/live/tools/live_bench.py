@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import shutil
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -63,6 +64,23 @@ def test_payload_benchmark_shows_that_bytes_take_their_own_size() -> None:
     [wire] = [line.split(" | ")[2] for line in done.stdout.splitlines() if "wire bytes" in line]
     # Without a network namespace, the figure includes the traffic of other tests.
     assert 65_536 < int(wire.replace(",", "")) < (math.inf if "Cannot create" in done.stderr else 80_000)
+
+
+@pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
+def test_request_benchmark_writes_the_selected_rows_of_each_api(tmp_path: Path) -> None:
+    page = Path(shutil.copy(ROOT / "docs/reference/performance.md", tmp_path))
+    command = [sys.executable, "-m", "tests.bench.rpc", "--rounds", "1", "--scale", "0.01"]
+    command += ["--rows", "Node.ask:*", "Network.ask_any:50", "sustained", "--write", f"{page}:requests"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    text = page.read_text(encoding="utf-8").partition("<!-- requests: begin -->")[2].partition("<!-- requests: end")[0]
+    rows = [line.split(" | ") for line in text.splitlines() if line.startswith("| `")]
+    assert [(row[0], row[1] != "–") for row in rows] == [
+        ("| `Node.ask`", True),
+        ("| `Network.ask_any`", False),
+        ("| `AsyncNetwork.ask_any`", True),
+    ]
+    assert "| 600 calls, 50 at once |" in text
 
 
 def test_compare_reports_ratio_between_two_result_files(tmp_path: Path) -> None:
