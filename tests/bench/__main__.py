@@ -107,7 +107,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--folder", help="directory for the logs, on the disk to be measured")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write all measurements to FILE")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the tables between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the tables between the markers in a page or folder")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write a chart to FILE")
     parser.add_argument("--compare", nargs=2, metavar="COMMIT|FILE", help="report the second relative to the first")
     return parser.parse_args(arguments)

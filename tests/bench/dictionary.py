@@ -1,6 +1,6 @@
 """Benchmark a shared dictionary against plain broadcasts of the same values.
 
-    python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/internals/benchmarks.md:dictionary]
+    python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs:dictionary]
 
 One process writes the values. A second process then joins and receives them all, by dictionary synchronisation or as
 broadcast history. Each round uses new processes and data directories. Linux only.
@@ -124,7 +124,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     options: Any = parser.parse_args(arguments)
     rounds: dict[str, list[Measurements]] = {"dictionary": [], "broadcasts": []}
     for _ in range(options.rounds):

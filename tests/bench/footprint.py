@@ -1,7 +1,7 @@
 """Measure one peer's memory, idle CPU and start-up time, and the run time of CLI commands.
 
     python -m tests.bench.footprint [--rounds 3] [--peers 8] [--messages 100000] [--seconds 20]
-                                    [--write docs/reference/performance.md:footprint]
+                                    [--write docs:footprint]
 
 The baselines are a Twisted program with one TLS connection, and a NATS client if `nats-server` (Debian) and `nats-py`
 (PyPI) are installed. The systems run in turn, and figures are medians of the rounds. Brackets give the ratio to the
@@ -131,7 +131,7 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=8, help="network size, including the measured peer")
     parser.add_argument("--messages", type=int, default=100_000)
     parser.add_argument("--seconds", type=float, default=20.0, help="duration of the idle CPU measurement, in seconds")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the tables between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the tables between the markers in a page or folder")
     options = parser.parse_args()
     enter_network_namespace()
     members = dict(MEMBERS)

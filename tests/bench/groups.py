@@ -1,6 +1,6 @@
 """Measures groups against topics and second networks, in about five minutes. Needs root, iproute2 and nftables.
 
-    python -m tests.bench.groups [--cases capacity idle] [--write docs/reference/performance.md:groups]
+    python -m tests.bench.groups [--cases capacity idle] [--write docs:groups]
 
 Each peer is a process with a data directory, in its own network namespace. Both sides of a comparison use the same
 processes, in alternating rounds. The command fails if a message is lost.
@@ -37,11 +37,10 @@ class Result(NamedTuple):
     value: float
     baseline: float
     compared_with: str
-    target: str = "–"
 
     def __str__(self) -> str:
         ratio = f"{self.value / self.baseline:.2f}" if self.baseline else "–"
-        cells = self.what, figure(self.value), figure(self.baseline), self.compared_with, ratio, self.target
+        cells = self.what, figure(self.value), figure(self.baseline), self.compared_with, ratio
         return f"| {' | '.join(cells)} |"
 
 
@@ -137,7 +136,7 @@ def capacity(options: argparse.Namespace) -> Iterator[Result]:
         for rate in (10, 50):
             (groups,), (topics,) = alternate(options.rounds, partial(run, "", rate), partial(run, "main", rate))
             figure = f"capacity at {rate} messages/s: µs of a peer's CPU per message in the network"
-            yield Result(figure, groups, topics, "four topics", "ratio 0.4")
+            yield Result(figure, groups, topics, "four topics")
 
 
 def non_member(options: argparse.Namespace) -> Iterator[Result]:
@@ -161,9 +160,9 @@ def non_member(options: argparse.Namespace) -> Iterator[Result]:
             return [*figures, quiet.stored() - stored]
 
         beside, alone = alternate(options.rounds, lambda: run(seconds * FRAME_RATE), lambda: run(0))
-    yield Result("non-member: % of a core", beside[0], alone[0], "no video", "ratio 1.2")
-    yield Result("non-member: bytes/s received", beside[1], alone[1], "no video", "2,000")
-    yield Result("non-member: bytes added to its log", beside[2], alone[2], "no video", "ratio 1")
+    yield Result("non-member: % of a core", beside[0], alone[0], "no video")
+    yield Result("non-member: bytes/s received", beside[1], alone[1], "no video")
+    yield Result("non-member: bytes added to its log", beside[2], alone[2], "no video")
 
 
 def member(options: argparse.Namespace) -> Iterator[Result]:
@@ -184,8 +183,8 @@ def member(options: argparse.Namespace) -> Iterator[Result]:
             return [cpu / (frames * FRAME_BYTES) * 1e9, median(viewer.collect("video", count)) * 1e3]
 
         group, second = alternate(options.rounds, lambda: run("group"), lambda: run("second"))
-    yield Result("member: ns of both peers' CPU per byte", group[0], second[0], "second network", "ratio 1.15")
-    yield Result("member: median latency, ms", group[1], second[1], "second network", "ratio 1.15")
+    yield Result("member: ns of both peers' CPU per byte", group[0], second[0], "second network")
+    yield Result("member: median latency, ms", group[1], second[1], "second network")
 
 
 def idle(options: argparse.Namespace) -> Iterator[Result]:
@@ -208,11 +207,9 @@ def idle(options: argparse.Namespace) -> Iterator[Result]:
         for name in names:
             wait_members(peers, name)
         total = measure(20, 60)
-    targets = {"% of a core": "0.05", "bytes/s received": "40", "MB": "0.6", "open files": "7"}
-    for (what, target), before, after in zip(targets.items(), without, total, strict=True):
-        yield Result(
-            f"idle, each of {len(names)} groups: {what}", (after - before) / len(names), before, "the peer", target
-        )
+    units = "% of a core", "bytes/s received", "MB", "open files"
+    for what, before, after in zip(units, without, total, strict=True):
+        yield Result(f"idle, each of {len(names)} groups: {what}", (after - before) / len(names), before, "the peer")
 
 
 def joining(options: argparse.Namespace) -> Iterator[Result]:
@@ -229,8 +226,8 @@ def joining(options: argparse.Namespace) -> Iterator[Result]:
                 rival.send(do="group", network=f"merged{number}")
             wait_members(rivals, f"merged{number}")
             merges.append(time.monotonic() - began)
-    yield Result("joining, s", median(joins), median(networks), "second network", "1")
-    yield Result("merging after simultaneous creation, s", median(merges), median(joins), "joining", "15")
+    yield Result("joining, s", median(joins), median(networks), "second network")
+    yield Result("merging after simultaneous creation, s", median(merges), median(joins), "joining")
 
 
 CASES = {case.__name__.replace("_", "-"): case for case in (capacity, non_member, member, idle, joining)}
@@ -243,9 +240,9 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--scale", type=float, default=1.0, help="a factor for all durations (default: 1)")
     parser.add_argument("--groups", type=int, default=100, help="the number of idle groups (default: 100)")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     options = parser.parse_args()
-    lines = ["| figure | with groups | baseline | the baseline is | ratio | target, at most |", "|---" * 6 + "|"]
+    lines = ["| figure | with groups | baseline | the baseline is | ratio |", "|---" * 5 + "|"]
     print(*lines, sep="\n")
     for name in options.cases:
         for result in CASES[name](options):

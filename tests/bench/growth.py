@@ -37,10 +37,9 @@ MESSAGES, JOINS = 50, 12
 """The numbers of sequential messages and joins over which the cost is averaged."""
 TITLES = {
     "peers": "peers",
-    "known": "known",
+    "directory": "directory",
     "idle_frames": "idle: frames/s",
     "idle_bytes": "bytes/s",
-    "idle_most": "most frequent",
     "payload": "per delivery: payload frames",
     "control": "other frames",
     "delivery_bytes": "bytes",
@@ -74,7 +73,7 @@ class Meter:
 
 
 def measure(peers: int, known: int, seed: int = 0, part: float = 1.0) -> Row:
-    """Measure a network of `peers` peers that each know `known` others, for the fraction `part` of the usual time."""
+    """Measure a network of `peers` peers with `max_known` set to `known`, for the fraction `part` of the usual time."""
     meter = Meter()
     world = World(seed, attrs.evolve(LAN, max_known=known) if known else LAN)
     world.genesis()
@@ -86,10 +85,8 @@ def measure(peers: int, known: int, seed: int = 0, part: float = 1.0) -> Row:
     world.run(IDLE * part)
     idle, seconds = meter.taken(), IDLE * part
     frames, size = (counter.total() / seconds / peers for counter in (idle.frames, idle.bytes))
-    row: Row = {"peers": peers, "known": known or peers - 1, "idle_frames": frames, "idle_bytes": size}
-    row["idle_most"] = ", ".join(
-        f"{title} {count / seconds / peers:.2f}" for title, count in idle.frames.most_common(3)
-    )
+    row: Row = {"peers": peers, "max_known": known, "idle_frames": frames, "idle_bytes": size}
+    row["directory"] = "sampled" if known else "full"
     row["idle_titles"] = {title: [idle.frames[title], idle.bytes[title]] for title in idle.frames}
 
     messages, joins = max(2, round(MESSAGES * part)), max(1, round(JOINS * part))
@@ -146,7 +143,7 @@ def plot(rows: list[Row], path: Path) -> None:
     }
     for axis, (name, title) in zip(axes, names.items(), strict=True):
         for all_known in (True, False):
-            mine = [row for row in rows if (row["known"] == row["peers"] - 1) == all_known]
+            mine = [row for row in rows if (not row["max_known"]) == all_known]
             if mine:
                 label = "full directory" if all_known else "sampled directory"
                 axis.semilogx([row["peers"] for row in mine], [row[name] for row in mine], "o-", label=label)
@@ -169,7 +166,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--part", type=float, default=1.0)
     parser.add_argument("--json", type=Path, metavar="FILE")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     parser.add_argument("--plot", type=Path, metavar="FILE")
     options = parser.parse_args()
     rows = []

@@ -1,7 +1,6 @@
 """Measure throughput, latency and large messages for twisted_p2p, the bare relay, NATS and Zenoh, in one run.
 
-    python -m tests.bench.headline [--rounds 5] [--peers 8] [--tables nats delay]
-                                   [--write docs/reference/performance.md]
+    python -m tests.bench.headline [--rounds 5] [--peers 8] [--tables nats delay relay] [--write docs]
 
 In each round, every system starts one network and runs the scenarios of `python -m tests.bench` on it. A round takes
 about 100 s on two cores. `--write` updates the tables after each round, so an interrupted run leaves the results of its
@@ -44,6 +43,7 @@ LABELS = {
 }
 DELAY = 0.01
 """The one-way delay between any two emulated hosts, in seconds."""
+NATS_LINK = "[Performance](../reference/performance.md#comparison-with-nats)"
 
 
 @attrs.frozen
@@ -54,11 +54,13 @@ class Table:
         others: The other systems, each of which gets a column of figures and a column of ratios.
         lines: The scenario and the measurement for each line's title.
         has_delay: Whether the peers run on emulated hosts, `DELAY` apart.
+        linked: The scenarios and measurements whose figure for twisted_p2p is a link to the comparison with NATS.
     """
 
     others: tuple[str, ...]
     lines: dict[str, tuple[str, str]]
     has_delay: bool = False
+    linked: Collection[tuple[str, str]] = ()
 
     def format(self, rows: Sequence[Row]) -> str:
         """Return the table in Markdown. A figure is the median, plus or minus half the range of the rounds."""
@@ -71,48 +73,42 @@ class Table:
                 cells.append(f"{figure(value)} ±{spread(rows, scenario, system, name) * 50:.0f} %")
                 if system != OURS:
                     cells.append(f"{ours / value:.2f}" if value else "–")
+            if (scenario, name) in self.linked:
+                cells[1] = NATS_LINK
             lines.append(cells)
         return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
+NATS_LINES = {
+    "bulk: deliveries per second": ("one", "a_second"),
+    "bulk: CPU per delivery, µs": ("one", "cpu_us"),
+    "single message: median latency, ms": ("latency", "p50_ms"),
+    "single message: 99th percentile, ms": ("latency", "p99_ms"),
+    "64 KiB: deliveries per second": ("big", "a_second"),
+}
+RELAY_LINES = {
+    "bulk: deliveries per second": ("one", "a_second"),
+    "bulk: CPU per delivery, µs": ("one", "cpu_us"),
+    "bulk: wire bytes per delivery": ("one", "wire"),
+    "all peers send: deliveries per second": ("all", "a_second"),
+    "all peers send: CPU per delivery, µs": ("all", "cpu_us"),
+    "single message: median latency, ms": ("latency", "p50_ms"),
+    "single message: 99th percentile, ms": ("latency", "p99_ms"),
+    "single message: CPU per delivery, µs": ("latency", "cpu_us"),
+    "single message: wire bytes per delivery": ("latency", "wire"),
+    "64 KiB: deliveries per second": ("big", "a_second"),
+    "64 KiB: CPU per delivery, µs": ("big", "cpu_us"),
+}
 TABLES = {
-    "throughput": Table(
-        (BARE,),
-        {
-            "one sender: deliveries per second": ("one", "a_second"),
-            "one sender: CPU per delivery, µs": ("one", "cpu_us"),
-            "all peers send: deliveries per second": ("all", "a_second"),
-            "all peers send: CPU per delivery, µs": ("all", "cpu_us"),
-            "wire bytes per delivery": ("one", "wire"),
-        },
-    ),
-    "latency": Table(
-        (BARE,),
-        {
-            "median latency, ms": ("latency", "p50_ms"),
-            "99th percentile, ms": ("latency", "p99_ms"),
-            "CPU per delivery, µs": ("latency", "cpu_us"),
-            "wire bytes per delivery": ("latency", "wire"),
-        },
-    ),
-    "large": Table((BARE,), {"deliveries per second": ("big", "a_second"), "CPU per delivery, µs": ("big", "cpu_us")}),
-    "nats": Table(
-        (CORE_NATS, JETSTREAM, ZENOH),
-        {
-            "bulk: deliveries per second": ("one", "a_second"),
-            "bulk: CPU per delivery, µs": ("one", "cpu_us"),
-            "single message: median latency, ms": ("latency", "p50_ms"),
-            "single message: 99th percentile, ms": ("latency", "p99_ms"),
-            "64 KiB: deliveries per second": ("big", "a_second"),
-        },
-    ),
+    "relay": Table((BARE,), RELAY_LINES, linked=NATS_LINES.values()),
+    "nats": Table((CORE_NATS, JETSTREAM, ZENOH), NATS_LINES),
     "delay": Table(
         (JETSTREAM,),
         {"median latency, ms": ("turns", "p50_ms"), "99th percentile, ms": ("turns", "p99_ms")},
         has_delay=True,
     ),
 }
-"""The tables, by the name of their markers in the document."""
+"""The tables, by the name of their markers in the documents."""
 
 
 def scenarios_of(system: str, tables: Iterable[Table]) -> list[str]:
@@ -163,7 +159,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--messages", type=int, default=defaults.messages, help="messages in a throughput run")
     parser.add_argument("--steady", type=float, default=defaults.steady, help="seconds of the latency measurement")
     parser.add_argument("--folder", help="directory for the logs, on the disk to be measured")
-    parser.add_argument("--write", metavar="FILE", help="write the tables between their markers in a document")
+    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
     options = parser.parse_args(arguments)
     if options.rounds < 1 or options.peers < 2:
         parser.error("The benchmark needs at least one round and two peers.")

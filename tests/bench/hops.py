@@ -1,6 +1,6 @@
 """Count the hops from a sender to the last peer, averaged over all senders, in the simulator.
 
-    python -m tests.bench.hops [--peers 8 10 32 100] [--networks 2] [--write docs/reference/performance.md:hops]
+    python -m tests.bench.hops [--peers 8 10 32 100] [--networks 2] [--write docs:hops]
 
 The tree of each network forms under random delays. Every peer then broadcasts one message, with the same delay on all
 links. The results depend only on the code, not on the machine or its load.
@@ -43,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     )
     parser.add_argument("--peers", type=int, nargs="+", default=[8, 10, 32, 100])
     parser.add_argument("--networks", type=int, default=2, help="networks of each size")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     options = parser.parse_args(arguments)
     if options.networks < 1 or min(options.peers) < 2:
         parser.error("The benchmark needs at least one network and two peers.")

@@ -1,7 +1,7 @@
 """Measure broadcasts on limited lines, beside NATS with TLS and JetStream, in at most seven minutes.
 
     python -m tests.bench.lines [--parts load burst backlog] [--systems ours nats-limited nats-unlimited]
-                                [--write docs/reference/performance.md] [--plot docs/reference/lines.svg]
+                                [--write docs] [--plot docs/reference/lines.svg]
 
 load      8 peers at 2 Mbit/s all send, at a load that rises in steps to twice the capacity of the lines.
 burst     6 peers at 1 Mbit/s all send at 40 % of the capacity, except for 15 seconds at 150 %.
@@ -249,8 +249,8 @@ def table(*lines: Sequence[str | float]) -> str:
     return "\n".join(f"| {' | '.join(map(cell, line))} |" for line in (head, ["---"] * len(head), *body))
 
 
-def format_load(rows: Sequence[Row]) -> str:
-    """Return a table of the delivered rate at each load, and a table of the figures that follow from it."""
+def load_tables(rows: Sequence[Row]) -> tuple[str, str]:
+    """Return a table of the peak rates and the latencies, and two tables with the rate at each load and the costs."""
     systems, loads = in_order(rows, "system"), sorted({row["load"] for row in rows})
     titles = [LABELS[system] for system in systems]
 
@@ -267,17 +267,19 @@ def format_load(rows: Sequence[Row]) -> str:
     ]
     summary: list[Sequence[str | float]] = [
         ["peak deliveries per second", *peaks],
-        ["twisted_p2p's peak, divided by this one", *(ratio(ours, peak) for peak in peaks)],
-        ["delivered at twice the system's capacity, divided by its peak", *map(ratio, overloaded, peaks)],
+        ["ratio", *(ratio(ours, peak) for peak in peaks)],
+    ]
+    costs: list[Sequence[str | float]] = [
+        ["delivered at twice the system's capacity, divided by its peak", *map(ratio, overloaded, peaks)]
     ]
     for load in (0.0625, 0.5):
         summary.append([f"median latency at {load * 100:g} %, ms", *at("p50_ms", load)])
     for load in (0.5, 2.0):
-        summary.append([f"downlink bytes per payload byte at {load * 100:g} %", *at("wire", load)])
+        costs.append([f"downlink bytes per payload byte at {load * 100:g} %", *at("wire", load)])
     reconnects = zip(systems, at("reconnects", loads[-1]), strict=True)
-    summary.append(["reconnections to the server", *(math.nan if one == OURS else count for one, count in reconnects)])
-    head = ["load", "offered deliveries per second", *titles]
-    return f"{table(head, *curve)}\n\n{table(['measurement', *titles], *summary)}"
+    costs.append(["reconnections to the server", *(math.nan if one == OURS else count for one, count in reconnects)])
+    head, curve_head = ["measurement", *titles], ["load", "offered deliveries per second", *titles]
+    return table(head, *summary), f"{table(curve_head, *curve)}\n\n{table(head, *costs)}"
 
 
 def format_burst(rows: Sequence[Row]) -> str:
@@ -304,8 +306,14 @@ def format_backlog(rows: Sequence[Row]) -> str:
     return table(["lines of the other peers", "uplink bytes per byte of backlog", "until all peers have it, s"], *lines)
 
 
-FORMATS = {"load": format_load, "burst": format_burst, "backlog": format_backlog}
-"""The report of each part. Its markers in a document are named `lines-PART`."""
+PARTS = ("load", "burst", "backlog")
+
+
+def reports(part: str, rows: Sequence[Row]) -> dict[str, str]:
+    """Return a part's tables, by the name of their markers in the documents."""
+    if part == "load":
+        return dict(zip(("lines", "lines-load"), load_tables(rows), strict=True))
+    return {f"lines-{part}": {"burst": format_burst, "backlog": format_backlog}[part](rows)}
 
 
 def plot(rows: Sequence[Row], path: Path) -> None:
@@ -348,7 +356,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.lines", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--parts", nargs="+", choices=FORMATS, default=[*FORMATS], help="default: all")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, default=[*PARTS], help="default: all")
     parser.add_argument("--systems", nargs="+", choices=LABELS, default=[*LABELS], help="for `load` [default: all]")
     parser.add_argument("--loads", nargs="+", type=float, default=LOADS, help="fractions of the capacity, for `load`")
     parser.add_argument("--version", help="the release, checkout or commit to measure [default: this checkout]")
@@ -358,7 +366,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--rounds", type=int, default=1, help="figures are medians of the rounds [default: 1]")
     parser.add_argument("--jobs", type=int, default=3, help="networks that run side by side [default: 3]")
-    parser.add_argument("--write", metavar="FILE", help="write the tables between their markers in a document")
+    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="plot the delivered against the offered load")
     options = parser.parse_args(arguments)
     if min(options.rounds, options.jobs, options.scale, *options.loads) <= 0:
@@ -396,11 +404,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     for part in in_order(rows, "part"):
         mine = [row for row in rows if row["part"] == part]
-        text = f"{FORMATS[part](mine)}\n\n{mine[0]['peers']} peers, {method.replace('%', ' %')}"
-        text += f" {nats_versions()}." if any(row["system"] != OURS for row in mine) else ""
-        print(f"**{part}**\n\n{text}\n")
-        if options.write:
-            write(f"{options.write}:lines-{part}", text)
+        footer = f"{mine[0]['peers']} peers, {method.replace('%', ' %')}"
+        footer += f" {nats_versions()}." if any(row["system"] != OURS for row in mine) else ""
+        for mark, text in reports(part, mine).items():
+            print(f"**{mark}**\n\n{text}\n\n{footer}\n")
+            if options.write:
+                write(f"{options.write}:{mark}", f"{text}\n\n{footer}")
         if options.plot and part == "load":
             plot(mine, options.plot)
     return 0

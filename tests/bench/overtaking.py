@@ -1,6 +1,6 @@
 """Measures the delay of small messages beside bulk data, in about two minutes. Needs root, iproute2 and nftables.
 
-    python -m tests.bench.overtaking [--cases request group] [--write docs/reference/performance.md:overtaking]
+    python -m tests.bench.overtaking [--cases request group] [--write docs:overtaking]
 
 Each peer is a process in its own network namespace. Bulk broadcasts saturate a path of 8 Mbit/s, which queues at most
 50 ms. The same small messages are sent at the same time in a second network, which has its own connection on that path.
@@ -107,7 +107,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=12.0, help="the duration of each case (default: 12)")
     parser.add_argument("--mbits", type=float, default=8.0, help="the rate of the path in Mbit/s (default: 8)")
     parser.add_argument("--size", type=int, default=62_500, help="the bytes of a bulk message (default: 62500)")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     options, lines = parser.parse_args(), []
     for line in rows(options):
         lines.append(line)

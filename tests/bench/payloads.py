@@ -1,6 +1,6 @@
 """Measure messages of 64 KiB, as text and as bytes, against NATS with TLS and JetStream, in about three minutes.
 
-    python -m tests.bench.payloads [--rounds 7] [--versions 1.3.0 .] [--write docs/reference/performance.md:payloads]
+    python -m tests.bench.payloads [--rounds 7] [--versions VERSION...] [--write docs]
 
 The networks stay up, and take turns in each round. A ratio is the median of the rounds' ratios to NATS. An *awaiting*
 sender waits for the commit of each message. A *pipelining* one waits for every 16th, much like `Network.broadcast` and
@@ -95,7 +95,7 @@ def lines(systems: Sequence[System], options: argparse.Namespace) -> Iterator[st
 
 
 def main() -> None:
-    """Print the table."""
+    """Print the lines. `--write` puts the rates and the costs into separate tables."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--versions", nargs="+", default=["."], help="releases, checkouts or commits")
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=[*LOADS], help="default: all")
@@ -103,7 +103,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--peers", type=int, default=8)
     parser.add_argument("--messages", type=int, default=200, help="messages per round")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
     options = parser.parse_args()
     if not is_nats_installed():
         parser.error(NOT_INSTALLED)
@@ -112,16 +112,18 @@ def main() -> None:
     networks_module.POLL_INTERVAL = 0.1  # Each poll costs a peer CPU time.
     names = ["twisted_p2p" if version == "." else version for version in options.versions]
     head = ["measurement", "NATS", *(title for name in names for title in (name, "ratio (range)"))]
-    table = [f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
-    print(*table, sep="\n")
+    heading = [f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
+    tables = {"payloads": [*heading], "payloads-cost": [*heading]}
+    print(*heading, sep="\n")
     with tempfile.TemporaryDirectory() as folder:
         trees = [checkout(version, Path(folder, str(number))) for number, version in enumerate(options.versions)]
         for row in lines([System("nats"), *(System("ours", tree) for tree in trees)], options):
-            table.append(row)
+            tables["payloads" if FIGURES["a_second"] in row else "payloads-cost"].append(row)
             print(row, flush=True)
     if options.write:
         method = f"{options.peers} peers, {options.rounds} rounds, {machine()}. {nats_versions()}."
-        write(options.write, "\n".join([*table, "", method]))
+        for mark, table in tables.items():
+            write(f"{options.write}:{mark}", "\n".join([*table, "", method]))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """Measure what routes cost in duplicates, and how quickly they recover from silent failures, in the simulator.
 
-    python -m tests.bench.routes [--tables duplicates unplugging] [--networks 2] [--write docs/reference/performance.md]
+    python -m tests.bench.routes [--tables duplicates unplugging] [--networks 2] [--write docs]
 
 All links have a delay of 10 ms. The results depend only on the code, not on the machine or its load.
 """
@@ -84,7 +84,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--tables", nargs="+", choices=TABLES, default=[*TABLES], help="the tables to measure")
     parser.add_argument("--peers", type=int, nargs="+", help="network sizes [default: 8 32, and 100 for unplugging]")
     parser.add_argument("--networks", type=int, default=2, help="networks of each size")
-    parser.add_argument("--write", metavar="FILE", help="write the tables between their markers in a document")
+    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
     options = parser.parse_args(arguments)
     if options.networks < 1 or min(options.peers or [8]) < 8:
         parser.error("The benchmark needs at least one network and eight peers.")

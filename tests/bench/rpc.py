@@ -1,7 +1,7 @@
 """Measure requests (RPC) through all three APIs, against nats-py with TLS, in about four minutes.
 
     python -m tests.bench.rpc [--rounds 5] [--rows Node.ask:50 'AsyncNetwork.*' sustained] [--versions 1.4.0 .]
-                              [--write docs/reference/performance.md:requests]
+                              [--write docs:requests]
 
 A caller and a responder are two processes with the default settings and data directories. The responder echoes a JSON
 value of about 100 bytes. A row is API.METHOD:CONCURRENCY, and the concurrent requests come from Deferreds, tasks or
@@ -175,7 +175,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--versions", nargs="+", default=["."], help="releases, checkouts or commits")
     parser.add_argument("--scale", type=float, default=1.0, help="multiplies the number of requests in each run")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the tables between the named markers in a document")
+    parser.add_argument("--write", metavar="PATH:MARK", help="write the tables between the markers in a page or folder")
     options = parser.parse_args(arguments)
     names = [*ROWS, SUSTAINED]
     for pattern in options.rows:

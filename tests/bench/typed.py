@@ -1,10 +1,10 @@
-"""Compare the CPU time of broadcasting typed values with that of another version, in one run of about a minute.
+"""Measure the CPU time of broadcasting typed values, optionally beside another version, in about a minute.
 
-    python -m tests.bench.typed [--before COMMIT] [--after .] [--rounds 15]
+    python -m tests.bench.typed [--before VERSION] [--after .] [--rounds 15]
 
 Each version has one process with a `Node` on a `MemoryNetwork`, and the two take turns. Only the `broadcast` calls are
 timed, which encode the value and queue it: the log, the links and the receivers would add the same time to both sides.
-A ratio is the median of the rounds' ratios. The command exits with 1 if that of a pydantic model exceeds the limit.
+With `--before`, the command exits with 1 if the median of the rounds' ratios exceeds the limit for a pydantic model.
 """
 
 from __future__ import annotations
@@ -132,32 +132,34 @@ def main() -> int:
     from tests.bench.versions import checkout
 
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--before", default="ba21589a", help="a checkout or commit; default: release 1.3.0")
-    parser.add_argument("--after", default=".", help="a checkout or commit")
+    parser.add_argument("--before", help="a release, checkout or commit to compare with")
+    parser.add_argument("--after", default=".", help="a release, checkout or commit")
     parser.add_argument("--rounds", type=int, default=15)
     options = parser.parse_args()
+    head = ["value", "before, µs", "after, µs", "ratio (range)"] if options.before else ["value", "µs"]
     worst = 0.0
     if sys.platform == "linux":  # the speed of two virtual cores can differ by half
         os.sched_setaffinity(0, [min(os.sched_getaffinity(0))])
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         workers = []
-        for side, version in ("before", options.before), ("after", options.after):
-            tree = checkout(version, Path(folder, side))
+        for side, version in enumerate(filter(None, (options.before, options.after))):
+            tree = checkout(version, Path(folder, str(side)))
             command = [sys.executable, "-c", f"import runpy; runpy.run_path({__file__!r}, run_name='worker')"]
             pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "encoding": "utf-8"}
             environment = os.environ | {"PYTHONPATH": tree}
             workers.append(stack.enter_context(subprocess.Popen(command, cwd=tree, env=environment, **pipes)))
-        print("| value | before, µs | after, µs | ratio (range) |\n|---|---|---|---|")
+        print(f"| {' | '.join(head)} |", "|---" * len(head) + "|", sep="\n")
         for name in VALUES:
             # The first round compiles the classes.
             rounds = [[measure(worker, name) for worker in workers] for _ in range(options.rounds + 1)][1:]
-            before, after = map(median, zip(*rounds, strict=True))
-            ratios = sorted(new / old for old, new in rounds)
-            print(
-                f"| {name} | {before:.1f} | {after:.1f} | {median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f}) |"
-            )
-            worst = max(worst, median(ratios) if "model" in name else 0.0)
-    print(f"\nHighest ratio of a model: {worst:.2f}; limit: {MAX_RATIO}. Pydantic {pydantic.VERSION}, {machine()}.")
+            cells = [name, *(f"{median(times):.1f}" for times in zip(*rounds, strict=True))]
+            if options.before:
+                ratios = sorted(new / old for old, new in rounds)
+                cells.append(f"{median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+                worst = max(worst, median(ratios) if "model" in name else 0.0)
+            print(f"| {' | '.join(cells)} |")
+    method = f"{options.rounds} rounds, pydantic {pydantic.VERSION}, {machine()}."
+    print(f"\n{method}" + (f" Highest ratio of a model: {worst:.2f}; limit: {MAX_RATIO}." if options.before else ""))
     return 0 if worst <= MAX_RATIO else 1
 
 

@@ -1,6 +1,6 @@
 """Compare two versions in one run: catch-up, start-up, bulk rate, single messages, idle CPU and large messages.
 
-    python -m tests.bench.versions [--before 1.2.0] [--after .] [--rounds 5] [--cases catch-up start bulk ...]
+    python -m tests.bench.versions --before VERSION [--after .] [--rounds 5] [--cases catch-up start bulk ...]
 
 A version is a release in tests/released, a checkout or a commit. Each round runs both versions, in alternating order.
 Figures are medians, and ratios are the median and the range of the rounds' ratios.
@@ -26,7 +26,7 @@ from statistics import median
 from tests.bench import footprint, scenarios
 from tests.bench.meters import enter_network_namespace, machine, thread_seconds
 from tests.bench.network import Network
-from tests.bench.results.report import figure, write
+from tests.bench.results.report import figure
 from tests.bench.scenarios import Load
 from tests.bench.systems import System
 from tests.released import HERE as RELEASES
@@ -133,7 +133,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.versions", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--before", default="1.2.0", metavar="VERSION")
+    parser.add_argument("--before", required=True, metavar="VERSION")
     parser.add_argument("--after", default=".", metavar="VERSION")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES])
@@ -141,7 +141,6 @@ def main() -> None:
     parser.add_argument("--behind", type=int, default=10_000, help="messages that the returning peer has missed")
     parser.add_argument("--messages", type=int, default=300_000, help="messages for bulk; big sends one in 300")
     parser.add_argument("--idle", type=float, default=10.0, help="duration of the idle measurement, in seconds")
-    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options = parser.parse_args()
     enter_network_namespace()
     rounds: dict[str, tuple[list[float], list[float]]] = {}
@@ -156,10 +155,7 @@ def main() -> None:
                     for label, value in found.items():
                         rounds.setdefault(label, ([], []))[side].append(value)
     names = ["this version" if name == "." else name for name in (options.before, options.after)]
-    text = f"{table(names, rounds)}\n\n{options.peers} peers, {options.rounds} rounds, {machine()}."
-    print(text)
-    if options.write:
-        write(options.write, text)
+    print(f"{table(names, rounds)}\n\n{options.peers} peers, {options.rounds} rounds, {machine()}.")
 
 
 if __name__ == "__main__":

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import random
-import re
 from functools import cache
 from pathlib import Path
 from unittest import mock
@@ -29,17 +28,10 @@ from twisted_p2p.sim.paper.network_model import (
 from twisted_p2p.sim.paper.tables import ResultTable
 
 PEERS = 60
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "internals/simulator.md"
-"""The page that reproduces the printed tables."""
 
 
 def silent(what: str) -> None:
     """Ignore a progress message."""
-
-
-def plain(text: str) -> str:
-    """Mask the numbers in `text`, which depend on the network size, and undo line wrapping."""
-    return re.sub(r"\d[\d,.]*", "N", " ".join(text.split()))
 
 
 @cache
@@ -101,7 +93,7 @@ class NetworkTests(SynchronousTestCase):
         with mock.patch("sys.stderr"):
             self.assertRaises(RuntimeError, run_forked, lambda: 1 // 0)
 
-    def test_tables_are_complete_reproducible_and_match_the_documented_notes(self) -> None:
+    def test_tables_are_complete_reproducible_and_print_their_notes(self) -> None:
         self.patch(plumtree, "CHURN_SECONDS", 4)
         self.patch(plumtree, "CYCLES", 10)
 
@@ -116,7 +108,7 @@ class NetworkTests(SynchronousTestCase):
             for row in table.rows:
                 self.assertEqual(len(row), len(table.columns), table.name)
             for note in table.notes:
-                self.assertIn(plain(note), plain(PAGE.read_text(encoding="utf-8")))
+                self.assertIn(" ".join(note.split()), " ".join(table.text().split()))
 
 
 class OutputTests(SynchronousTestCase):

@@ -61,25 +61,26 @@ def figure(value: float) -> str:
 
 
 def tables(rows: Sequence[Row], baseline: str) -> str:
-    """Return a table for each scenario, with ratios to the system `baseline` in brackets."""
+    """Return a table for each scenario, with ratios to the system `baseline` in brackets.
+
+    Lost and wrong messages get a column only if a round had any, and the spread only if there are several rounds.
+    """
     lines = []
     for scenario in in_order(rows, "scenario"):
         mine = [row for row in rows if row["scenario"] == scenario]
         systems = in_order(mine, "system")
         medians = {system: medians_of(mine, scenario, system) for system in systems}
-        names = list(medians[systems[0]])
+        unused = {name for name in ("lost", "wrong") if not any(row.get(name) for row in mine)}
+        names = [name for name in medians[systems[0]] if name not in unused]
         base = medians.get(baseline, {})
-        lines += [
-            "",
-            f"**{scenario}**",
-            "",
-            "| system | " + " | ".join(COLUMNS[name] for name in names) + " | spread |",
-        ]
-        lines.append("|---" * (len(names) + 2) + "|")
+        has_spread = len(in_order(mine, "round")) > 1
+        head = ["system", *(COLUMNS[name] for name in names), *["spread"] * has_spread]
+        lines += ["", f"**{scenario}**", "", f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
         for system, found in medians.items():
-            cells = [_cell(name, value, base if system != baseline else {}) for name, value in found.items()]
+            cells = [_cell(name, found[name], base if system != baseline else {}) for name in names]
             judged = next((name for name in ("p50_ms", "cpu_us", "core_percent") if name in found), names[0])
-            cells.append(f"{spread(mine, scenario, system, judged) * 100:.0f} %")
+            if has_spread:
+                cells.append(f"{spread(mine, scenario, system, judged) * 100:.0f} %")
             lines.append(f"| {system} | " + " | ".join(cells) + " |")
     return "\n".join(lines[1:])
 
@@ -116,9 +117,18 @@ def _pairs(rows: Sequence[Row], scenario: str, first: str, second: str) -> list[
 
 
 def write(place: str, text: str) -> None:
-    """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document. `place` is FILE:NAME."""
+    """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document.
+
+    Args:
+        place: PATH:NAME. The path is the document, or a folder in which exactly one page has these markers.
+    """
     name, _, mark = place.rpartition(":")
     path, begin, end = Path(name), f"<!-- {mark}: begin -->\n", f"<!-- {mark}: end -->\n"
+    if path.is_dir():
+        pages = [page for page in path.rglob("*.md") if begin in page.read_text(encoding="utf-8")]
+        if len(pages) != 1:
+            raise ValueError(f"{len(pages)} pages in {path} have markers for {mark}; exactly one must have them")
+        [path] = pages
     before, _, rest = path.read_text(encoding="utf-8").partition(begin)
     _, found, after = rest.partition(end)
     if not found:

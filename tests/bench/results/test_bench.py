@@ -72,7 +72,10 @@ class ReportTests(SynchronousTestCase):
         self.assertEqual(percentile([1.0], 99), 1.0)
 
     def test_table_shows_the_ratio_to_the_baseline(self) -> None:
-        self.assertIn("| ours | 4 (2.00) | 0 | 50 % |", tables(ROWS, "bare"))
+        self.assertIn("| ours | 4 (2.00) | 50 % |", tables(ROWS, "bare"))
+
+    def test_table_has_a_column_for_lost_messages_if_any_were_lost(self) -> None:
+        self.assertIn("| ours | 4 (2.00) | 7 | 50 % |", tables([{**row, "lost": 7} for row in ROWS], "bare"))
 
     def test_comparison_pairs_the_systems_by_round(self) -> None:
         self.assertIn("| one | CPU µs | 2 | 4 | 2.000 | 1.000 to 2.500 |", comparison(ROWS, "bare", "ours"))
@@ -88,6 +91,17 @@ class ReportTests(SynchronousTestCase):
             )
             self.assertRaises(ValueError, write, f"{page}:that", "new\n")
 
+    def test_write_to_a_folder_needs_exactly_one_page_with_the_markers(self) -> None:
+        with TemporaryDirectory() as folder:
+            for name, mark in ("a", "this"), ("b", "twice"), ("c", "twice"):
+                Path(folder, f"{name}.md").write_text(
+                    f"<!-- {mark}: begin -->\n<!-- {mark}: end -->\n", encoding="utf-8"
+                )
+            write(f"{folder}:this", "new")
+            self.assertIn("new", Path(folder, "a.md").read_text(encoding="utf-8"))
+            for mark in "twice", "missing":
+                self.assertRaises(ValueError, write, f"{folder}:{mark}", "new")
+
 
 class HeadlineTests(SynchronousTestCase):
     """Tests for the tables of the performance page."""
@@ -95,6 +109,10 @@ class HeadlineTests(SynchronousTestCase):
     def test_table_shows_medians_half_ranges_and_our_figure_divided_by_the_other(self) -> None:
         table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")})
         self.assertEqual(table.format(ROWS).splitlines()[-1], "| CPU | 4 ±25 % | 2 ±25 % | 2.00 |")
+
+    def test_figure_that_another_table_shows_becomes_a_link(self) -> None:
+        table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")}, linked=[("one", "cpu_us")])
+        self.assertEqual(table.format(ROWS).splitlines()[-1], f"| CPU | {headline.NATS_LINK} | 2 ±25 % | 2.00 |")
 
     def test_latency_is_measured_before_any_bulk_load(self) -> None:
         tables = [table for table in headline.TABLES.values() if not table.has_delay]

@@ -19,6 +19,20 @@ ROOT = Path(__file__).resolve().parents[3]
 SMALL = ["--peers", "3", "--rounds", "1", "--messages", "600", "--steady", "1"]
 
 
+def copy_pages(tmp_path: Path) -> Path:
+    """Return a new folder with copies of the pages that the benchmarks write to."""
+    (tmp_path / "docs").mkdir()
+    for page in "reference/performance.md", "internals/benchmarks.md":
+        shutil.copy(ROOT / "docs" / page, tmp_path / "docs")
+    return tmp_path / "docs"
+
+
+def marked(page: Path, mark: str) -> str:
+    """Return the text between two markers."""
+    text = page.read_text(encoding="utf-8")
+    return text.partition(f"<!-- {mark}: begin -->")[2].partition(f"<!-- {mark}: end -->")[0]
+
+
 def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> None:
     """It prints a table per scenario and writes the figures as JSON, for twisted_p2p and for the bare relay."""
     file = tmp_path / "found.json"
@@ -37,14 +51,14 @@ def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> N
 
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
-def test_headline_benchmark_rewrites_its_tables_in_the_performance_page(tmp_path: Path) -> None:
-    page = tmp_path / "performance.md"
-    page.write_text((ROOT / "docs/reference/performance.md").read_text())
-    command = [sys.executable, "-m", "tests.bench.headline", *SMALL, "--folder", str(tmp_path), "--write", str(page)]
+def test_headline_benchmark_rewrites_its_tables_in_both_pages(tmp_path: Path) -> None:
+    docs = copy_pages(tmp_path)
+    command = [sys.executable, "-m", "tests.bench.headline", *SMALL, "--folder", str(tmp_path), "--write", str(docs)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     has_delay = not netlab.available()
-    assert page.read_text().count("3 peers, 1 round,") == 4 + has_delay
+    pages = [(docs / name).read_text(encoding="utf-8") for name in ("performance.md", "benchmarks.md")]
+    assert [page.count("3 peers, 1 round,") for page in pages] == [1 + has_delay, 1]
     rows = [json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")]
     optional = ["zenoh"] if find_spec("zenoh") else []
     assert {row["system"] for row in rows} == {"ours", "bare", "nats", "nats:plaintext,memory", *optional}
@@ -55,25 +69,27 @@ def test_headline_benchmark_rewrites_its_tables_in_the_performance_page(tmp_path
 
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
-def test_payload_benchmark_shows_that_bytes_take_their_own_size() -> None:
+def test_payload_benchmark_shows_that_bytes_take_their_own_size(tmp_path: Path) -> None:
+    docs = copy_pages(tmp_path)
     command = [sys.executable, "-m", "tests.bench.payloads", "--peers", "2", "--rounds", "1", "--messages", "40"]
-    done = subprocess.run(
-        [*command, "--loads", "bytes, pipelining"], cwd=ROOT, capture_output=True, text=True, timeout=600
-    )
+    command += ["--loads", "bytes, pipelining", "--write", str(docs)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    [wire] = [line.split(" | ")[2] for line in done.stdout.splitlines() if "wire bytes" in line]
+    assert marked(docs / "performance.md", "payloads").count("pipelining: ") == 1
+    costs = marked(docs / "benchmarks.md", "payloads-cost")
+    [wire] = [line.split(" | ")[2] for line in costs.splitlines() if "wire bytes" in line]
     # Without a network namespace, the figure includes the traffic of other tests.
     assert 65_536 < int(wire.replace(",", "")) < (math.inf if "Cannot create" in done.stderr else 80_000)
 
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
 def test_request_benchmark_writes_the_selected_rows_of_each_api(tmp_path: Path) -> None:
-    page = Path(shutil.copy(ROOT / "docs/reference/performance.md", tmp_path))
+    page = copy_pages(tmp_path) / "performance.md"
     command = [sys.executable, "-m", "tests.bench.rpc", "--rounds", "1", "--scale", "0.01"]
     command += ["--rows", "Node.ask:*", "Network.ask_any:50", "sustained", "--write", f"{page}:requests"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    text = page.read_text(encoding="utf-8").partition("<!-- requests: begin -->")[2].partition("<!-- requests: end")[0]
+    text = marked(page, "requests")
     rows = [line.split(" | ") for line in text.splitlines() if line.startswith("| `")]
     assert [(row[0], row[1] != "–") for row in rows] == [
         ("| `Node.ask`", True),
@@ -99,8 +115,8 @@ def test_growth_benchmark_shows_one_payload_frame_per_delivery() -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     cells = [cell.strip() for cell in done.stdout.splitlines()[2].strip("|").split("|")]
-    assert cells[:2] == ["12", "11"]
-    assert 1.0 <= float(cells[5]) <= 1.1  # One bundle in 64 is flooded, to find quicker paths.
+    assert cells[:2] == ["12", "full"]
+    assert 1.0 <= float(cells[4]) <= 1.1  # One bundle in 64 is flooded, to find quicker paths.
 
 
 @pytest.mark.skipif(bool(netlab.available()), reason=str(netlab.available()))

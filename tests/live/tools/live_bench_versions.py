@@ -11,7 +11,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 def test_catch_up_is_measured_for_a_release_and_for_this_checkout() -> None:
     command = [sys.executable, "-m", "tests.bench.versions", "--rounds", "1", "--cases", "catch-up", "--behind", "50"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    done = subprocess.run([*command, "--before", "1.2.0"], cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     head, _, *rows = [line.split(" | ") for line in done.stdout.splitlines() if line.startswith("|")]
     assert head[1:3] == ["1.2.0", "this version"]
