@@ -55,9 +55,10 @@ class SlotQueue(Generic[T]):
         if (terms := terms_of(direct)) is not None:
             entry.arrived_at -= terms.age / 1000
             limit = entry.arrived_at + MAX_JITTER
-            for each in self._order:
+            for each in reversed(self._order):
                 if each.origin == entry.origin and each.timer is not None and each.arrived_at < limit:
                     entry.arrived_at = max(entry.arrived_at, each.arrived_at)
+                    break
             entry.timer = self._clock.callLater(terms.wait / 1000, self._hand_back, entry)
         insort(self._order, entry, key=lambda each: each.arrived_at)
 

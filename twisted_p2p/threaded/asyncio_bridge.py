@@ -8,7 +8,7 @@ import inspect
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
+from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
 from twisted_p2p.threaded.call_queue import CallQueue
@@ -32,8 +32,11 @@ async def outcome(begun: PendingCall[T]) -> T:
         queue = _queues[loop] = CallQueue(loop.call_soon_threadsafe)
 
     def on_done(done: Future[T]) -> None:
+        # The result is read in this thread, because the loop would have to wait until this callback has returned.
+        error = asyncio.CancelledError() if done.cancelled() else done.exception()
+        result = done.result() if error is None else None
         with contextlib.suppress(RuntimeError):  # the loop is closed, so the result has no consumer
-            queue.put(_copy_result, done, waiter)
+            queue.put(_resolve, waiter, result, error)
 
     future.add_done_callback(on_done)
     try:
@@ -43,15 +46,13 @@ async def outcome(begun: PendingCall[T]) -> T:
         raise
 
 
-def _copy_result(done: Future[T], waiter: asyncio.Future[T]) -> None:
+def _resolve(waiter: asyncio.Future[Any], result: object, error: BaseException | None) -> None:
     if waiter.cancelled():
         return
-    if done.cancelled():
-        waiter.cancel()
-    elif (error := done.exception()) is not None:
-        waiter.set_exception(error)
+    if error is None:
+        waiter.set_result(result)
     else:
-        waiter.set_result(done.result())
+        waiter.set_exception(error)
 
 
 async def follow(
