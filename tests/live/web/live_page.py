@@ -86,6 +86,28 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
 
 
 @NEEDS_BROWSER
+def test_long_metadata_does_not_wrap_addresses_and_latency_does_not_move_tabs(tmp_path: Path) -> None:
+    lines_of_address = """(() => {
+        const range = document.createRange();
+        range.selectNodeContents(document.querySelector("#people td:nth-child(2)"));
+        const tops = [...range.getClientRects()].map(box => box.top);
+        return 1 + Math.round((Math.max(...tops) - Math.min(...tops)) / 19);
+    })()"""
+    tops_of_tabs = """["2 peers.", "2 peers. Broadcast latency: under 1 ms."].map(text => {
+        document.getElementById("summary").textContent = text;
+        return document.querySelector("nav").getBoundingClientRect().top;
+    })"""
+    with Network(about={"notes": "word" * 80}) as peer, Browser(tmp_path) as browser:
+        url = peer.open_page()
+        for width in (1366, 390):
+            page = browser.open(url, width=width)
+            page.run("document.getElementById('tab-people').click()")
+            page.wait("document.querySelector('#people .tag') !== null")
+            assert page.run(lines_of_address) == 1
+            assert len(set(page.run(tops_of_tabs))) == 1
+
+
+@NEEDS_BROWSER
 def test_direct_message_stays_on_the_page_of_a_program_despite_many_broadcasts(tmp_path: Path) -> None:
     with Network() as program, Network() as sender, Browser(tmp_path) as browser:
         sender.join_network("127.0.0.1", program.port)

@@ -15,6 +15,12 @@ const metadataOf = peer =>
 
 const searchText = peer => [peer.fullNick, peer.id, peer.address, ...metadataOf(peer)].join("\n");
 
+/** Return a peer's address as an element that wraps only if it is very long, and never inside the port. */
+function addressOf({ address }) {
+  const [host, port = ""] = address.split(/(?=:\d+$)/);
+  return make("span", "address", host, make("span", "port", port));
+}
+
 export class PeerList {
   constructor(box, card, network, select, address) {
     Object.assign(this, { box, card, network, select, address });
@@ -52,7 +58,7 @@ export class PeerList {
     const rtt =
       peer === this.network.me ? "this peer" : peer.trip == null || !peer.isOnline ? "" : formatLatency(peer.trip);
     const metadata = metadataOf(peer).map(text => make("span", "tag theirs", text));
-    const cells = [[name], [peer.address], metadata, [describeState(peer, now())], [rtt]];
+    const cells = [[name], [addressOf(peer)], metadata, [describeState(peer, now())], [rtt]];
     return make("tr", "", ...cells.map(content => make("td", "", ...content)));
   }
 
@@ -63,7 +69,7 @@ export class PeerList {
     const list = make("dl");
     const add = (name, value) => list.append(make("dt", "", name), make("dd", "", value));
     add("id", peer.id.slice(0, 16));
-    add("address", peer.address);
+    add("address", addressOf(peer));
     add("state", peer === this.network.me ? "this peer" : describeState(peer, now()));
     if (peer.isOnline && peer.hops > 0) {
       const hops = `${peer.hops} hop${peer.hops > 1 ? "s" : ""}`;
