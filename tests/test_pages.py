@@ -2,11 +2,12 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.pages.api import api_page
+from tests.pages.api import SUBJECTS, members_of, subject_page
 from tests.pages.configuration import settings
 from tests.pages.http_api import http_api_page
 from tests.pages.made import PAGES, is_up_to_date, unwrapped
 from tests.pages.wrapping import WIDTH, wrapped
+from twisted_p2p import Network
 from twisted_p2p.core.config import Config
 from twisted_p2p.web.routing_table import ROUTES
 
@@ -38,21 +39,21 @@ class PageTests(SynchronousTestCase):
         named = [name for one in settings() for name in one.names]
         self.assertEqual(named, [field.name for field in Config.__attrs_attrs__])
 
-    def test_method_table_marks_coroutines_deferreds_and_missing_members(self):
-        page = api_page()
-        for row in (
-            "[`ask`](#networkask) | method | **coroutine** | **Deferred** |",
-            "[`members`](#networkmembers) | method | **coroutine** | method |",
-            "[`about`](#networkabout) | method | method | method |",
-            "[`ask_stream`](#networkask_stream) | method | async iterator | async iterator |",
-            "[`when_ready`](#nodewhen_ready) | – | – | **Deferred** |",
+    def test_method_tables_mark_coroutines_deferreds_and_missing_members(self):
+        for subject, row in (
+            ("requests", "[`ask`](#networkask) | **coroutine** | **Deferred** |"),
+            ("access", "[`members`](#networkmembers) | **coroutine** | method |"),
+            ("requests", "[`ask_stream`](#networkask_stream) | async iterator | async iterator |"),
+            ("peers", "[`stop`](#networkstop) | **coroutine** | – |"),
+            ("dictionaries", "[`set`](#dictionaryset) | **coroutine** | **Deferred** |"),
         ):
-            self.assertIn(row, page)
+            self.assertIn(row, subject_page(subject))
 
     def test_shared_method_is_documented_once_with_its_differences(self):
-        page = api_page()
-        self.assertEqual((page.count("#### `AsyncNetwork."), page.count("#### `Node.ask`")), (0, 0))
-        self.assertIn("**On `Node`:** Returns a Deferred. Cancelling the Deferred cancels the request.", page)
+        pages = "".join(map(subject_page, SUBJECTS))
+        self.assertEqual({pages.count(f"# `Network.{member}`\n") for member in members_of(Network)}, {1})
+        self.assertEqual((pages.count("# `AsyncNetwork."), pages.count("# `Node.ask`")), (0, 0))
+        self.assertIn("**On `Node`:** Cancelling the Deferred cancels the request.", pages)
 
     def test_each_route_is_documented_once(self):
         page = http_api_page()

@@ -15,7 +15,7 @@ PROSE_WORDS = 20
 def add_search_targets(app: Sphinx, doctree: nodes.document) -> None:
     """Make a search for a class, method, error, setting or option lead to its definition first."""
     page, python = app.env.docname, app.env.get_domain("py")
-    if page == "reference/api":
+    if page.startswith("reference/api/"):
         for section in doctree.findall(nodes.section):
             title = section[0]
             if len(title) == 1 and isinstance(title[0], nodes.literal):
@@ -81,13 +81,13 @@ def mark_aligned_blocks(app: Sphinx, doctree: nodes.document) -> None:
 
 
 def keep_options_whole(app: Sphinx, page: str, template: str, context: dict[str, str], doctree: object) -> None:
-    """Mark the options in commands, because a browser would break a line after their dashes."""
+    """Mark the options in all text, because a browser would break a line after their dashes."""
 
-    def marked(block: re.Match[str]) -> str:
-        return re.sub(r"(?<= )--?\w[\w-]*", r'<span class="option">\g<0></span>', block[0])
+    def marked(text: re.Match[str]) -> str:
+        return re.sub(r"(?<![\w-])--?[a-z][\w-]*", r'<span class="option">\g<0></span>', text[0])
 
     if "body" in context:
-        context["body"] = re.sub(r'(?s)<div class="highlight-none .*?</pre>', marked, context["body"])
+        context["body"] = re.sub(r"(?<=>)[^<]+", marked, context["body"])
 
 
 def setup(app: Sphinx) -> dict[str, bool]:

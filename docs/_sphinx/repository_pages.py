@@ -1,8 +1,8 @@
 """A Sphinx extension that builds the site from plain GitHub Markdown, so that the pages need no directives.
 
-The tables of docs/README.md become the navigation. Each linked file that is not a page of the manual, such as an
-example or CONTRIBUTING.md, gets a page too. Sphinx reads only files in its source folder, so the start page and these
-pages exist there as temporary `.myst` files during the build.
+The project's README becomes the start page, and the tables of docs/README.md become the navigation. Each linked file
+that is not a page of the manual, such as an example or CONTRIBUTING.md, gets a page too. Sphinx reads only files in its
+source folder, so the start page and these pages exist there as temporary `.myst` files during the build.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from sphinx.application import Sphinx
 DOCS = Path(__file__).resolve().parents[1]
 ROOT = DOCS.parent
 INDEX = DOCS / "README.md"
+OVERVIEW = ROOT / "README.md"
 START_PAGE = DOCS / "index.myst"
 TEMPORARY = DOCS / "repository"
 LINK = re.compile(r"(?<=\]\()[^)\s#:]+(?=[)#])")
@@ -38,9 +39,9 @@ LANGUAGES = {
 
 def source_of(file: Path) -> Path:
     """Return the file that Sphinx reads for a file of the repository."""
-    if file == INDEX:
+    if file == OVERVIEW:
         return START_PAGE
-    if file.suffix in (".md", *IMAGES) and DOCS in file.parents and file.parent.name != "newsfragments":
+    if file.suffix in (".md", *IMAGES) and DOCS in file.parents and file.name != "README.md":
         return file
     return TEMPORARY / f"{file.relative_to(ROOT).as_posix().removesuffix('.md')}.myst"
 
@@ -85,12 +86,12 @@ def navigation() -> Iterator[tuple[Path, str]]:
         entries = []
         for title, path, rest in row.findall(section):
             page = (DOCS / path).resolve()
-            entries.append(f"{title.replace('`', '')} <{site_path(page)}>")
+            entries.append(f"{title.replace('`', '')} <{'self' if page == OVERVIEW else site_path(page)}>")
             if nested := [file for file in linked_files(rest, DOCS) if file not in listed]:
                 listed.update(nested)
                 yield page, toctree([site_path(file) for file in nested])
         if entries:
-            yield INDEX, toctree(entries, caption=section.partition("\n")[0])
+            yield OVERVIEW, toctree(entries, caption=section.partition("\n")[0])
 
 
 def converted(page: Path) -> str:

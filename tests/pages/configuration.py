@@ -12,7 +12,7 @@ from io import StringIO
 from itertools import groupby
 from typing import NamedTuple
 
-from tests.pages.markdown import table
+from tests.pages.markdown import link_to, table
 from twisted_p2p.core import config
 from twisted_p2p.core.config import LAN, TEST, WAN, Config
 from twisted_p2p.core.config_rules import NONZERO, RULES, Rule
@@ -32,27 +32,30 @@ On the command line, use `--profile` and the table `[protocol]` of a
 [configuration file](../guides/twistd.md#configuration-file).
 
 ## Common settings
+
+Most networks need no others. Durations are in seconds and sizes in bytes.
 """
 COMMON = {
-    "retention_age": "Keep messages for peers that are [offline for longer](guarantees.md#offline-peers), in seconds.",
-    "retention_bytes": "Give the log more or less space (`--retention`), in bytes.",
+    "retention_age": "Keep messages for peers that are [offline for longer](guarantees.md#offline-peers).",
+    "retention_bytes": "Give the log more or less space (`--retention`).",
     "retention_count": "Keep more bundles, if a longer `retention_age` would exceed this number.",
     "keep_unsent": "With 0, let a sender drop its own old messages although no other peer has them.",
     "message_max": "Send larger messages, of up to 8 MiB.",
-    "pieces_rate": "Limit the upload of files, in bytes per second; 0 means unlimited.",
+    "pieces_rate": "Limit the upload of files, in bytes per second.",
     "relay_rate": "Limit the traffic that a relay forwards (`--relay-rate`), in bytes per second.",
     "max_known": "Know only a sample of the peers (`--max-known`), in a network of many thousands.",
 }
 """The settings that users change, each with the reason."""
+UNITS = {"retention_age": (3600, "hours"), "retention_bytes": (2**20, "MiB"), "message_max": (2**10, "KiB")}
+"""The units in which the defaults of common settings are easier to read."""
 CONVENTIONS = """\
-The sections below list all settings; most networks need none of the others.
+## All settings
 
 Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. All
 peers should use the timeouts of the same profile, or those with shorter timeouts will suspect the rest of failing.
 
-Durations are in seconds and sizes in bytes. `WAN` and `TEST` have the value of `LAN` unless one is shown. Each rate
-limit is a token bucket: `…_burst` events are allowed at once, followed by one per `…_interval` or by `…_rate` per
-second."""
+`WAN` and `TEST` have the value of `LAN` unless one is shown. Each rate limit is a token bucket: `…_burst` events are
+allowed at once, followed by one per `…_interval` or by `…_rate` per second."""
 CORRECTIONS = """
 ## Relations between settings
 
@@ -98,7 +101,15 @@ def value(number: float) -> str:
 def values(profile: Config, names: list[str]) -> str:
     """Format the profile's values, or return "" if they equal those of LAN."""
     theirs, usual = ([getattr(each, name) for name in names] for each in (profile, LAN))
-    return ", ".join(map(value, theirs)) if profile is LAN or theirs != usual else ""
+    return "; ".join(map(value, theirs)) if profile is LAN or theirs != usual else ""
+
+
+def common_default(name: str) -> str:
+    number = getattr(LAN, name)
+    if name not in UNITS:
+        return value(number)
+    size, unit = UNITS[name]
+    return f"{value(number)} ({value(number / size)} {unit})"
 
 
 def listed(names: Iterable[str]) -> str:
@@ -115,12 +126,13 @@ def bounds(rule: Rule) -> str:
 
 def configuration_page() -> str:
     """Return the page as Markdown."""
-    common = [(listed([name]), values(LAN, [name]), why) for name, why in COMMON.items()]
+    sections = {name: one.section for one in settings() for name in one.names}
+    common = [(link_to(sections[name], name), common_default(name), why) for name, why in COMMON.items()]
     parts = [INTRODUCTION, table(("Name", "Default", "Purpose"), common), CONVENTIONS]
     for section, group in groupby(settings(), lambda one: one.section):
         rows = [(listed(one.names), *(values(each, one.names) for each in (LAN, WAN, TEST)), one.what) for one in group]
         title = section[:1].upper() + section[1:]
-        parts += [f"\n## {title}\n", table(("Setting", "`LAN`", "`WAN`", "`TEST`", "Description"), rows).rstrip()]
+        parts += [f"\n### {title}\n", table(("Setting", "`LAN`", "`WAN`", "`TEST`", "Description"), rows).rstrip()]
     parts += [CORRECTIONS, "| Setting | Range | Reason |", "| --- | --- | --- |"]
     parts += [f"| {listed(NONZERO)} | not 0 | The default is used instead. A configuration file refuses 0. |"]
     parts += [f"| {listed(rule.names)} | {bounds(rule)} | {rule.why[0].upper()}{rule.why[1:]}. |" for rule in RULES]

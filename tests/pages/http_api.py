@@ -9,16 +9,30 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.pages.markdown import link_to, table
+from tests.pages.api import pages_by_anchor
+from tests.pages.markdown import anchor_of, link_to, table
 from twisted_p2p.web.api_base import EVENT_STREAM, JSON, OCTET_STREAM
 from twisted_p2p.web.openapi import describe_api
 from twisted_p2p.web.routing_table import ROUTES
 
 Json = dict[str, Any]
+Field = tuple[str, str, str]
+"""The name, type and meaning of a field."""
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "http-api.md"
 MARKER = "<!-- `python -m tests.pages` generates the rest of this page from the OpenAPI description. -->\n"
 PYTHON_NAME = re.compile(r"`(Network\.\w+|FolderResult)`")
+SUBJECTS = {
+    "Messages": ("messages", "events", "receipts"),
+    "RPC and workers": ("questions", "services", "workers", "answers"),
+    "Dictionaries": ("dictionaries", "replicas"),
+    "Files and folders": ("files", "fetches", "folders", "folder-fetches"),
+    "Peers and groups": ("peers", "map", "groups", "leave"),
+    "Access control": ("members", "invitations", "bans", "reload"),
+    "Monitoring": ("status", "doctor", "figures", "metrics", "healthz", "readyz"),
+    "OpenAPI": ("openapi.json",),
+}
+"""The routes of each subject, by the first part of their path after /api."""
 BOUNDS = {
     "minimum": "at least {:,}",
     "exclusiveMinimum": "above {:,}",
@@ -32,7 +46,9 @@ def http_api_page() -> str:
     """Return the page as Markdown. The text before `MARKER` is edited in the page itself."""
     prose = PAGE.read_text(encoding="utf-8").partition(MARKER)[0]
     generated = "\n".join(Reference(describe_api(ROUTES)).sections())
-    return f"{prose}{MARKER}\n" + PYTHON_NAME.sub(lambda name: link_to(name[1], page="api.md"), generated)
+    return f"{prose}{MARKER}\n" + PYTHON_NAME.sub(
+        lambda name: link_to(name[1], page=pages_by_anchor()[anchor_of(name[1])]), generated
+    )
 
 
 class Reference:
@@ -50,21 +66,27 @@ class Reference:
         # A route may give a common status a meaning of its own, so the most frequent meaning is the common one.
         errors = Counter(error for operation in self.operations.values() for error in errors_of(operation))
         self.common_errors = sorted(error for error, count in errors.items() if count > len(self.operations) / 2)
+        self.first_with_errors: dict[tuple[tuple[str, str], ...], str] = {}
 
     def sections(self) -> Iterator[str]:
         yield "## Routes\n"
-        for tag, title in (("client", "Every client"), ("owner", "Only a client of the control socket")):
-            yield f"{title} can use these routes:\n"
-            rows = [(link_to(name), each["summary"]) for name, each in self.operations.items() if tag in each["tags"]]
-            yield table(("route", "purpose"), rows)
-        yield f"A success has status 200. Any route can fail with one of these, and an {link_to('ErrorResponse')}:\n"
+        routes = {subject: [name for name in self.operations if subject_of(name) == subject] for subject in SUBJECTS}
+        rows = [
+            (subject, *(self.links_to(names, tag) for tag in ("client", "owner"))) for subject, names in routes.items()
+        ]
+        yield table(("subject", "every client", "only on the control socket"), rows)
+        yield "Besides its own errors, any route can fail with these:\n"
         yield table(("status", "meaning"), self.common_errors)
-        for name, operation in self.operations.items():
-            yield from self.route(name, operation)
+        for names in routes.values():
+            for name in names:
+                yield from self.route(name, self.operations[name])
         yield "## Schemas\n"
         for name in sorted(self.shared):
-            yield f"### `{name}`\n\n{self.schemas[name]['description']}\n"
-            yield self.response_fields(self.schemas[name])
+            yield f"### `{name}`\n"
+            yield with_fields(self.schemas[name]["description"], self.response_fields(self.schemas[name]))
+
+    def links_to(self, routes: list[str], tag: str) -> str:
+        return ", ".join(link_to(name) for name in routes if tag in self.operations[name]["tags"])
 
     def route(self, name: str, operation: Json) -> Iterator[str]:
         yield f"### `{name}`\n"
@@ -85,11 +107,15 @@ class Reference:
             if media_type == EVENT_STREAM:
                 yield from self.response("**Server-sent events:**", content["x-event-data"])
             elif media_type == JSON:
-                yield from self.response("**Response:**", content["schema"])
+                yield from self.response("**Response:**", content["schema"], operation["summary"])
             else:
                 yield f"**Response:** `{media_type}`.\n"
         if errors := [error for error in errors_of(operation) if error not in self.common_errors]:
-            yield table(("status", "meaning"), errors)
+            first = self.first_with_errors.setdefault(tuple(errors), name)
+            if first != name and len(errors) > 2:
+                yield f"**Errors:** as for {link_to(first)}.\n"
+            else:
+                yield "**Errors:**\n\n" + "".join(f"- {status}: {meaning}\n" for status, meaning in errors)
 
     def body(self, content: Json) -> Iterator[str]:
         schema = content[JSON]["schema"]
@@ -98,25 +124,25 @@ class Reference:
             return
         schema = self.schemas[name_of(schema)]
         remarks = re.sub(r"^The body of `.*?`\.", "", schema["description"])
-        yield f"**Body:** a JSON object{', or [bytes](#bytes)' if OCTET_STREAM in content else ''}.{remarks}\n"
         rows = [
             (f"`{name}`", self.type_of(field, name in schema["required"]), field.get("description", ""))
             for name, field in schema["properties"].items()
         ]
-        yield table(("field", "type", "meaning"), rows)
+        yield with_fields(f"**Body:**{' JSON or [bytes](#bytes).' if OCTET_STREAM in content else ''}{remarks}", rows)
 
-    def response(self, label: str, schema: Json) -> Iterator[str]:
+    def response(self, label: str, schema: Json, summary: str = "") -> Iterator[str]:
         is_list = schema.get("type") == "array"
         name = name_of(schema["items"] if is_list else schema)
         if not name or name in self.shared:
             yield f"{label} {'a list of ' if is_list else ''}{link_to(name) if name else 'a JSON object'}.\n"
             return
         description = self.schemas[name]["description"]
-        yield f"{label} {'a list. Each item is ' if is_list else ''}{description[0].lower()}{description[1:]}\n"
-        yield self.response_fields(self.schemas[name])
+        description = f"{'a list. Each item is ' if is_list else ''}{description[0].lower()}{description[1:]}"
+        description = "" if description in summary else re.sub(r"^the result of .*?\. ?", "", description)
+        yield with_fields(f"{label} {description}".rstrip(), self.response_fields(self.schemas[name]))
 
-    def response_fields(self, schema: Json) -> str:
-        rows = [
+    def response_fields(self, schema: Json) -> list[Field]:
+        return [
             (
                 f"`{name}`",
                 self.type_of(field) + ("" if name in schema["required"] else ", optional"),
@@ -124,7 +150,6 @@ class Reference:
             )
             for name, field in schema["properties"].items()
         ]
-        return table(("field", "type", "meaning"), rows)
 
     def type_of(self, schema: Json, is_required: bool = False) -> str:
         """Describe a type, with its bounds and its default."""
@@ -136,7 +161,7 @@ class Reference:
             words.append("required")
         elif schema.get("default"):
             words.append(f"default {schema['default']:g}")
-        return ", ".join(words)
+        return re.sub(r"at least (\S+), at most", r"\1 to", ", ".join(words))
 
     def bare_type_of(self, schema: Json) -> str:
         if name := name_of(schema):
@@ -150,6 +175,27 @@ class Reference:
             item = self.bare_type_of(schema["items"])
             return f"list of ({item})" if " or " in item else f"list of {item}"
         return kind if isinstance(kind, str) else " or ".join(kind)
+
+
+def subject_of(route: str) -> str:
+    resource = route.split()[1].removeprefix("/api").split("/")[1]
+    subjects = [subject for subject, resources in SUBJECTS.items() if resource in resources]
+    assert subjects, f"Add {resource!r} to SUBJECTS in tests/pages/http_api.py"
+    return subjects[0]
+
+
+def with_fields(introduction: str, fields: list[Field]) -> str:
+    """Format a paragraph and its fields. Fields with the same type and meaning share a row."""
+    if len(fields) > 3 and all(kind.endswith(", optional") for _, kind, _ in fields):
+        introduction += " All fields are optional."
+        fields = [(name, kind.removesuffix(", optional"), meaning) for name, kind, meaning in fields]
+    names: dict[tuple[str, str], list[str]] = {}
+    for name, kind, meaning in fields:
+        names.setdefault((kind, meaning), []).append(name)
+    rows = [(", ".join(group), kind, meaning) for (kind, meaning), group in names.items()]
+    if len(rows) == 1 and not rows[0][2]:
+        return f"{introduction} {'Field' if len(fields) == 1 else 'Fields'} {rows[0][0]} ({rows[0][1]}).\n"
+    return f"{introduction}\n\n" + table(("field", "type", "meaning"), rows)
 
 
 def name_of(schema: Json) -> str:

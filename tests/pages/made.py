@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from tests.pages.api import api_page
+from tests.pages.api import SUBJECTS, index_page, subject_page
 from tests.pages.configuration import configuration_page
 from tests.pages.http_api import http_api_page
 from tests.pages.wrapping import wrapped
@@ -13,7 +14,8 @@ from tests.pages.wrapping import wrapped
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES: dict[str, Callable[[], str]] = {
-    "reference/api.md": api_page,
+    "reference/api.md": index_page,
+    **{f"reference/api/{name}.md": partial(subject_page, name) for name in SUBJECTS},
     "reference/configuration.md": configuration_page,
     "reference/http-api.md": http_api_page,
 }

@@ -12,7 +12,11 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in zip(*columns, strict=True))
 
 
+def anchor_of(heading: str) -> str:
+    """Return the anchor that GitHub gives a heading, with its `#`."""
+    return "#" + re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
+
+
 def link_to(name: str, text: str = "", page: str = "") -> str:
-    """Return a link to the heading `name` on this or another page, with the anchor that GitHub gives it."""
-    anchor = re.sub(r"[^\w\- ]", "", name.lower()).replace(" ", "-")
-    return f"[`{text or name}`]({page}#{anchor})"
+    """Return a link to the heading `name` on this or another page."""
+    return f"[`{text or name}`]({page}{anchor_of(name)})"
