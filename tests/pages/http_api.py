@@ -71,10 +71,7 @@ class Reference:
     def sections(self) -> Iterator[str]:
         yield "## Routes\n"
         routes = {subject: [name for name in self.operations if subject_of(name) == subject] for subject in SUBJECTS}
-        rows = [
-            (subject, *(self.links_to(names, tag) for tag in ("client", "owner"))) for subject, names in routes.items()
-        ]
-        yield table(("subject", "every client", "only on the control socket"), rows)
+        yield "".join(f"- **{subject}:** {self.links_to(names)}\n" for subject, names in routes.items())
         yield "Besides its own errors, any route can fail with these:\n"
         yield table(("status", "meaning"), self.common_errors)
         for names in routes.values():
@@ -85,8 +82,12 @@ class Reference:
             yield f"### `{name}`\n"
             yield with_fields(self.schemas[name]["description"], self.response_fields(self.schemas[name]))
 
-    def links_to(self, routes: list[str], tag: str) -> str:
-        return ", ".join(link_to(name) for name in routes if tag in self.operations[name]["tags"])
+    def links_to(self, routes: list[str]) -> str:
+        client, owner = (
+            ", ".join(link_to(name) for name in routes if tag in self.operations[name]["tags"])
+            for tag in ("client", "owner")
+        )
+        return "; ".join(filter(None, (client, owner and f"only on the control socket: {owner}")))
 
     def route(self, name: str, operation: Json) -> Iterator[str]:
         yield f"### `{name}`\n"
