@@ -52,7 +52,6 @@ class LinkThrottle:
     _control: OverdraftBucket
     _control_bytes: OverdraftBucket
     _unsolicited: OverdraftBucket
-    _direct: OverdraftBucket
 
     @classmethod
     def of(cls, config: Config, now: float) -> LinkThrottle:
@@ -63,7 +62,6 @@ class LinkThrottle:
             (config.control_burst, config.control_rate),
             (config.control_bytes_burst, config.control_bytes_rate),
             (config.requests_burst, config.requests_rate),
-            (config.control_burst, config.control_rate),
         )
         return cls(*(OverdraftBucket(burst, rate) for burst, rate in settings))
 
@@ -74,13 +72,6 @@ class LinkThrottle:
     def count_control(self, lines: int, size: int, now: float) -> float:
         """Count received control lines and their bytes, and return the seconds for which to pause reading."""
         return max(self._control.spend(lines, now), self._control_bytes.spend(size, now))
-
-    def count_direct(self, lines: int, now: float) -> float:
-        """Count received direct-message lines, and return the seconds for which to pause reading.
-
-        Non-neighbours have the same allowance as neighbours.
-        """
-        return self._direct.spend(lines, now)
 
     def is_flooding(self, frame: Frame | None, now: float) -> bool:
         """Count a frame if it is unsolicited, and return whether the sender exceeds the limit for such frames."""
