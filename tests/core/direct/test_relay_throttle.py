@@ -8,6 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.natpuppet import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Stage
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.direct.request_server import MAX_OPEN_REQUESTS
 from twisted_p2p.core.wire import Letter, Returned
 
 RATE, LARGE = 500_000, 250_000
@@ -16,9 +17,9 @@ RATE, LARGE = 500_000, 250_000
 class ThrottleTests(SynchronousTestCase):
     """A relay with three neighbours behind NATs."""
 
-    def start(self, rate: int = RATE) -> None:
+    def start(self, rate: int = RATE, **settings: int) -> None:
         """Start the relay."""
-        self.stage = Stage(attrs.evolve(LAN, relay_rate=rate))
+        self.stage = Stage(attrs.evolve(LAN, relay_rate=rate, **settings))
         nat_peers = [NATPuppet(number, OWN) for number in (0x10, 0x20, 0x30)]
         self.ann, self.bob, self.eve = (befriend(self.stage, nat_peer, nat_peer.router) for nat_peer in nat_peers)
 
@@ -57,6 +58,17 @@ class ThrottleTests(SynchronousTestCase):
         self.stage.pass_time(1)
         self.assertEqual(self.received(self.bob), [LARGE, 1])
 
+    def test_short_messages_of_all_senders_share_an_allowance_of_the_relay_rate(self) -> None:
+        """A sender cannot evade the limit by splitting its data. It is paused, and loses nothing."""
+        self.start(control_bytes_burst=100_000)
+        began = self.stage.now
+        for sender in (self.ann, self.eve) * 100:
+            self.send(sender, self.bob, 3_800)
+            while self.stage.pauses:
+                self.stage.pass_time(self.stage.pauses.pop().seconds)
+        self.assertEqual(self.received(self.bob), [3_800] * 200)
+        self.assertApproximates(self.stage.now - began, (200 * 4_000 - 100_000) / RATE, 0.05)
+
     def test_sender_that_obeys_backpressure_loses_nothing(self) -> None:
         """A burst of long messages that exceeds the queue is slowed down, not returned."""
         self.start()
@@ -66,6 +78,17 @@ class ThrottleTests(SynchronousTestCase):
                 self.stage.pass_time(self.stage.pauses.pop().seconds)
         self.stage.pass_time(6)
         self.assertEqual((self.ann.take_kind(Returned), self.received(self.bob)), ([], [LARGE] * 40))
+
+    def test_all_requests_that_the_recipient_may_have_open_wait_for_its_congested_link(self) -> None:
+        self.start()
+        sizes = [5_000] * 2 + [100] * MAX_OPEN_REQUESTS
+        self.send(self.ann, self.bob, LARGE, *sizes)
+        self.bob.take()
+        self.bob.congest()
+        self.stage.pass_time(1)
+        self.bob.drain()
+        self.stage.pass_time(1)
+        self.assertEqual((self.ann.take_kind(Returned), self.bob.ended, self.received(self.bob)), ([], None, sizes))
 
     def test_full_queue_returns_messages(self) -> None:
         """The relay holds a few megabytes for one recipient, and still forwards another peer's message."""
