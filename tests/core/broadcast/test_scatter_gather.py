@@ -205,9 +205,9 @@ class OutgoingPollTests(PollCase):
             line.send(Echo(third.wave))
         self.assertEqual(self.take_notifications(), [PollUpdate(5, {self.one.peer: b"2", self.two.peer: b"2"})])
 
-    def test_queued_polls_time_out_without_delaying_later_ones(self) -> None:
+    def test_queued_internal_polls_time_out_without_delaying_later_ones(self) -> None:
         for n in range(40):
-            self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.5, self.stage.now))
+            self.stage.perform(self.stage.core.ask_all(n, "p2p-t", b"1", 1.5, self.stage.now))
         self.assertEqual(len(self.taken(self.up)), POLL_BURST)
         self.stage.pass_time(1.4)
         self.assertEqual((len(self.taken(self.up)), self.take_notifications()), (1, []))
@@ -219,10 +219,10 @@ class OutgoingPollTests(PollCase):
         self.stage.perform(self.stage.core.ask_all(40, "t", b"1", 1.5, self.stage.now))
         self.assertEqual(len(self.taken(self.up)), 1)
 
-    def test_poll_that_expired_during_stall_is_not_sent(self) -> None:
+    def test_internal_poll_that_expired_during_stall_is_not_sent(self) -> None:
         """No peer accepts a wave without remaining time."""
         for n in range(POLL_BURST + 1):
-            self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.1, self.stage.now))
+            self.stage.perform(self.stage.core.ask_all(n, "p2p-t", b"1", 1.1, self.stage.now))
         self.taken(self.up)
         self.stage.pass_time(0.9)
         self.stage.stall(0.6)
