@@ -106,6 +106,17 @@ class LoopCallerTests(SynchronousTestCase):
 
     # --- event callbacks
 
+    def test_flood_of_cancelled_requests_to_a_blocked_loop_leaves_nothing_queued(self) -> None:
+        async def block() -> None:
+            for number in range(100):
+                asked: Any = self.caller.answer(Callback(self.called.append), Direct(number, "a" * 64, "", 0.0, True))
+                asked.cancel()
+                self.failureResultOf(asked, CancelledError)
+                self.assertTrue(asked.ended.called)
+            self.assertEqual((len(self.caller._requests), len(self.reactor.getDelayedCalls())), (0, 1))
+
+        self.run_in(self.loop, block())
+
     def test_callbacks_run_in_order_without_overlapping(self) -> None:
 
         async def slowly(item: int) -> None:

@@ -136,13 +136,28 @@ class ThreadCallerTests(SynchronousTestCase):
         for each in (running, waiting):
             each.cancel()
             self.failureResultOf(each, CancelledError)
+        self.assertEqual((running.ended.called, waiting.ended.called), (False, True))  # the end frees a slot
         for gate in self.gates.values():
             gate.set()
-        for each in (running, waiting, last):  # a skipped handler reports its end too, which frees its slot
+        for each in (running, last):
             self.reactor.turn()
             self.assertTrue(each.ended.called)
         self.assertEqual(self.successResultOf(last), 2)
         self.assertEqual(self.begin(1), {2})
+
+    def test_flood_of_cancelled_requests_to_blocked_handlers_leaves_nothing_queued(self) -> None:
+        topics = [str(n) for n in range(2 * MAX_THREADS_PER_PEER)]
+        blocked = [self.ask("a", topic, topic) for topic in topics[:MAX_THREADS_PER_PEER]]
+        self.begin(len(blocked))
+        for topic in topics * 5:
+            asked = self.ask("a", "flood", topic)
+            asked.cancel()
+            self.failureResultOf(asked, CancelledError)
+        self.assertEqual(([*map(len, self.caller._jobs.values())], [*self.caller._ready]), ([1] * len(blocked), []))
+        for gate in self.gates.values():
+            gate.set()
+        for _ in blocked:
+            self.reactor.turn()
 
     def test_queued_request_fails_with_ask_error_if_its_handler_is_removed(self) -> None:
         first, second = self.ask("a", 1), self.ask("a", 2)
