@@ -120,6 +120,56 @@ class MappingTests(SynchronousTestCase):
         self.assertEqual(canonical(play[0]["key"]), encoded)
 
 
+class DrainTests(SynchronousTestCase):
+    """`popitem` returns the keys in sorted order, without listing them each time."""
+
+    def test_popitem_follows_additions_deletions_and_rollbacks(self):
+        play = DictionaryCluster(1)
+        x = play[0]
+        x.update(bob=1, cid=2, dan=3, eve=4)
+        self.assertEqual(x.popitem(), ("bob", 1))
+        x.update(ann=5, bob=6)
+        del x["cid"]
+        replica = play.copy(0).replica
+        refused, _ = replica.write("ann", None, is_deleted=True)
+        self.assertEqual(x.popitem(), ("bob", 6))
+        replica.roll_back(refused)
+        self.assertEqual([x.popitem() for _ in range(3)], [("ann", 5), ("dan", 3), ("eve", 4)])
+        self.assertRaises(KeyError, x.popitem)
+
+    def test_work_per_popitem_does_not_grow_with_the_dictionary(self):
+        class Key(str):
+            uses = 0
+
+            def __hash__(self):
+                Key.uses += 1
+                return super().__hash__()
+
+            def __lt__(self, other):
+                Key.uses += 1
+                return super().__lt__(other)
+
+        def uses_per_key(count):
+            play = DictionaryCluster(1)
+            for number in range(count):
+                play.copy(0).replica.entries.merge(Key(number), Entry(1, "a" * 64, b"1"))
+            Key.uses = 0
+            for number in range(count // 2):
+                play[0].popitem()
+                play[0][f"new {number}"] = 1
+            return Key.uses / count
+
+        self.assertLess(uses_per_key(400), 2 * uses_per_key(50))
+
+    def test_keys_that_come_and_go_do_not_accumulate_after_a_popitem(self):
+        entries = LwwMap()
+        self.assertIsNone(entries.first_key())
+        for stamp in range(1_001):
+            entries.merge("ann", Entry(stamp, "a" * 64, b"" if stamp % 2 else b"1"))
+        self.assertLess(len(entries._heap or ()), 200)
+        self.assertEqual(entries.first_key(), "ann")
+
+
 class InternalTopicTests(SynchronousTestCase):
     """The broadcasts that replicate dictionaries."""
 
@@ -170,6 +220,41 @@ class ThreadTests(SynchronousTestCase):
         self.assertEqual(dict(x), {"ann": 1})
         del x["ann"]  # a thread sees its own deletion immediately
         self.assertRaises(KeyError, lambda: x["ann"])
+
+    def test_popitem_takes_the_next_key_if_another_thread_has_taken_the_first(self):
+        x = DictionaryCluster(1)[0]
+        x.update(ann=1, bob=2)
+
+        def write_late(*args, **named):
+            del x._write
+            run(lambda: x.pop("ann"))
+            return x._write(*args, **named)
+
+        x._write = write_late
+        self.assertEqual(x.popitem(), ("bob", 2))
+
+    def test_setdefault_returns_its_value_although_another_thread_has_taken_it(self):
+        x = DictionaryCluster(1)[0]
+        publish = x._publish
+
+        def publish_and_lose(message):
+            x._publish = publish
+            publish(message)
+            run(lambda: x.pop("ann"))
+
+        x._publish = publish_and_lose
+        self.assertEqual((x.setdefault("ann", (1, 2)), dict(x)), ([1, 2], {}))
+
+    def test_items_and_values_skip_a_key_that_was_deleted_during_the_iteration(self):
+        x = DictionaryCluster(1)[0]
+        for view, expected in (x.items(), [("ann", 1), ("cid", None)]), (x.values(), [1, None]):
+            x.update(ann=1, bob=2, cid=None)
+            iterator = iter(view)
+            first = next(iterator)
+            run(lambda: x.pop("bob"))
+            self.assertEqual(list(x), ["ann", "cid"])  # a second iteration discards the retained value
+            self.assertEqual(([first, *iterator], len(view)), (expected, 2))
+            self.assertEqual((first in view, ("bob", 2) in view), (True, False))
 
     def test_interrupted_update_leaves_counts_and_hashes_correct(self):
         """A KeyboardInterrupt can occur in the middle of an update."""

@@ -6,6 +6,7 @@ import sys
 import threading
 import zlib
 from hashlib import blake2b
+from heapq import heappop, heappush
 from typing import NamedTuple
 
 from twisted_p2p.core.bounded_dict import put_bounded
@@ -25,6 +26,8 @@ _ENTRY_OVERHEAD = 250
 """The memory that an entry takes in addition to its key and value, in bytes."""
 _MAX_ITERATING_THREADS, _MAX_DELETED_BYTES = 100, 4 * 1024 * 1024
 """The number of iterating threads for which deleted values are retained, and the bytes retained per thread."""
+_SPARE_HEAP_KEYS = 100
+"""The heap of keys is discarded once it has more than twice as many keys as the dictionary, plus this number."""
 
 
 class Entry(NamedTuple):
@@ -91,6 +94,8 @@ class LwwMap:
         self._order: list[str] = []
         self._changed: dict[str, None] = {}
         """The keys that were added or deleted since `_order` was built."""
+        self._heap: list[str] | None = None
+        """A heap of all keys, which may include deleted ones. `first_key` builds it on demand."""
         self._deleted: dict[int, _DeletedValues] = {}
         """Indexed by thread id."""
 
@@ -136,6 +141,27 @@ class LwwMap:
             put_bounded(self._deleted, threading.get_ident(), _DeletedValues(), _MAX_ITERATING_THREADS, refresh=False)
             return self._order
 
+    def first_key(self) -> str | None:
+        """Return the lowest key that is not deleted, or None. Unlike `keys`, this stays cheap after a change."""
+        with self.lock:
+            self._repair()
+            heap = self._heap
+            if heap is None:
+                heap = self._heap = sorted(key for part in self.parts for key, entry in part.items() if entry.value)
+            while heap:
+                if (entry := self.get(heap[0])) is not None and entry.value:
+                    return heap[0]
+                heappop(heap)
+            return None
+
+    def _on_presence_changed(self, key: str, is_live: bool) -> None:
+        """Record that a key may have been added or deleted."""
+        self._changed[key] = None
+        if is_live and self._heap is not None:
+            heappush(self._heap, key)
+            if len(self._heap) > 2 * self._live + _SPARE_HEAP_KEYS:
+                self._heap = None
+
     def all_keys(self) -> list[str]:
         """Return all keys in sorted order, including deleted ones."""
         with self.lock:
@@ -165,7 +191,7 @@ class LwwMap:
             self._is_torn, self._root = True, None
             part[key] = entry
             if was_live != is_live:
-                self._changed[key] = None
+                self._on_presence_changed(key, is_live)
             self._sums[number] ^= entry_hash(key, entry) ^ (0 if old is None else entry_hash(key, old))
             self._live += is_live - was_live
             self._size += growth
@@ -186,7 +212,7 @@ class LwwMap:
                     self._sums[number] ^= entry_hash(key, each)
                     self._live += sign * bool(each.value)
                     self._size += sign * _size(key, each)
-            self._changed[key] = None
+            self._on_presence_changed(key, entry is not None and bool(entry.value))
             self._is_torn = False
 
     def _repair(self) -> None:
@@ -198,7 +224,7 @@ class LwwMap:
             self._sums, self._root = [0] * PARTS, None
             for key, entry in entries:
                 self._sums[part_of(key)] ^= entry_hash(key, entry)
-            self._order, self._changed = [], dict.fromkeys(key for key, _ in entries)
+            self._order, self._changed, self._heap = [], dict.fromkeys(key for key, _ in entries), None
             self._is_torn = False
 
     def __len__(self) -> int:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -15,7 +15,7 @@ from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.argument_checks import check_callback, read_seconds
 from twisted_p2p.nodes.codec.messages import Prepared
 from twisted_p2p.nodes.dictionary.change_callbacks import Change
-from twisted_p2p.nodes.dictionary.replica import Replica
+from twisted_p2p.nodes.dictionary.replica import LocalWrite, Replica
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.components import LoadedDictionary
@@ -23,6 +23,29 @@ if TYPE_CHECKING:
 _MISSING = object()
 _REFUSALS = LogError, NotRunning
 """Errors after which a message is certain not to be broadcast."""
+
+
+class _SharedItems(ItemsView[str, Any]):
+    """The items of a dictionary. Iteration skips a key whose value has gone since the keys were listed."""
+
+    _mapping: Mapping[str, Any]
+
+    def __iter__(self) -> Iterator[tuple[str, Any]]:
+        for key in self._mapping:
+            if (value := self._mapping.get(key, _MISSING)) is not _MISSING:
+                yield key, value
+
+
+class _SharedValues(ValuesView[Any]):
+    """The values of those items."""
+
+    _mapping: Mapping[str, Any]
+
+    def __iter__(self) -> Iterator[Any]:
+        return (value for _, value in self._mapping.items())
+
+    def __contains__(self, value: object) -> bool:
+        return value in iter(self)
 
 
 class SharedMapping(MutableMapping[str, Any]):
@@ -59,6 +82,14 @@ class SharedMapping(MutableMapping[str, Any]):
         """Iterate over the keys in sorted order, which is the same at all peers."""
         return iter(self._replica.entries.keys())
 
+    def items(self) -> ItemsView[str, Any]:
+        """Return a view of the keys and values. Keys may be added or deleted during an iteration."""
+        return _SharedItems(self)
+
+    def values(self) -> ValuesView[Any]:
+        """Return a view of the values. Keys may be added or deleted during an iteration."""
+        return _SharedValues(self)
+
     def __setitem__(self, key: str, value: Any) -> None:
         self._send(self._write(key, value)[0])
 
@@ -79,10 +110,11 @@ class SharedMapping(MutableMapping[str, Any]):
 
     def popitem(self) -> tuple[str, Any]:
         """Delete the first key and return it with its value. Raises KeyError if the dictionary is empty."""
-        for key in self:
-            value = self.pop(key, _MISSING)
-            if value is not _MISSING:
-                return key, value
+        while (key := self._replica.entries.first_key()) is not None:
+            sent, before = self._write(key, None, is_deleted=True, only=True)
+            if sent is not None:  # otherwise another thread or peer has just deleted the key
+                self._send(sent)
+                return key, msgspec.json.decode(before)
         raise KeyError("The dictionary is empty.")
 
     def clear(self) -> None:
@@ -96,7 +128,8 @@ class SharedMapping(MutableMapping[str, Any]):
         if sent is None:
             return msgspec.json.decode(before)
         self._send(sent)
-        return self[key]
+        assert isinstance(sent, LocalWrite)
+        return msgspec.json.decode(sent.entry.value)  # the key may already have been changed or deleted
 
     def remove_callback(self, callback: Callable[[Change], Any]) -> bool:
         """Unregister `callback`, and return whether it was registered."""
