@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LogError, Node, NotRunning, Receipt, UnknownMessage
+from twisted_p2p.core.broadcast.receipts import Receipts
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -61,6 +64,17 @@ class WhoHasTests(SynchronousTestCase):
         self.network.node()
         self.network.settle()
         self.assertEqual(str(self.network.result(self.node.who_has(sent))), "3 of 3 have it")
+
+    def test_timeout_starts_after_the_search_for_an_old_message(self) -> None:
+        sent = self.network.result(self.node.broadcast("hello"))
+        self.network.settle()
+
+        def slow_ask(receipts: Receipts, *args: Any) -> None:
+            receipts.turn.timers.after(2, lambda: ask(receipts, *args))
+
+        ask = Receipts.ask
+        self.patch(Receipts, "ask", slow_ask)
+        self.assertEqual(str(self.network.result(self.node.who_has(sent, timeout=1))), "3 of 3 have it")
 
     def test_receipt_of_a_lone_peer_is_complete(self) -> None:
         network = MemoryNetwork()

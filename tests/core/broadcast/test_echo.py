@@ -52,6 +52,46 @@ class WaveCase(SynchronousTestCase):
         return [frame for frame in line.take_all() if isinstance(frame, (Wave, Echo))]
 
 
+class EarlierBundleTests(WaveCase):
+    """A wave queries several bundles, and the peer looks up each of them."""
+
+    def ask_for(self, *places: wire.BundleRef) -> None:
+        earlier = "".join(f"{seq:013x}{sig}" for _, _, seq, sig in places[:-1])
+        self.up.send(Wave(NAME, 1.0, places[-1], earlier=earlier))
+        for line in self.left, self.right:
+            self.assertEqual([wave.earlier for wave in self.taken(line) if isinstance(wave, Wave)], [earlier])
+
+    def marks(self) -> list[wire.Marks]:
+        self.stage.pass_time(ECHO_INTERVAL)
+        return [each for echo in self.taken(self.up) if isinstance(echo, Echo) for each in echo.marks]
+
+    def test_peers_with_equal_marks_share_an_entry(self) -> None:
+        self.up.send_lines(*map(self.asker.bundle, (1, 2, 3)))
+        self.ask_for(*map(self.place, (1, 2, 3)))
+        self.left.send(Echo(NAME, marks=[(0, "11", "someone-")]))
+        self.right.send(Echo(NAME, marks=[(0, "01", "another-")]))
+        self.assertEqual(self.marks(), [(0, "11", short_id(OWN) + "someone-"), (0, "01", "another-")])
+
+    def test_different_bundle_with_the_same_seq_is_marked_as_lost(self) -> None:
+        self.up.send_lines(self.asker.bundle(1, "a fork"), self.asker.bundle(2), self.asker.bundle(3))
+        self.ask_for(*map(self.place, (1, 2, 3)))
+        self.assertEqual(self.marks(), [(0, "01", short_id(OWN))])
+
+    def test_bundles_are_marked_as_they_arrive(self) -> None:
+        self.ask_for(*map(self.place, (1, 2, 3, 4)))
+        self.assertEqual(self.marks(), [])
+        self.up.send_lines(self.asker.bundle(1))
+        self.assertEqual(self.marks(), [(0, "1", short_id(OWN))])
+        self.up.send_lines(self.asker.bundle(2), self.asker.bundle(3))
+        self.assertEqual(self.marks(), [(1, "11", short_id(OWN))])
+
+    def test_one_wave_causes_a_bounded_amount_of_reading(self) -> None:
+        self.patch(echo_module, "MAX_EARLIER_BYTES", 2 * len(self.asker.bundle(1)))
+        self.up.send_lines(self.asker.bundle(1))
+        self.ask_for(*[self.place(1)] * 100)
+        self.assertEqual(self.marks(), [(0, "11", short_id(OWN))])
+
+
 class WaveForwardingTests(WaveCase):
     """Waves travel down the tree, and echoes travel up."""
 

@@ -8,9 +8,9 @@ from tests.core.broadcast.test_echo import neighbour
 from tests.core.puppet import Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Receipt, ReceiptUpdate
+from twisted_p2p.core.broadcast import echo as echo_module
 from twisted_p2p.core.broadcast import receipts as receipts_module
-from twisted_p2p.core.broadcast.echo import ECHO_INTERVAL, WAVE_RATE, short_id
-from twisted_p2p.core.broadcast.receipts import MAX_RETRY_DELAY
+from twisted_p2p.core.broadcast.echo import ECHO_INTERVAL, SHARED_RATE, short_id
 from twisted_p2p.core.wire import Echo, Wave
 from twisted_p2p.nodes.codec.messages import MessageEncoder
 
@@ -70,10 +70,17 @@ class QueryTests(ReceiptCase):
         self.stage.pass_time(0.5)
         self.assertEqual([wave.all for wave in self.two.take_kind(Wave)], [True])
 
-    def test_timeouts_of_waves_double_up_to_the_maximum(self):
+    def test_pauses_between_waves_double_up_to_the_maximum(self):
         self.ask(*self.publish())
         self.stage.pass_time(30)
-        self.assertEqual([wave.wait for wave in self.one.take_kind(Wave)], [1, 2, 4, 8, *[MAX_RETRY_DELAY] * 3])
+        self.assertEqual(len(self.one.take_kind(Wave)), len([0, 0.5, 1.5, 3.5, 7.5, 15.5, 25.5]))
+
+    def test_echo_counts_although_it_has_taken_several_seconds(self):
+        self.ask(*self.publish())
+        [wave] = self.one.take_kind(Wave)
+        self.stage.pass_time(5)
+        self.one.send(Echo(wave.wave, short_id(ONE.peer)))
+        self.assertEqual(self.updates()[-1][1].has, (ONE.peer,))
 
     def test_peer_that_has_not_responded_is_queried_on_its_next_link(self):
         self.one.send(wire.JoinedInNetwork(FAR.record()))
@@ -117,15 +124,6 @@ class QueryTests(ReceiptCase):
         self.ask(*self.publish(), caller=2)
         self.assertEqual(self.stage.core.abandon(), [ReceiptUpdate(2, None)])
 
-    def test_own_waves_stay_below_the_limit_of_other_peers(self):
-        self.patch(receipts_module, "WAVE_BURST", 20)
-        self.setUp()
-        for caller in range(30):
-            self.ask(*self.publish(), caller=caller)
-        self.assertApproximates(len(self.one.take_kind(Wave)), 20 / 2, 1)
-        self.stage.pass_time(0.5)
-        self.assertApproximates(len(self.one.take_kind(Wave)), WAVE_RATE / 4, 1)
-
     def test_departed_peer_counts_only_for_messages_from_before_it_left(self):
         [before] = self.publish()
         self.two.send(wire.Disconnect(TWO.record(2, "left")))
@@ -134,6 +132,81 @@ class QueryTests(ReceiptCase):
         self.ask(before)
         self.ask(after, 2)
         self.assertEqual([receipt.gone for _, receipt in self.updates()], [(TWO.peer,), ()])
+
+
+def queried(wave):
+    """Return the seqs of the bundles that a wave queries."""
+    starts = range(0, len(wave.earlier), wire.EARLIER_LENGTH)
+    return [*(int(wave.earlier[start : start + wire.SEQ_DIGITS], 16) for start in starts), wave.has[2]]
+
+
+class SharedWaveTests(ReceiptCase):
+    """The budget for waves is used up, so bundles share them."""
+
+    def setUp(self):
+        self.patch(echo_module, "SHARED_BURST", 0)
+        super().setUp()
+        self.one, self.name = self.stage.befriend(ONE), short_id(ONE.peer)
+        self.ask(*self.publish(), caller=1)
+        self.one.send(Echo(self.one.take_kind(Wave)[0].wave, self.name))
+
+    def ask_many(self, count):
+        """Query `count` new bundles, each with its seq as the caller, and return the next wave."""
+        for seq in range(2, 2 + count):
+            self.ask(*self.publish(), caller=seq)
+        self.stage.pass_time(1.2 / SHARED_RATE)
+        [wave] = self.one.take_kind(Wave)
+        self.updates()
+        return wave
+
+    def confirmed(self):
+        return [caller for caller, receipt in self.updates() if receipt.has]
+
+    def test_each_bundle_is_confirmed_only_by_its_own_mark(self):
+        wave = self.ask_many(5)
+        self.assertEqual(queried(wave), [2, 3, 4, 5, 6])
+        self.one.send(Echo(wave.wave, self.name, marks=[(1, "101", self.name)]))
+        self.assertEqual(self.confirmed(), [3, 5, 6])
+
+    def test_older_release_confirms_only_the_last_bundle_and_is_then_asked_for_each(self):
+        self.one.send(Echo(self.ask_many(3).wave, self.name))
+        self.assertEqual(self.confirmed(), [4])
+        for _ in range(100):
+            self.stage.pass_time(0.01)
+            for wave in self.one.take_kind(Wave):
+                self.assertEqual(wave.earlier, "")
+                self.one.send(Echo(wave.wave, self.name))
+        self.assertEqual(self.confirmed(), [2, 3])
+
+    def test_wave_stays_within_the_number_of_bundles_that_peers_accept(self):
+        self.assertEqual(len(queried(self.ask_many(wire.EARLIER_MAX + 2))), wire.EARLIER_MAX + 1)
+
+    def test_wave_stays_within_the_bytes_that_peers_read(self):
+        self.patch(receipts_module, "MAX_EARLIER_BYTES", 2.5 * self.stage.log.size)
+        self.assertEqual(queried(self.ask_many(4)), [2, 3])
+
+    def test_marks_beyond_the_queried_bundles_are_ignored(self):
+        self.one.send(Echo(self.ask_many(3).wave, marks=[(1, "11", self.name)]))
+        self.assertEqual(self.confirmed(), [])
+
+    def test_echo_with_more_marks_than_the_network_can_have_is_dropped(self):
+        self.one.send(Echo(self.ask_many(3).wave, marks=[(0, "11", self.name * 200)]))
+        self.assertEqual((self.confirmed(), self.stage.counts["echo_too_long"]), ([], 1))
+
+    def test_waves_of_other_peers_slow_ours_down_to_an_equal_share(self):
+        for number in range(100):
+            self.one.send(Wave(f"{number:016x}", 1.0, (*ONE.stream, 1, "0" * 8)))
+        for caller in range(2, 102):
+            self.ask(*self.publish(), caller=caller)
+            self.stage.pass_time(0.005)
+        self.assertApproximates(len(self.one.take_kind(Wave)), 0.5 * SHARED_RATE / 2, 1)
+
+    def test_new_link_gets_few_waves_for_many_open_queries(self):
+        self.one.send(wire.JoinedInNetwork(FAR.record()))
+        self.ask_many(150)
+        line = self.stage.connect(FAR)
+        line.shake_hands()
+        self.assertEqual([queried(wave) for wave in line.take_kind(Wave)], [[*range(2, 152)]])
 
 
 class LoneSenderTests(ReceiptCase):
@@ -173,6 +246,23 @@ class SearchTests(ReceiptCase):
     def test_search_yields_to_other_work_after_each_part_of_the_log(self):
         search = self.stage.core.receipts.sent.search("f" * 64, [self.stage.core.eager_push.own])
         self.assertIn(len([*search]), (3, 4))
+
+    def test_concurrent_searches_in_order_read_the_log_only_a_few_times(self):
+        log, lines = self.stage.log, []
+        read = type(log).read
+        self.patch(type(log), "read", lambda *args: lines.extend(found := read(*args)) or found)
+        self.ask(self.ids[5][0], 0)
+        for caller, ids in enumerate(self.ids[6:], 1):
+            self.ask(ids[0], caller)
+        self.stage.pass_time(0)
+        self.assertEqual([caller for caller, receipt in self.updates() if receipt], [*range(7)])
+        self.assertLess(len(lines), 3 * len(self.ids))
+
+    def test_message_before_the_result_of_the_previous_search_is_found(self):
+        for seq in 7, 6, 1:
+            self.ask(self.ids[seq - 1][0], seq)
+            self.stage.pass_time(0)
+            self.assertEqual([wave.has[2] for wave in self.line.take_kind(Wave)], [seq])
 
     def test_message_that_was_never_broadcast_ends_the_search_once(self):
         self.ask(self.encoder.prepare("a", 1.5).id)

@@ -189,6 +189,18 @@ class SentMessagesTests(SynchronousTestCase):
             self.keep(self.encoder.groups([each]), seq)
         self.assertEqual([self.place(each.id) for each in made], [(7, 3), (7, 2), (7, 1)])
 
+    def test_bundle_is_split_once_for_all_of_its_messages(self) -> None:
+        made = [self.encoder.prepare("a", 1.0 + n) for n in range(20)]
+        self.keep([group for each in reversed(made) for group in self.encoder.groups([each])], 1)
+        split, batches_of = list[bytes](), wire.batches_of
+
+        def counted(line: bytes) -> list[bytes]:
+            split.append(line)
+            return batches_of(line)
+
+        self.patch(wire, "batches_of", counted)
+        self.assertEqual(({self.place(each.id) for each in made}, len(split)), ({(7, 1)}, 1))
+
     def test_republished_message_is_found_in_its_new_stream(self) -> None:
         groups = self.encoder.groups([self.encoder.prepare("a", 1.5)])
         self.keep(groups, 1)

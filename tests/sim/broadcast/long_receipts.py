@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Sequence
+
 import attrs
 
-from tests.released import RELEASES
+from tests.released import HERE, RELEASES
 from tests.released.peers import add_released, released
 from tests.scale import sized
 from tests.sim.broadcast.test_receipts import ReceiptCase
@@ -13,6 +16,7 @@ from twisted_p2p.sim import message_index, result_checks
 from twisted_p2p.sim.paper.network_model import PAPER
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
+from twisted_p2p.sim.validator_helpers import INVALID_TEXT, is_valid
 from twisted_p2p.sim.world import World
 
 
@@ -101,6 +105,122 @@ class FaultTests(ReceiptCase):
         self.world.run(40)
         self.assertHold()
         self.assertTrue(all(receipt and receipt.complete for peer in self.peers[:4] for receipt in peer.seen.values()))
+
+
+class RateTests(ReceiptCase):
+    """Receipts are requested faster than waves may be sent, and the burst allowance is soon used up."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.world = World(5, attrs.evolve(LAN, ban_time=1.0))
+
+    def ask_often(self, senders: Sequence[SimPeer], rate: int, seconds: float) -> None:
+        for _ in range(round(rate * seconds)):
+            broadcast_from(senders)
+            for peer in senders:
+                peer.ask_who_has(peer.sent[-1][1], 10.0)
+            self.world.run(1 / rate)
+
+    def outcomes(self, *senders: SimPeer) -> Counter[str]:
+        """Wait for the timeouts, check that no receipt confirms a message wrongly, and count the receipts."""
+        self.world.run(10)
+        self.assertEqual(result_checks.receipts_accurate(self.world, self.world.honest), [])
+        self.assertEqual(sum(peer.core.turn.counts["waves_dropped"] for peer in self.world.honest), 0)
+        return Counter(str(receipt) for peer in senders for receipt in peer.seen.values())
+
+    def add_old(self, contact: SimPeer) -> SimPeer:
+        old = add_released(self.world, HERE / "1.4.0")
+        old.start()
+        old.join([contact.address])
+        self.world.run(5)
+        return old
+
+    def test_several_senders_get_complete_receipts(self) -> None:
+        senders, rate, seconds = build(self.world, 5)[:4], sized(30, 1_000), sized(15, 60)
+        self.ask_often(senders, rate, seconds)
+        self.assertEqual(self.outcomes(*senders), {"4 of 4 have it": 4 * rate * seconds})
+
+    def test_sequential_loops_of_several_senders_are_slowed_down_but_never_time_out(self) -> None:
+        senders, end = build(self.world, 5), self.world.now + 12
+        while self.world.now < end:
+            for peer in senders:
+                if not peer.asked or ((receipt := peer.seen.get(len(peer.asked))) and receipt.complete):
+                    broadcast_from([peer])
+                    peer.ask_who_has(peer.sent[-1][1], 10.0)
+            self.world.run(0.005)
+        self.assertEqual([*self.outcomes(*senders)], ["4 of 4 have it"])
+        self.assertGreater(min(len(peer.asked) for peer in senders), 12 * 6)
+
+    def test_frozen_peer_does_not_delay_the_receipts_of_the_other_peers(self) -> None:
+        sender, *others = build(self.world, 4)
+        others[0].freeze()
+        self.ask_often([sender], 200, 5)
+        self.outcomes(sender)
+        self.assertEqual({receipt and len(receipt.has) for receipt in sender.seen.values()}, {2})
+
+    def test_rejected_bundle_is_not_confirmed_although_its_neighbours_in_the_stream_are(self) -> None:
+        sender, _, strict = build(self.world, 3)
+        strict.validation.check = is_valid
+        self.ask_often([sender], 500, 1)
+        broadcast_from([sender], text=INVALID_TEXT)
+        caller = sender.ask_who_has(sender.sent[-1][1], 10.0)
+        self.ask_often([sender], 500, 1)
+        self.assertEqual(self.outcomes(sender), {"2 of 2 have it": 1_000, "1 of 2 has it, 1 lost it": 1})
+        self.assertEqual(getattr(sender.seen[caller], "lost", None), (strict.peer,))
+
+    def ask_all_sent(self, sender: SimPeer) -> None:
+        for _, message in sender.sent:
+            sender.ask_who_has(message, 10.0)
+
+    def test_bundles_in_a_gap_are_reported_as_lost(self) -> None:
+        sender, _, away = build(self.world, 3)
+        broadcast_from([sender], 400)
+        self.world.run(2)
+        # The peer refuses these bundles, and skips them as a gap once the ban has ended.
+        away.validation.check = is_valid
+        broadcast_from([sender], 400, INVALID_TEXT)
+        broadcast_from([sender], 400)
+        self.world.run(10)
+        self.ask_all_sent(sender)
+        self.assertEqual(self.outcomes(sender), {"2 of 2 have it": 800, "1 of 2 has it, 1 lost it": 400})
+
+    def test_late_joiner_confirms_only_the_bundles_from_after_its_join(self) -> None:
+        sender, _ = build(self.world, 2)
+        broadcast_from([sender], 600)
+        self.world.run(2)
+        self.world.newcomer()
+        self.world.run(5)
+        broadcast_from([sender], 600)
+        self.world.run(2)
+        # After a restart, the sender no longer knows who was a member at the time, and asks every peer.
+        sent = [*sender.sent]
+        sender.kill()
+        sender.restart()
+        self.world.run(5)
+        for _, message in sent:
+            sender.ask_who_has(message, 10.0)
+        self.assertEqual(self.outcomes(sender), {"2 of 2 have it": 600, "1 of 2 has it, 1 lost it": 600})
+
+    def test_peer_of_release_1_4_confirms_a_burst_bundle_by_bundle(self) -> None:
+        sender, _ = build(self.world, 2)
+        self.add_old(sender)
+        broadcast_from([sender], 500)
+        self.ask_all_sent(sender)
+        self.assertEqual(self.outcomes(sender), {"2 of 2 have it": 500})
+
+    def test_peer_of_release_1_4_is_never_listed_for_bundles_in_its_gap(self) -> None:
+        sender, other = build(self.world, 2)
+        old = self.add_old(sender)
+        old.core.validation.check = is_valid
+        broadcast_from([sender], 260)
+        broadcast_from([sender], 40, INVALID_TEXT)
+        broadcast_from([sender], 1)
+        self.world.run(10)
+        self.ask_all_sent(sender)
+        self.outcomes(sender)
+        both = {other.peer, old.peer}
+        holders = [receipt and {*receipt.has} for receipt in sender.seen.values()]
+        self.assertEqual(holders, [*[both] * 260, *[{other.peer}] * 40, both])
 
 
 class ReleasedTests(ReceiptCase):
