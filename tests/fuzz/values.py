@@ -153,6 +153,8 @@ _TEXTS: dict[str, Callable[[FrameGenerator], str]] = {
     r"^[a-z0-9-]{1,40}\Z": lambda values: values.choices.pick(WORDS),
     r"^[0-9a-f]{16}\Z": FrameGenerator._hash,
     r"^[0-9a-f]{8}\Z": lambda values: "0" * 8,
+    r"^(?:[0-9a-f]{21})*\Z": lambda values: "".join(f"{seq:013x}00000000" for seq in range(values.choices.byte() % 4)),
+    r"^[01]+\Z": lambda values: values.choices.pick(["0", "1", "10", "1" * 500]),
     r"^[!-~]{1,64}\Z": lambda values: values.choices.pick(NETWORKS),
     r"^[ !#-\[\]-~]{0,512}\Z": FrameGenerator._more,
 }
