@@ -8,6 +8,8 @@ from tests.core.broadcast.test_echo import NAME, WaveCase
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
+from twisted_p2p.core.broadcast import echo as echo_module
+from twisted_p2p.core.broadcast.echo import CarriedRequest
 from twisted_p2p.core.broadcast.scatter_gather import (
     FORWARDED_POLL_BURST,
     POLL_BURST,
@@ -204,6 +206,26 @@ class OutgoingPollTests(PollCase):
         for line in (self.up, self.right):
             line.send(Echo(third.wave))
         self.assertEqual(self.take_notifications(), [PollUpdate(5, {self.one.peer: b"2", self.two.peer: b"2"})])
+
+    def test_polls_take_an_equal_share_while_all_peers_together_exceed_their_budget(self) -> None:
+        """Links would otherwise drop the polls, and their callers would get incomplete results."""
+        budget = self.stage.core.polls.waves._poll_budget
+        self.patch(echo_module, "SHARED_RATE", 1)  # the five peers get one poll in 5 s each
+        budget.spend(echo_module.SHARED_BURST + 6 * budget.rate, self.stage.now)
+        for n in range(3):
+            self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.5, self.stage.now))
+        self.stage.pass_time(3.5)
+        self.assertEqual(sum(isinstance(each, Wave) for each in self.taken(self.up)), 1)
+        self.stage.pass_time(4)
+        self.assertEqual(sum(isinstance(each, Wave) for each in self.taken(self.up)), 2)
+
+    def test_polls_of_other_peers_count_towards_the_budget_for_polls_only(self) -> None:
+        waves = self.stage.core.polls.waves
+        for n in range(echo_module.SHARED_BURST + 1):
+            self.assertEqual(waves.poll_interval(), 0)
+            waves._add(f"{n:016x}", None, CarriedRequest(NAME, inquiry(self.asker), 0.0), None, 1.0)
+        self.assertGreater(waves.poll_interval(), 0)
+        self.assertEqual(waves._budget.seconds_overdrawn(self.stage.now), 0)
 
     def test_queued_internal_polls_time_out_without_delaying_later_ones(self) -> None:
         for n in range(40):
