@@ -136,6 +136,13 @@ class MentionTests(SynchronousTestCase):
         broken = {page.name: [*broken_links(page)] for page in PAGES}
         self.assertEqual({name: links for name, links in broken.items() if links}, {})
 
+    def test_index_calls_each_page_by_its_title(self) -> None:
+        docs = ROOT / "docs"
+        rows = re.findall(r"^\| \[(.+?)\]\((\w[\w/-]+\.md)\)", (docs / "README.md").read_text(encoding="utf-8"), re.M)
+        titles = {link: (docs / link).read_text(encoding="utf-8").partition("\n")[0] for _, link in rows}
+        self.assertIn("reference/configuration.md", titles)
+        self.assertEqual({link: f"# {name}" for name, link in rows}, titles)
+
     def test_every_page_and_example_is_reachable_from_readme(self) -> None:
         seen, ahead = set[Path](), [ROOT / "README.md"]
         while ahead:
