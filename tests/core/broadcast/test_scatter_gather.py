@@ -227,6 +227,19 @@ class OutgoingPollTests(PollCase):
         self.assertGreater(waves.poll_interval(), 0)
         self.assertEqual(waves._budget.seconds_overdrawn(self.stage.now), 0)
 
+    def test_polls_that_are_cancelled_in_the_queue_leave_no_timers(self) -> None:
+        core = self.stage.core
+        for n in range(POLL_BURST + 1):
+            self.stage.perform(core.ask_all(n, "t", b"1", 9.0, self.stage.now))
+        timers = len(core.turn.timers)
+        for n in range(POLL_BURST, POLL_BURST + 50):
+            self.stage.perform(core.cancel_ask_all(n, self.stage.now))
+            self.stage.perform(core.ask_all(n + 1, "t", b"1", 9.0, self.stage.now))
+        self.assertEqual(len(core.turn.timers), timers)
+        self.taken(self.up)
+        self.stage.pass_time(1.1)
+        self.assertEqual(len(self.taken(self.up)), 1)
+
     def test_queued_internal_polls_time_out_without_delaying_later_ones(self) -> None:
         for n in range(40):
             self.stage.perform(self.stage.core.ask_all(n, "p2p-t", b"1", 1.5, self.stage.now))
