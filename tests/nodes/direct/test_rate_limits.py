@@ -6,6 +6,8 @@ from twisted.internet.defer import CancelledError, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.broadcast.scatter_gather import POLL_BURST, POLL_INTERVAL
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes import pending_queries
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -28,3 +30,12 @@ class AskAllTests(SynchronousTestCase):
         self.failureResultOf(cancelled, CancelledError)
         self.network.result(last)
         self.assertEqual(self.handled, [*range(POLL_BURST), POLL_BURST + 1])
+
+    def test_calls_above_the_limit_of_the_queue_fail_until_there_is_room(self) -> None:
+        """A program that does not wait for its calls, and makes one per received message, must not fill the memory."""
+        self.patch(pending_queries, "MAX_OPEN_POLLS", POLL_BURST + 2)
+        accepted = [self.caller.ask_all(n) for n in range(POLL_BURST + 2)]
+        self.failureResultOf(self.caller.ask_all(-1), AskError)
+        self.network.result(accepted[0])
+        self.assertEqual(self.network.result(self.caller.ask_all(99)), {self.worker.peer: 99})
+        self.assertNotIn(-1, self.handled)
