@@ -24,6 +24,7 @@ from twisted_p2p.cli.client import (
     ControlClient,
     PeerStalled,
     PeerStopped,
+    PeerUnavailable,
     RequestRejected,
     RequestTooLarge,
     _decode_response,
@@ -539,6 +540,16 @@ class SendAndAskTests(SendAndAskCase):
         self.bob.on_direct(lambda question: f"{question.message}: 4711", topic="height")
         self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "bob  now: 4711\n")
+
+    def test_ask_of_all_peers_waits_for_as_long_as_the_local_peer_responds(self) -> None:
+        """The request may wait for the rate limit for longer than its timeout."""
+        self.bob.on_direct(lambda request: 1)
+        client: Any = MemoryControlClient(self.network, self.overview)
+        self.run_p2p("ask", "--to", "bob", "x", peer=client)
+        self.assertIsNone(getattr(client, "on_slow", None))
+        self.run_p2p("ask", "x", peer=client)
+        client.folder = Path(self.mktemp())  # no peer responds there
+        self.assertRaises(PeerUnavailable, client.on_slow)
 
     def test_ask_any_prints_the_worker_and_fails_without_one(self) -> None:
         error = self.assertRaises(RequestRejected, self.run_p2p, "ask", "--any", "--topic", "jobs", "x")
