@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from tests.core.broadcast.test_echo import NAME, WaveCase
+from tests.core.broadcast.test_echo import NAME, WaveCase, neighbour
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
@@ -142,6 +142,14 @@ class IncomingPollTests(PollCase):
         self.up.send(Wave(NAME, 2.0, question=msgspec.structs.replace(good, value=msgspec.Raw(b"2"))))
         self.assertEqual((self.take_notifications(), self.taken(self.left)), ([], []))
         self.assertEqual(self.echoes(self.up), [([], False)] * 3)
+
+    def test_poll_reaches_a_new_neighbour_whose_initial_sync_is_unfinished(self) -> None:
+        """The neighbour may already have joined, and the requester may list it."""
+        line = self.stage.meet(neighbour(0x40), baseline=False)
+        self.assertTrue(line.become_neighbour())
+        self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
+        self.assertFalse(line.is_live)
+        self.assertEqual([type(each) for each in self.taken(line)], [Wave])
 
     def test_polls_are_rate_limited_per_requester_across_links(self) -> None:
         for n in range(100):
