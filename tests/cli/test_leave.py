@@ -1,0 +1,25 @@
+"""Tests for `p2p leave`."""
+
+from argparse import Namespace
+from typing import Any
+from unittest.mock import Mock
+
+from twisted.trial.unittest import SynchronousTestCase
+from twisted_p2p.cli.client import RequestRejected
+
+from twisted_p2p.cli.admin_commands import leave
+
+
+class LeaveTests(SynchronousTestCase):
+    def leave(self, *responses: Any) -> list[object]:
+        """Run `p2p leave --timeout 2`, and return the bodies of its requests."""
+        peer = Mock(request=Mock(side_effect=responses))
+        self.assertEqual(leave(peer, Mock(), Namespace(timeout=2.0, json=True)), 0)
+        return [call.args[2] for call in peer.request.call_args_list]
+
+    def test_timeout_is_omitted_for_a_peer_of_release_1_4(self) -> None:
+        refusal = RequestRejected("POST /api/leave takes no request body: remove it.")
+        self.assertEqual(self.leave(refusal, {"peer": "a" * 64, "nickname": "ann", "heard": True, "others": 1}), [{"timeout": 2.0}, {}])
+
+    def test_invalid_timeout_does_not_stop_the_peer(self) -> None:
+        self.assertRaises(RequestRejected, self.leave, RequestRejected("timeout is too large."))
