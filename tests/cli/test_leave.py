@@ -5,9 +5,9 @@ from typing import Any
 from unittest.mock import Mock
 
 from twisted.trial.unittest import SynchronousTestCase
-from twisted_p2p.cli.client import RequestRejected
 
 from twisted_p2p.cli.admin_commands import leave
+from twisted_p2p.cli.client import RequestRejected
 
 
 class LeaveTests(SynchronousTestCase):
@@ -19,7 +19,10 @@ class LeaveTests(SynchronousTestCase):
 
     def test_timeout_is_omitted_for_a_peer_of_release_1_4(self) -> None:
         refusal = RequestRejected("POST /api/leave takes no request body: remove it.")
-        self.assertEqual(self.leave(refusal, {"peer": "a" * 64, "nickname": "ann", "heard": True, "others": 1}), [{"timeout": 2.0}, {}])
+        self.assertEqual(
+            self.leave(refusal, {"peer": "a" * 64, "nickname": "ann", "heard": True, "others": 1}),
+            [{"timeout": 2.0}, {}],
+        )
 
     def test_invalid_timeout_does_not_stop_the_peer(self) -> None:
         self.assertRaises(RequestRejected, self.leave, RequestRejected("timeout is too large."))
