@@ -60,13 +60,19 @@ class Worker:
     def __init__(self, peer: AsyncNetwork) -> None:
         self.peer, self.received, self.problems = peer, 0, Counter[str]()
         watch(peer, self.problems)
-        peer.on_message(self.receive)
+        self.reading = asyncio.create_task(self.read_log())
         peer.on_direct(self.receive, topic="send")
         peer.on_direct(lambda request: request.value, topic="echo")
         peer.on_direct(self.produce, topic="stream")
         peer.on_direct(lambda request: peer.share(content(request.value), "file"), topic="share")
         peer.on_direct(lambda request: peer.unshare(request.value), topic="unshare")
         peer.on_direct(self.report, topic="report")
+
+    async def read_log(self) -> None:
+        """Check the broadcasts. A callback would get gaps by design, because this peer is slower than the sender."""
+        async for message in self.peer.messages():
+            if isinstance(message, Message):
+                self.receive(message)
 
     def receive(self, message: Message | Direct) -> None:
         if message.value != self.received:
@@ -155,10 +161,11 @@ class Caller:
 async def serve(folder: Path) -> None:
     """Run the worker until its standard input closes."""
     async with AsyncNetwork(genesis=True, data_dir=folder) as peer:
-        Worker(peer)
+        worker = Worker(peer)
         await peer.dictionary("bench")
         print(peer.id, peer.port, flush=True)
         await asyncio.to_thread(sys.stdin.read)
+        worker.reading.cancel()
 
 
 async def measure(case: str, seconds: float, folder: Path) -> bool:
