@@ -1,4 +1,4 @@
-"""Measure requests (RPC) through all three APIs, against nats-py with TLS, in about four minutes.
+"""Measure requests (RPC) through all three APIs, against nats-py with TLS, in about seven minutes.
 
     python -m tests.bench.rpc [--rounds 5] [--rows Node.ask:50 'AsyncNetwork.*' sustained] [--versions 1.4.0 .]
                               [--write docs:requests]
