@@ -35,7 +35,7 @@ TASKS = {
 }
 """The cases, each with its number of concurrent callers. `Caller` has a method for each."""
 STREAM_ITEMS, KEYS, FILE_BYTES = 100, 1_000, 10_000
-PATIENCE = 60.0
+REPORT_TIMEOUT = 60.0
 """The seconds for which the worker may lag behind at the end."""
 
 
@@ -146,9 +146,9 @@ class Caller:
 
     async def check_worker(self) -> None:
         """Wait until the worker has every message and entry, and collect its problems."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + REPORT_TIMEOUT
         while True:
-            received, entries, problems = await self.peer.ask(self.worker, None, "report", PATIENCE)
+            received, entries, problems = await self.peer.ask(self.worker, None, "report", REPORT_TIMEOUT)
             if (received, entries) == (self.sent, self.written):
                 break
             if time.monotonic() > deadline:

@@ -68,6 +68,7 @@ class ThreadCallerTests(SynchronousTestCase):
     def run_and_wait_until_idle(self, handler: Callable[[Direct], Any]) -> Any:
         self.patch(thread_callbacks, "IDLE_TIMEOUT", 2 * TIMEOUT)
         self.addCleanup(self.caller.wait_for_confirmed, 0)
+        self.addCleanup(setattr, self, "is_over", True)  # runs first, so that the thread ends
         asked = self.caller.answer(Callback(handler), Direct(1, "a", "", 0.0, True))
         self.reactor.turn()
         end = time.monotonic() + TIMEOUT
@@ -76,7 +77,7 @@ class ThreadCallerTests(SynchronousTestCase):
         return self.successResultOf(asked)
 
     def test_consecutive_requests_share_a_thread_but_not_its_context_variables(self) -> None:
-        user = ContextVar("user", default="nobody")
+        user = ContextVar("user", default="anonymous")
 
         def handler(direct: Direct) -> Any:
             self.begun.put((threading.current_thread(), user.get()))
@@ -84,7 +85,7 @@ class ThreadCallerTests(SynchronousTestCase):
 
         for _ in range(3):
             self.run_and_wait_until_idle(handler)
-        self.assertEqual([name for _, name in self.begin(3)], ["nobody"])
+        self.assertEqual([name for _, name in self.begin(3)], ["anonymous"])
 
     def test_stopping_ends_the_idle_threads(self) -> None:
         self.run_and_wait_until_idle(lambda _: self.begun.put(threading.current_thread()))

@@ -8,11 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net
 from twisted_p2p import Direct, LogError, Node, NotRunning, PeerLost
+from twisted_p2p.net.tls import CoalescedWritesMixin
 from twisted_p2p.nodes.direct_messaging import BATCH_THRESHOLD, MAX_BATCH
 
 
 class BatchTests(SynchronousTestCase):
-    """Alice has so many requests open at Bob that her next ones wait for the end of the reactor iteration."""
+    """The caller has more than `BATCH_THRESHOLD` open requests, so further ones wait for the next reactor iteration."""
 
     def setUp(self) -> None:
         self.net, self.handled, self.held = Net(), list[Any](), list[Deferred[str]]()
@@ -163,3 +164,22 @@ class BatchTests(SynchronousTestCase):
         asked = self.ask(*range(10))
         self.net.run()
         self.assertEqual(self.handled, [*range(10)])
+
+
+class ExpeditedWriteTests(SynchronousTestCase):
+    def test_only_requests_and_responses_expedite_the_next_tls_write(self) -> None:
+        net, expedited = Net(), list[object]()
+        self.patch(CoalescedWritesMixin, "expedite_next_write", lambda end: expedited.append(end))
+        bob, alice = Node(net.reactor, port=5050, genesis=True), Node(net.reactor, port=5051)
+        bob.on_direct(lambda direct: direct.value)
+        for node in bob, alice:
+            node.startService()
+        alice.join_network("127.0.0.1", 5050)
+        net.run(5)
+        expedited.clear()
+        alice.broadcast(1)
+        net.run(1)
+        self.assertEqual(expedited, [])
+        asked = alice.ask(bob.peer, 2)
+        net.run()
+        self.assertEqual((self.successResultOf(asked), len(set(expedited))), (2, 2))
