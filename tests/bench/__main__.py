@@ -39,12 +39,12 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def measure(options: argparse.Namespace, systems: list[System]) -> list[Row]:
-    """Run every scenario on every system, for all rounds."""
+    """Run every scenario on every system, for all rounds. The order alternates, so that no system is always last."""
     load = Load(options.messages, options.size, options.burst, options.idle, options.steady)
     rows: list[Row] = []
     for number in range(options.rounds):
         for scenario in options.scenarios:
-            for system in systems:
+            for system in reversed(systems) if number % 2 else systems:
                 if scenario == "late" and system.kind != "ours":
                     continue
                 with Network(system, options.peers, options.folder) as network:
