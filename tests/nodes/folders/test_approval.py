@@ -144,7 +144,8 @@ class MissingPatternFileTests(ApprovalCase):
         self.assert_paused_by(lambda: write_tree(self.source, {".git/HEAD": b"x"}))
 
     def test_global_gitignore_above_the_folder_is_not_taken_for_a_missing_one(self) -> None:
-        write_tree(self.root, {".gitignore": b".env"})
+        # Without a repository of its own, the folder would belong to the checkout in which trial runs.
+        write_tree(self.root, {".gitignore": b".env", "project/.git/HEAD": b"x"})
         self.share(gitignore=True, exclude_from=[self.root / ".gitignore"], watch=True)
         write_tree(self.source, {"new": b"x"})
         self.network.advance(5)
