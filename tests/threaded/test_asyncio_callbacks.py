@@ -227,6 +227,8 @@ class LoopCallerTests(SynchronousTestCase):
 
     def test_loop_closed_before_or_during_a_callback_causes_no_asyncio_warning(self) -> None:
         """The next loop runs the callback."""
+        gc.collect()
+        self.flushWarnings()  # from the garbage of earlier tests
         for turns in (1, 2):
             begun = list[asyncio.AbstractEventLoop]()
             loop = self.new_loop()
