@@ -25,6 +25,7 @@ from tests.bench.broker import NOT_INSTALLED, Broker, is_nats_installed
 from tests.bench.meters import enter_network_namespace, machine, memory, thread_seconds
 from tests.bench.peers.workers import Worker
 from tests.bench.results.report import figure, write
+from tests.bench.scenarios import JOIN_SETTLING
 
 FOLDER = Path(__file__).parent / "peers"
 P2P = str(Path(sys.executable).with_name("p2p"))
@@ -37,7 +38,7 @@ COMMANDS["`p2p status`"] = [P2P, "status"]
 CALLS = 10
 """The number of runs of each command per round."""
 SETTLING = 5.0
-"""Seconds to wait for the activity after a join to settle."""
+"""Seconds to wait for the activity after the messages to settle."""
 
 
 @contextmanager
@@ -69,7 +70,7 @@ def measure(member: str, options: argparse.Namespace) -> tuple[list[float], dict
         try:
             wait(one, "joined")
             joined, used = time.monotonic() - began, thread_seconds(one.pid)
-            time.sleep(SETTLING)
+            time.sleep(JOIN_SETTLING)
             before, began = thread_seconds(one.pid), time.monotonic()
             time.sleep(options.seconds)
             share = (thread_seconds(one.pid) - before) / (time.monotonic() - began) * 100

@@ -13,6 +13,8 @@ from tests.bench.network import Network, wait
 PUBLISHER = 1
 """The single publisher. It is neither the genesis peer, through which all join, nor the root of the bare relay's tree.
 """
+JOIN_SETTLING = 15.0
+"""Seconds after a join until the network is idle, and neighbours have dialled each other back."""
 WARM_UP_MESSAGES = 50
 """The number of warm-up messages, during which the broadcast tree forms."""
 LOW_DELIVERY_RATE = 320.0
@@ -85,7 +87,7 @@ def big(network: Network, load: Load) -> dict[str, Any]:
 
 def idle(network: Network, load: Load) -> dict[str, Any]:
     """Measure a network without application traffic."""
-    time.sleep(5)  # let the join settle
+    time.sleep(JOIN_SETTLING)
     before = network.usage()
     time.sleep(load.idle)
     after = network.usage()
