@@ -110,11 +110,11 @@ def seconds(words: list[str]) -> list[float]:
 
 
 def table(head: list[str], rows: dict[str, list[float]], baseline: str) -> str:
-    """Return a Markdown table with each figure's ratio to the row `baseline`."""
+    """Return a Markdown table with each figure's ratio to the row `baseline`, unless that is nearly zero."""
     lines = ["| | " + " | ".join(head) + " |", "|---" * (len(head) + 1) + "|"]
     for name, row in rows.items():
         cells = [
-            f"{figure(value)} ({value / base:.2f})" if name != baseline and base else figure(value)
+            f"{figure(value)} ({value / base:.2f})" if name != baseline and base >= 0.01 else figure(value)
             for value, base in zip(row, rows[baseline], strict=True)
         ]
         lines.append(f"| {name} | " + " | ".join(cells) + " |")
