@@ -1,7 +1,8 @@
 """Mutation testing: plants a seeded sample of one-line bugs, one at a time, and lists those that no unit test notices.
 
-cosmic-ray supplies the mutations, apart from the deletion of statements. A first run records which tests reach the
-mutated statements, and each mutant then runs only those. Mutants exist only in the memory of a forked process.
+cosmic-ray supplies the mutations, apart from two kinds: deleting a statement, and dropping one operand of a compound
+condition. A first run records which tests reach the mutated statements, and each mutant then runs only those. Mutants
+exist only in the memory of a forked process.
 """
 
 from __future__ import annotations
@@ -55,7 +56,9 @@ MORE_TESTS = {
         *(f"nodes/test_{name}.py" for name in ("bootstrap", "sender_order", "unsent", "validators", "who_has")),
         *("core/links/test_inbound_throttle.py", "nodes/test_large_messages.py"),
     ],
+    "core/direct": ["nodes/direct"],
     "core/memberlist": ["nodes/members"],
+    "core/overlay": ["core/links", "core/memberlist", "nodes/members", "sim/overlay"],
     "net": [
         *(f"nodes/log/test_{name}.py" for name in ("log_limits", "restored_log")),
         *("nodes/test_wiring.py", "run/test_nat_status.py", "test_faults.py", "test_regressions.py"),
@@ -142,6 +145,26 @@ def is_deletable(node) -> bool:
     return node.type in ("atom_expr", "del_stmt", "raise_stmt", "return_stmt") or node in ("break", "continue")
 
 
+def is_droppable(node) -> bool:
+    """Return whether `node` is an operand of `and` or `or`, or one end of a chained comparison such as `a < b < c`."""
+    if node.parent is None or node.parent.type not in ("and_test", "or_test", "comparison"):
+        return False
+    operands = node.parent.children[::2]
+    if node.parent.type == "comparison":
+        operands = [operands[0], operands[-1]] if len(operands) > 2 else []
+    return any(node is operand for operand in operands) and not is_for_type_checker(node)
+
+
+def drop_operand(operand) -> str:
+    """Return the code of the condition that contains `operand`, without it and its operator, on as many lines."""
+    condition = operand.parent
+    index = next(index for index, child in enumerate(condition.children) if child is operand)
+    kept = condition.children[: index - 1] + condition.children[index + 1 :] if index else condition.children[2:]
+    code = kept[0].get_code(include_prefix=False) + "".join(child.get_code() for child in kept[1:])
+    padding = "\n" * (condition.end_pos[0] - condition.start_pos[0] - code.count("\n"))
+    return condition.get_first_leaf().prefix + (f"({code}{padding})" if padding else code)
+
+
 def mutate(node, rng: random.Random) -> str | None:
     """Return the code of one random mutation of `node`, or None if it has none."""
     if is_deletable(node):
@@ -162,13 +185,19 @@ def index_functions(source: str, path: Path) -> dict[tuple[int, str, tuple[str, 
     return {(code.co_firstlineno, code.co_name, code.co_freevars): code for code in codes if code.co_name[0] != "<"}
 
 
-def draw_mutants(paths: list[Path], rng: random.Random) -> Iterator[Mutant]:
-    """Yield mutants in random order. Each place in the code is equally likely, however many mutations it has."""
+def draw_mutants(paths: list[Path], rng: random.Random, only_operands: bool) -> Iterator[Mutant]:
+    """Yield mutants in random order.
+
+    Each place in the code is equally likely, however many mutations it has. Dropping an operand is a place of its own.
+    """
     sources = {path: path.read_text(encoding="utf-8") for path in paths}
-    places = [(path, node) for path, source in sources.items() for node in ast_nodes(parso.parse(source))]
+    nodes = [(path, node) for path, source in sources.items() for node in ast_nodes(parso.parse(source))]
+    places = [(path, node, True) for path, node in nodes if is_droppable(node)]
+    if not only_operands:
+        places += [(path, node, False) for path, node in nodes]
     rng.shuffle(places)
-    for path, node in places:
-        code = mutate(node, rng)
+    for path, place, is_dropped in places:
+        node, code = (place.parent, drop_operand(place)) if is_dropped else (place, mutate(place, rng))
         if code is None:
             continue
         lines = sources[path].splitlines(keepends=True)
@@ -185,7 +214,7 @@ def draw_mutants(paths: list[Path], rng: random.Random) -> Iterator[Mutant]:
             statement = statement.parent
         is_in_function = statement.search_ancestor("funcdef") is not None
         first_line = statement.start_pos[0] if is_in_function else None
-        yield Mutant(path, source, node.start_pos[0], first_line, not (is_in_function and has_same_closures))
+        yield Mutant(path, source, place.start_pos[0], first_line, not (is_in_function and has_same_closures))
 
 
 def in_child(function, *arguments):
@@ -312,6 +341,7 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("paths", nargs="*", default=CRITICAL, help=f"folders or modules in twisted_p2p (default: {' '.join(CRITICAL)})")
     add("--exclude", nargs="+", default=[], metavar="PATH", help="folders or modules to leave out")
+    add("--operands", action="store_true", help="only drop operands of compound conditions")
     add("--sample", type=int, default=100, help="number of mutants (default: 100)")
     add("--seed", type=int, default=0, help="seed of the sample (default: 0)")
     add("--seconds", type=float, default=20, help="CPU seconds of tests after which a mutant survives (default: 20)")
@@ -343,7 +373,8 @@ def main() -> int:
     paths = [path for path in find_files(PACKAGE, arguments.paths, "*.py") if path not in excluded]
     folders = {path.parent.relative_to(PACKAGE).as_posix() for path in paths}
     tests = arguments.tests or [name for folder in folders for name in [folder, *MORE_TESTS.get(folder, [])]]
-    sample = enumerate(itertools.islice(draw_mutants(paths, random.Random(arguments.seed)), arguments.sample), 1)
+    drawn = draw_mutants(paths, random.Random(arguments.seed), arguments.operands)
+    sample = enumerate(itertools.islice(drawn, arguments.sample), 1)
     mutants = {number: mutant for number, mutant in sample if not arguments.only or number in arguments.only}
     recording = in_child(record, [*mutants.values()], find_files(ROOT / "tests", tests, "test_*.py"))
     if recording is None or not recording.seconds:
