@@ -1,10 +1,14 @@
 """Texts that read like prose, but are part of the wire format or of a disk format, and must never be reworded."""
 
+import ast
+import re
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
 import twisted_p2p
+from tests.syntaxtrees import nodes_of, parse_file
+from twisted_p2p.core.interfaces import COPIED_KEY
 from twisted_p2p.nodes import wire_errors
 
 PACKAGE = Path(twisted_p2p.__file__).parent
@@ -24,10 +28,16 @@ WIRE_ERRORS = {
     wire_errors.FILE_SERVER_BUSY: "It gives pieces to as many as it can.",
     wire_errors.FILE_NOT_HELD: "It has no such part of a file.",
 }
+LOG_KEYS = {
+    *("network ", "begun", "founder", "had a key", "had a list", "copied", "restores", "list unchecked", "revision "),
+    *("epoch", "unproven", "member", "rejoining", "returned", "returned member"),
+    *("seen", "dated", "met", "boot", "uptime"),
+    *("anchor ", "former ", "reached ", "banned ", "ban-kind ", "ban-pending "),
+    *("backlog ", "tracks backlog", "newest ", "late ", "replay ", "rests ", "tombstone ", "displaced", "question "),
+}
+"""The keys of the log's named values. One that ends with a space is a prefix. Add new keys, but never edit one."""
 LITERALS = {
-    # Keys of values in the message log.
-    "core/restart_state.py": ['"rests "', '"anchor "', '"had a key"', '"begun"', '"network "'],
-    "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
+    # Keys of the log's own state.
     "store/log/numbering.py": ['"clean"', '"whole"', '"last"'],
     # Errors that the core sends itself.
     "core/direct/request_server.py": ['"It has answered, but the answer is lost."', '"It does not admit this peer."'],
@@ -47,6 +57,71 @@ LITERALS = {
     "store/partial_downloads.py": ['"p2p part {}\\n"'],
     "run/nat_status.py": ['.secret(f"port {', '} of the router")'],
 }
+
+
+def find_definitions(name: str, tree: ast.Module) -> list[ast.expr]:
+    """Return the expressions that a module assigns to `name`, or that its function of that name returns."""
+    found = []
+    for node in nodes_of(tree):
+        if isinstance(node, ast.FunctionDef) and node.name == name:
+            found += [each.value for each in ast.walk(node) if isinstance(each, ast.Return)]
+        elif isinstance(node, ast.Assign):
+            target, value = node.targets[0], node.value
+            pairs = [(target, value)]
+            if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple):
+                pairs = zip(target.elts, value.elts, strict=False)
+            found += [value for target, value in pairs if ast.unparse(target) == name]
+        elif isinstance(node, ast.For) and isinstance(node.iter, ast.Call) and ast.unparse(node.iter.func) == "zip":
+            pairs = zip(getattr(node.target, "elts", []), node.iter.args, strict=False)
+            found += [values for target, values in pairs if ast.unparse(target) == name]
+    return found
+
+
+def find_prefixes(key: ast.expr, tree: ast.Module) -> set[str]:
+    """Return the literals with which an expression can begin."""
+    match key:
+        case ast.Constant(str(text)):
+            return {text}
+        case ast.JoinedStr([first, *_]) | ast.FormattedValue(first) | ast.BinOp(first) | ast.Call(first):
+            return find_prefixes(first, tree)
+        case ast.Tuple(items):
+            return {prefix for item in items for prefix in find_prefixes(item, tree)}
+    name = ast.unparse(key)
+    for node in tree.body:
+        if isinstance(node, ast.ImportFrom) and name in (alias.name for alias in node.names):
+            return find_prefixes(key, parse_file(PACKAGE.parent / f"{node.module.replace('.', '/')}.py"))
+    return {prefix for value in find_definitions(name, tree) for prefix in find_prefixes(value, tree)}
+
+
+def find_log_keys() -> set[str]:
+    """Return the keys and key prefixes that the package passes to `IMessageLog.keep`."""
+    keys = {COPIED_KEY}  # which the log sets, and the core only deletes
+    for path in PACKAGE.rglob("*.py"):
+        if b".keep(" in path.read_bytes():
+            tree = parse_file(path)
+            for node in nodes_of(tree):
+                match node:
+                    case ast.Call(ast.Attribute(attr="keep"), [key, value]) if ast.unparse(value) != "None":
+                        keys |= find_prefixes(key, tree) or {f"unknown key in {path.name}: {ast.unparse(key)}"}
+    return keys
+
+
+class LogKeyTests(SynchronousTestCase):
+    """After a key was renamed, an upgraded peer would silently ignore its stored values."""
+
+    def test_stored_keys_are_exactly_the_frozen_ones(self):
+        self.assertEqual(find_log_keys(), LOG_KEYS)
+
+    def test_no_prefix_matches_another_key(self):
+        """The values of a prefix are loaded with `startswith`."""
+        prefixes = [key for key in LOG_KEYS if key.endswith(" ")]
+        self.assertEqual([key for key in LOG_KEYS for each in prefixes if key != each and key.startswith(each)], [])
+
+    def test_manual_lists_each_key(self):
+        page = (Path(__file__).parents[1] / "docs/internals/storage.md").read_text(encoding="utf-8")
+        section = page.partition("## Named values")[2].partition("\n#")[0]
+        cells = " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE))
+        self.assertEqual({*re.findall(r"`([a-z][a-z -]*)[A-Z ]*`", cells)}, LOG_KEYS)
 
 
 class FrozenTextTests(SynchronousTestCase):
