@@ -168,3 +168,27 @@ class TransferLinkTests(SynchronousTestCase):
         [again] = other.take_kind(wire.Ask)
         assert isinstance(again, wire.Ask)
         self.assertTrue(again.again)
+
+    def test_transfer_to_a_peer_in_dial_backoff_fails_without_a_dial(self) -> None:
+        self.know(self.bob)
+        self.carry(self.bob.peer)
+        self.stage.fail(self.stage.take_dials()[-1])
+        self.handed()
+        self.carry(self.bob.peer)
+        self.assertEqual((self.stage.take_dials(), self.handed()), ([], [HandOver(0, self.bob.peer, False, True)]))
+
+    def test_inbound_trunk_is_confirmed_and_counts_as_relayed_only_without_a_host(self) -> None:
+        for host, is_relayed in ("10.0.1.16", False), ("", True):
+            line = self.stage.meet(self.bob, host=host)
+            line.send(Pieces(trunk=True))
+            self.assertEqual(line.take_kind(Pieces), [Pieces(trunk=True)])
+            self.assertEqual([(each.is_trunk, each.is_relayed) for each in self.handed()], [(True, is_relayed)])
+
+    def test_link_that_was_dialled_for_requests_is_not_handed_over(self) -> None:
+        """It would escape the limits for inbound transfer links."""
+        self.know(self.bob)
+        self.stage.perform(self.stage.core.ask(self.bob.peer, OutgoingRequest(1, b"1"), 30, self.stage.now))
+        line = self.stage.connect(self.bob, self.stage.take_dials()[-1])
+        line.shake_hands()
+        line.send(Pieces())
+        self.assertEqual((line.take_kind(Pieces), self.handed()), ([], []))

@@ -8,8 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.natpuppet import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Stage
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.direct.relay_throttle import MAX_QUEUED
 from twisted_p2p.core.direct.request_server import MAX_OPEN_REQUESTS
-from twisted_p2p.core.wire import Letter, Returned
+from twisted_p2p.core.wire import LONG_LETTER_BYTES, Letter, Returned
 
 RATE, LARGE = 500_000, 250_000
 
@@ -109,3 +110,27 @@ class ThrottleTests(SynchronousTestCase):
         self.send(self.ann, self.eve, *[LARGE] * 5)
         self.stage.pass_time(2.5)
         self.assertEqual(self.received(self.eve), [LARGE] * 5)
+
+    def test_rate_zero_pauses_no_sender_of_short_messages(self) -> None:
+        self.start(0, control_bytes_burst=100_000)
+        self.send(self.ann, self.bob, *[3_800] * 50)
+        self.assertEqual((self.stage.pauses, self.received(self.bob)), ([], [3_800] * 50))
+
+    def test_rate_zero_queues_for_a_congested_link_without_pausing_the_sender(self) -> None:
+        self.start(0)
+        self.bob.congest()
+        self.send(self.ann, self.bob, *[LARGE] * 16)
+        self.bob.drain()
+        self.stage.pass_time(1)
+        self.assertEqual((self.stage.pauses, self.received(self.bob)), ([], [LARGE] * 16))
+
+    def test_tiny_messages_behind_a_large_one_are_returned_beyond_the_count_limit(self) -> None:
+        self.start()
+        self.send(self.ann, self.bob, LARGE, LARGE)
+        self.ann.send(*[Letter(self.bob.puppet.peer, self.ann.puppet.peer, "")] * MAX_QUEUED)
+        self.assertEqual(self.ann.take_kind(Returned), [Returned(self.bob.puppet.peer)])
+
+    def test_long_letter_is_forwarded(self) -> None:
+        self.start()
+        self.send(self.ann, self.bob, LONG_LETTER_BYTES)
+        self.assertEqual((self.ann.take_kind(Returned), self.received(self.bob)), ([], [LONG_LETTER_BYTES]))

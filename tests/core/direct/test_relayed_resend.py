@@ -115,3 +115,17 @@ class RelayedResendTests(RequestClientCase):
         self.line.send(Returned(self.carol.peer))
         self.stage.pass_time(0.1)
         self.assertEqual(self.faults(), [RequestFault.AWAY])
+
+    def test_message_that_a_relay_returns_does_not_count_against_a_later_direct_request(self) -> None:
+        """The direct request may have arrived, so it is lost, and must not be reported as unsent."""
+        self.stage.perform(self.stage.core.cancel(self.key, self.stage.now))
+        direct = self.connect_directly(life=1)
+        self.ask(peer=self.carol.peer)
+        self.assertEqual(len(self.asks(direct)), 1)
+        self.line.send(Returned(self.carol.peer))
+        self.line.close()
+        direct.send(wire.Bye("done"))
+        self.stage.pass_time(0.1)
+        while dials := self.stage.take_dials():
+            self.stage.fail(dials[0])
+        self.assertEqual(self.faults(), [RequestFault.LOST])

@@ -120,6 +120,14 @@ class ReturnedPeerTests(RequestClientCase):
         self.assertGreater(count, BACKOFF_RESET_BURST)
         self.assertLessEqual(count, BACKOFF_RESET_BURST + steps_before_maximum + 2 * seconds / LAN.redial_max)
 
+    def test_link_that_is_newer_than_the_record_in_the_directory_is_used(self) -> None:
+        self.know(self.bob)
+        self.bob.address = NEW_ADDRESS
+        line = self.stage.connect(self.bob)
+        line.shake_hands(baseline=False, life=2)
+        self.ask()
+        self.assertEqual((len(self.asks(line)), self.stage.take_dials()), (1, []))
+
 
 class SimulatedReturnTests(SynchronousTestCase):
     """A caller behind NAT, which the returning peer cannot dial, keeps sending while that peer is down."""
