@@ -607,3 +607,23 @@ class WitnessTests(WitnessCase):
         line.close()
         self.assertEqual(len(self.ask()), 1)
         self.assertEqual(self.stage.core.detection._probed, {})
+
+
+class DisputeTests(DetectionCase):
+    """Alice claims that Bob has failed. Both are neighbours."""
+
+    def claim_after_silence(self, seconds: float) -> list[wire.Frame]:
+        """Return the claims that are passed to Bob."""
+        self.begin(ALICE, BOB, config=attrs.evolve(CONFIG, ping_timeout=10 * TIMEOUT))
+        alice, bob = self.lines
+        bob.answers = False
+        self.stage.pass_time(seconds)
+        alice.send(wire.FailedInNetwork(ALICE.claim(BOB.peer)))
+        return bob.take_kind(wire.FailedInNetwork)
+
+    def test_claim_about_a_responding_neighbour_is_ignored_and_passed_to_it(self) -> None:
+        self.assertEqual((len(self.claim_after_silence(0)), self.failed), (1, []))
+
+    def test_claim_about_a_neighbour_that_has_long_been_silent_is_accepted(self) -> None:
+        self.claim_after_silence(TIMEOUT)
+        self.assertEqual(self.failed, [BOB.peer])

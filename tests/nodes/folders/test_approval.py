@@ -195,6 +195,16 @@ class MissingPatternFileTests(ApprovalCase):
             self.share(gitignore=gitignore)
             self.assertIn(".env", self.listed())
 
+    def test_watcher_pauses_although_the_missing_gitignore_has_excluded_nothing_yet(self) -> None:
+        write_tree(self.source, {".gitignore": b"server.key"})
+        self.share(gitignore=True, watch=True)
+        (self.source / ".gitignore").unlink()
+        self.network.advance(5)
+        write_tree(self.source, {"server.key": b"x"})
+        self.network.advance(5)
+        self.assertNotIn("server.key", self.listed())
+        self.assertIn("is missing", self.error())
+
 
 class NestedRepositoryTests(ApprovalCase):
     def test_paths_that_only_the_outer_repository_ignores_are_named_and_stay_private(self) -> None:
