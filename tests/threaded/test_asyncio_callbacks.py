@@ -6,6 +6,7 @@ import asyncio
 import gc
 import threading
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from typing import Any
 
 from twisted.internet.defer import CancelledError
@@ -17,6 +18,7 @@ from tests.logs import logged
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.replies.buffer import ReplyBuffer
 from twisted_p2p.threaded.asyncio_callbacks import AT_ONCE, LOOP_CHECK_INTERVAL, LoopCaller
 
 TIMEOUT = 20.0  # seconds to wait for an event, so that a hang fails the test
@@ -91,6 +93,34 @@ class LoopCallerTests(SynchronousTestCase):
             asked = self.run_in(self.loop, burst())
             self.run_until(self.loop, lambda asked=asked: all(each.called for each in asked))
             self.assertEqual(len(self.called), wake_ups)
+
+    def test_waiting_requests_get_no_context_variables_from_each_other_or_from_the_task_that_brings_a_loop(
+        self,
+    ) -> None:
+        user, loop = ContextVar("user", default="anonymous"), self.new_loop()
+
+        def handler(_: Direct) -> None:
+            self.called.append(user.get())
+            user.set("admin")
+
+        async def web_request() -> None:
+            user.set("visitor")
+            self.caller.adopt_current_loop()
+
+        asked = [self.caller.answer(Callback(handler), Direct(1, "a", "", 0.0, True)) for _ in range(2)]
+        self.run_in(loop, web_request())
+        self.run_until(loop, lambda: all(each.called for each in asked))
+        self.assertEqual(self.called, ["anonymous"] * 2)
+
+    def test_iterator_has_the_context_variables_of_its_handler(self) -> None:
+        user = ContextVar("user", default="anonymous")
+        handler = Callback(lambda _: user.set("admin") and (self.called.append(user.get()) for _ in range(1)))
+        asked = self.caller.answer(handler, Direct(1, "a", "", 0.0, True))
+        self.run_until(self.loop, lambda: asked.called)
+        buffer = ReplyBuffer(lambda _: b"null", 1_000, bool)
+        self.successResultOf(asked).start(buffer)
+        self.run_until(self.loop, buffer.finished.is_set)
+        self.assertEqual(self.called, ["admin"])
 
     def queue_events(self, function: Any, *items: Any) -> threading.Thread:
         """Start a thread that queues a call of `function` for each item."""

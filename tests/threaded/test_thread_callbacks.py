@@ -5,7 +5,7 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
@@ -16,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.errors import AskError, NotRunning
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.replies.buffer import ReplyBuffer
 from twisted_p2p.threaded import thread_callbacks
 from twisted_p2p.threaded.thread_callbacks import (
     MAX_HANDLER_THREADS,
@@ -86,6 +87,60 @@ class ThreadCallerTests(SynchronousTestCase):
         for _ in range(3):
             self.run_and_wait_until_idle(handler)
         self.assertEqual([name for _, name in self.begin(3)], ["anonymous"])
+
+    def queue_behind_a_blocked_job(self, handler: Callable[[Direct], Any], count: int) -> list[Any]:
+        """Queue requests that run without a pause between them."""
+        self.ask("a", "first")
+        self.begin(1)
+        asked = [self.caller.answer(Callback(handler), Direct(n, "a", "", 0.0, True)) for n in range(count)]
+        self.gates["first"].set()
+        return [each.addErrback(lambda failure: failure.trap(AskError)) for each in asked]
+
+    def test_queued_requests_do_not_share_context_variables(self) -> None:
+        user = ContextVar("user", default="anonymous")
+
+        def handler(direct: Direct) -> Any:
+            self.begun.put(user.get())
+            user.set("admin")
+
+        self.queue_behind_a_blocked_job(handler, 3)
+        self.assertEqual(self.begin(3), {"anonymous"})
+
+    def test_queued_requests_move_to_another_thread_after_a_failure_even_if_the_reactor_has_stopped(self) -> None:
+        session = threading.local()
+
+        def handler(direct: Direct) -> Any:
+            vars(session).setdefault("rows", []).append(direct.message)
+            self.begun.put(tuple(session.rows))
+            if direct.message == 1:
+                raise AskError("refused")
+
+        self.queue_behind_a_blocked_job(handler, 4)
+        self.assertEqual(self.begin(4), {(0,), (0, 1), (2,), (2, 3)})
+
+    def test_thread_whose_handler_has_raised_does_not_wait_for_another_job(self) -> None:
+        def handler(direct: Direct) -> Any:
+            self.begun.put(threading.current_thread())
+            raise AskError("refused")
+
+        self.patch(thread_callbacks, "IDLE_TIMEOUT", 2 * TIMEOUT)
+        self.caller.answer(Callback(handler), Direct(1, "a", "", 0.0, True))
+        [thread] = self.begin(1)
+        thread.join(TIMEOUT)
+        self.assertFalse(thread.is_alive())
+
+    def test_iterator_has_the_context_variables_of_its_handler_and_a_thread_that_ends_with_it(self) -> None:
+        user = ContextVar("user", default="anonymous")
+
+        def items() -> Iterator[None]:
+            yield self.begun.put((threading.current_thread(), user.get()))
+            raise AskError("refused")
+
+        producer = self.run_and_wait_until_idle(lambda _: user.set("admin") and items())
+        producer.start(ReplyBuffer(lambda _: b"null", 1_000, bool))
+        [(thread, name)] = self.begin(1)
+        thread.join(TIMEOUT)
+        self.assertEqual((name, thread.is_alive()), ("admin", False))
 
     def test_stopping_ends_the_idle_threads(self) -> None:
         self.run_and_wait_until_idle(lambda _: self.begun.put(threading.current_thread()))

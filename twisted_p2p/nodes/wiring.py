@@ -45,6 +45,7 @@ from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pending_queries import PendingQueries
 from twisted_p2p.nodes.pubsub.hub import calling_consumer, when_drained, when_processed
 from twisted_p2p.nodes.pubsub.log_feeder import LogAccess
+from twisted_p2p.nodes.reactor_caller import ReactorCaller
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.nodes.replies.client import StreamClient
 from twisted_p2p.nodes.replies.server import StreamServer
@@ -245,7 +246,7 @@ class NodeComponents(LazyComponents):
         self.directs = DirectMessaging(shell, self._answer, self.encoder.encode_direct, self.date, own)
         self.directs.list_application_handlers = self.callbacks.list_handlers
         self.directs.set_internal_handler(HANDLERS_TOPIC, self._list_handlers)
-        self._limits = ConcurrencyLimits(shell.clock, lambda callback, direct: callback.function(direct))
+        self._limits = ConcurrencyLimits(shell.clock, ReactorCaller(shell.clock).answer)
         self.callbacks.on_handler_removed = self._limits.refuse_removed
         self._services: ServiceClient | None = None
         # A simulated reactor has no threads.

@@ -1,10 +1,14 @@
-"""Runs the iterators of streamed replies where the handlers run: in threads, or in the program's asyncio loop."""
+"""Runs the iterators of streamed replies where the handlers run: in threads, or in the program's asyncio loop.
+
+A producer is created in the handler's context, and its iterator continues with a copy of those context variables.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from contextvars import copy_context
 from typing import Any
 
 from twisted.python.failure import Failure
@@ -43,12 +47,12 @@ class ThreadProducer(ItemProducer):
     """Runs an iterator in a thread of its own, so that it may block, and may use objects bound to one thread."""
 
     def __init__(self, iterator: Iterator[Any]) -> None:
-        self._iterator = iterator
+        self._iterator, self._context = iterator, copy_context()
         self._woken = threading.Event()
 
     def start(self, buffer: ReplyBuffer) -> None:
         """Start the thread. Raises RuntimeError if the system cannot start one."""
-        threading.Thread(target=self._run, args=[buffer], name="p2p stream", daemon=True).start()
+        threading.Thread(target=self._context.run, args=[self._run, buffer], name="p2p stream", daemon=True).start()
 
     def resume(self) -> None:
         """Continue, if the buffer was full."""
@@ -84,7 +88,7 @@ class LoopProducer(ItemProducer):
     """Runs an iterator in a task of an asyncio loop."""
 
     def __init__(self, iterator: AnyIterator, loop: asyncio.AbstractEventLoop) -> None:
-        self._iterator, self._loop = iterator, loop
+        self._iterator, self._loop, self._context = iterator, loop, copy_context()
         self._woken = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._buffer: ReplyBuffer | None = None
@@ -92,7 +96,7 @@ class LoopProducer(ItemProducer):
     def start(self, buffer: ReplyBuffer) -> None:
         """Start the task. Raises RuntimeError if the loop is closed."""
         self._buffer = buffer
-        self._loop.call_soon_threadsafe(self._create_task, buffer)
+        self._loop.call_soon_threadsafe(self._create_task, buffer, context=self._context)
 
     def resume(self) -> None:
         """Continue, if the buffer was full."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterator
+from contextvars import Context, copy_context
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -56,17 +57,22 @@ async def close_iterator(iterator: AnyIterator) -> None:
 
 
 class ReactorProducer(ItemProducer):
-    """Runs the iterator of a `Node` handler. An asynchronous iterator may await Deferreds."""
+    """Runs the iterator of a `Node` handler. An asynchronous iterator may await Deferreds.
 
-    def __init__(self, iterator: AnyIterator, clock: IReactorTime) -> None:
+    Args:
+        context: the context variables with which the iterator starts; by default, the current ones.
+    """
+
+    def __init__(self, iterator: AnyIterator, clock: IReactorTime, context: Context | None = None) -> None:
         self._iterator, self._clock = iterator, clock
+        self._context = copy_context() if context is None else context.copy()
         self._running: Deferred[None] | None = None
         self._room: Deferred[None] | None = None
         self._is_stopped = False
 
     def start(self, buffer: ReplyBuffer) -> None:
         """Produce the first page at once, unless the iterator waits."""
-        self._running = Deferred.fromCoroutine(self._run(buffer))
+        self._running = self._context.run(Deferred.fromCoroutine, self._run(buffer))
 
     def resume(self) -> None:
         """Continue, if the buffer was full."""

@@ -1,0 +1,55 @@
+"""Runs the handlers of a `Node` in the reactor thread, each call with its own context variables."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from contextvars import Context, ContextVar, copy_context
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from twisted_p2p.nodes.callbacks import Callback
+from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.replies.producers import ReactorProducer
+
+_program_context: ContextVar[Context] = ContextVar("program_context")
+"""In a job's context, the context from which it was copied."""
+
+
+def _new_job_context() -> Context:
+    """Return a copy of the current context, without the changes of any job.
+
+    One job can start another: it may call a service of its own node, and the asyncio reactor runs timers in the context
+    of the code that has scheduled the earliest one.
+    """
+    program = _program_context.get(copy_context())
+    context = program.copy()
+    context.run(_program_context.set, program)
+    return context
+
+
+@attrs.frozen
+class ReactorCaller:
+    """Calls handlers. A handler's coroutine and iterator continue with its context variables."""
+
+    _clock: IReactorTime
+
+    def answer(self, callback: Callback, direct: Direct) -> Any:
+        """Call a handler, and return its result or a Deferred of it. An iterator is wrapped in a producer."""
+        context = _new_job_context()
+        result = context.run(callback.function, direct)
+        if inspect.iscoroutine(result):
+            return context.run(Deferred.fromCoroutine, self._await(result))
+        if isinstance(result, Deferred):
+            return result.addCallback(self._bind_iterator, context)
+        return self._bind_iterator(result, context)
+
+    async def _await(self, coroutine: Awaitable[Any]) -> Any:
+        result = await coroutine
+        return self._bind_iterator(result, copy_context())
+
+    def _bind_iterator(self, result: Any, context: Context) -> Any:
+        return ReactorProducer(result, self._clock, context) if isinstance(result, Iterator | AsyncIterator) else result
