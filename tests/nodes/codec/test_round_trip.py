@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import dataclasses
 import datetime
 import decimal
@@ -10,6 +11,7 @@ import math
 import random
 import uuid
 import warnings
+from collections import abc
 from importlib.util import find_spec
 from typing import Annotated, Any, Generic, NamedTuple, TypeVar
 from unittest import skipUnless
@@ -417,6 +419,40 @@ class ChangedModelTests(ChangeTestCase):
             for _ in range(2):
                 error = self.assertRaises(NotJSON, quietly_sent, kind.model_construct(data=corrupted))
                 self.assertRegex(str(error), rf'Model\.data.*{words}.*model_dump\(mode="json"\)')
+
+    def test_new_subclass_is_reported_wherever_it_is_nested_after_any_number_of_intact_values(self) -> None:
+        from pydantic import RootModel, create_model
+
+        order = model({"item": str})
+        urgent = create_model("Urgent", days=(int, 2), __base__=order)
+        job = model({"order": order})
+        for hint, wrap in [
+            (order, lambda each: each),
+            (order | None, lambda each: each),
+            (Annotated[order | int, "note"], lambda each: each),
+            (list[order], lambda each: [*[order(item="tea")] * 300, each]),
+            (tuple[int, order], lambda each: (1, each)),
+            (dict[str, list[order | None]], lambda each: {"a": [], "b": [None, each]}),
+            (abc.Sequence[order], lambda each: [each]),
+            (abc.Mapping[str, order], lambda each: collections.UserDict(a=each)),
+            (list[job], lambda each: [job(order=each)]),
+            (RootModel[list[order]], lambda each: [each]),
+        ]:
+            kind, events = model({"data": hint}), logged(self)
+            for _ in range(FIRST_CHECKS + 1):
+                quietly_sent(kind(data=wrap(order(item="tea"))))
+            self.assertEqual(texts(events), [], hint)
+            quietly_sent(kind(data=wrap(urgent(item="tea"))))
+            self.assertRegex("".join(texts(events)), r"The field Model\.data", hint)
+
+    def test_first_record_in_an_untyped_field_is_reported_after_any_number_of_json_values(self) -> None:
+        for hint, value in (Any, Order(1, "tea")), (list, [1, Order(1, "tea")]), (dict, {"a": [Order(1, "tea")]}):
+            for kind in model({"data": hint}), dataclasses.make_dataclass("Model", [("data", hint)]):
+                for _ in range(FIRST_CHECKS + 1):
+                    sent(kind(data=[] if hint is list else {}))
+                events = logged(self)
+                sent(kind(data=value))
+                self.assertRegex("".join(texts(events)), r"The field Model\.data", (hint, kind))
 
     def test_secret_in_a_field_of_another_type_is_refused_after_intact_values(self) -> None:
         from pydantic import SecretStr

@@ -106,7 +106,7 @@ def _fragile_values(kind: type, records: list[Any]) -> list[tuple[str, list[Any]
 
 @functools.lru_cache(MAX_CACHED_TYPES)
 def _fragile_fields(kind: Any) -> list[tuple[str, str, bool]]:
-    """Return the fields that may hold bytes or a secret.
+    """Return the fields that may hold bytes, a secret, or a record, whose class may differ from the declared one.
 
     Each has its name, a key that no other class has, and whether to read it from `__dict__`, as `compared_fields` does.
     """
@@ -119,32 +119,22 @@ def _fragile_fields(kind: Any) -> list[tuple[str, str, bool]]:
         with contextlib.suppress(NameError, TypeError):  # for example, a name that is imported only for type checking
             hints = typing.get_type_hints(kind)
     if "ser_json_bytes" not in config:
-        names = [name for name in names if _is_fragile(hints.get(name, object), set())]
+        names = [name for name in names if _is_fragile(hints.get(name, object))]
     if is_model and config.get("extra") == "allow":
         names = [*names, _EXTRA_FIELDS]
     return [(name, f"{id(kind)}.{name}", is_model and name != _EXTRA_FIELDS) for name in names]
 
 
-def _is_fragile(hint: Any, seen: set[type]) -> bool:
-    """Return whether a declaration may allow bytes or a secret. If in doubt, it does."""
-    if hint in (Any, list, dict, ...):
-        return False  # the conversion itself refuses them in an untyped part
+def _is_fragile(hint: Any) -> bool:
+    """Return whether a declaration may allow bytes, a secret or a record. If in doubt, it does."""
     if arguments := typing.get_args(hint):
         origin = typing.get_origin(hint)
         if origin is typing.Annotated:
-            return _is_fragile(arguments[0], seen)
+            return _is_fragile(arguments[0])
         is_transparent = origin in (typing.Union, types.UnionType, list, tuple, set, frozenset, dict)
-        return origin is not Literal and (not is_transparent or any(_is_fragile(each, seen) for each in arguments))
-    if not isinstance(hint, type):
-        return True
-    if _role_of(hint) != "model":
-        return not issubclass(hint, (str, int, float, type(None), *_PARSED_TYPES))
-    model: Any = hint
-    if model.model_config.get("extra") == "allow" or "ser_json_bytes" in model.model_config:
-        return True
-    fields = {} if model in seen else getattr(model, "__pydantic_fields__", {})
-    seen.add(model)
-    return any(_is_fragile(each.annotation, seen) for each in fields.values())
+        return origin is not Literal and (not is_transparent or any(map(_is_fragile, arguments)))
+    is_scalar = isinstance(hint, type) and issubclass(hint, (str, int, float, type(None), *_PARSED_TYPES))
+    return not is_scalar and hint is not ...
 
 
 @functools.lru_cache(MAX_CACHED_TYPES)
