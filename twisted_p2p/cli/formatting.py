@@ -115,6 +115,8 @@ def headline(status: Mapping[str, Any], others: int) -> str:
     if any(warning["code"] == "app-failed" for warning in status["warnings"]):
         return f"{name} is not ready, because its application no longer works."
     if not status["ready"]:
+        if others and (joining := [each["name"] for each in status.get("groups", ()) if each["state"] == "joining"]):
+            return f"{name} is not ready, because it is still joining the group {joining[0]}."
         return f"{name} has not joined {network} yet."
     if any(warning["code"] == "alone" for warning in status["warnings"]):
         return f"{name} is in {network}, but is not connected to any peer."

@@ -26,6 +26,8 @@ BODY_MAX = BODY_FACTOR * 2**18
 """The maximum size of a request body in bytes, unless `message_max` is raised."""
 LARGEST_BODY = BODY_FACTOR * 2**23
 """The limit in bytes that a client applies, because it does not know the peer's `message_max`."""
+GROUP_WAIT = 30.0
+"""Seconds for which a request waits for a group that is joining, except for messages and RPC, which have a timeout."""
 _STARTUP_GRACE = 5.0
 """Seconds that a peer may take to start listening after it creates its registry entry."""
 _PATH_MAX = 100

@@ -2,12 +2,14 @@
 
 import sqlite3
 import sys
+import time
 from contextlib import closing
 
 import pytest
 
 from tests.live.processes import TIMEOUT, Peers, Process, free_port, wait_until
 from twisted_p2p import JoinError, Network
+from twisted_p2p.cli.client import RESPONSE_TIMEOUT
 
 
 def start(peers: Peers, words: str) -> Process:
@@ -85,3 +87,15 @@ def test_commands_reach_the_ephemeral_group_of_a_program(peers: Peers) -> None:
         assert "A program calls group" in p2p(peers, "group join chat --timeout 86400 --data-dir ann", 1)
         p2p(peers, "leave --group camera --data-dir ann")
         assert ann.groups == []
+
+
+def test_commands_wait_for_a_group_that_is_still_joining(peers: Peers) -> None:
+    port = free_port()
+    start(peers, f"run --no-console --join 127.0.0.1:{port} --group chat --data-dir bob")
+    wait_for_socket(peers, "bob")
+    assert "Its state is joining" in p2p(peers, "ask hello --timeout 0.2 --group chat --data-dir bob", 1)
+    # This command has no timeout of its own, and must outlast the client's usual limit.
+    waiting = start(peers, "reload --group chat --data-dir bob")
+    time.sleep(RESPONSE_TIMEOUT + 1)
+    start(peers, f"run --no-console --genesis --port {port} --data-dir ann")
+    assert waiting.wait_end() == 0, waiting.output

@@ -28,6 +28,7 @@ from twisted_p2p.nodes.bootstrap import store_role
 from twisted_p2p.nodes.groups import namesakes
 from twisted_p2p.nodes.groups.info import GroupInfo
 from twisted_p2p.nodes.members import MemberAdministration, explain_unconfirmed_list
+from twisted_p2p.nodes.waiters import Waiters
 
 SEEDS_AT_ONCE = 4
 FIRST_BACKOFF, MAX_BACKOFF = 2.0, 60.0
@@ -73,6 +74,7 @@ class GroupJoiner:
         is_wanted: Whether a `join_network` call is pending or has succeeded.
         hold: Why a peer that is new to the group must not create it yet, or "".
         unreachable: See `GroupInfo`. The dict is replaced, and never changed, so any thread may read it.
+        join_ended: Woken when a pending join has succeeded or failed. Waiting for it does not prolong the join.
     """
 
     def __init__(
@@ -91,6 +93,7 @@ class GroupJoiner:
         self._has_rechecked = False
         self.is_wanted = self.is_closed = False
         self.unreachable: dict[str, str] = {}
+        self.join_ended = Waiters()
         self._calls: list[Deferred[None]] = []
         self._invited: list[str] = []
         """The members that the invitation of a pending call names."""
@@ -120,6 +123,11 @@ class GroupJoiner:
         core = self._shell.core
         was_member = queries.has_shared_baseline(core) or namesakes.has_group_data(core)
         return self.is_member or (was_member and not self._lacks_list and not queries.is_expelled(core))
+
+    @property
+    def is_pending(self) -> bool:
+        """Whether a `join_network` call is waiting for this peer to become a member."""
+        return bool(self._calls) and not self.is_member
 
     @property
     def is_advertised(self) -> bool:
@@ -205,6 +213,7 @@ class GroupJoiner:
     def close(self) -> None:
         """Fail the pending calls, because the group is stopping."""
         self.is_closed = True
+        self.join_ended.close()
         self.fail(NotRunning())
 
     def fail(self, error: Exception) -> None:
@@ -214,6 +223,7 @@ class GroupJoiner:
         self._wake()
         for call in calls:
             call.errback(error)
+        self.join_ended.wake()
 
     def _give_up(self, call: Deferred[None]) -> None:
         self._last_causes = self._explain()
@@ -221,6 +231,8 @@ class GroupJoiner:
         if not self._calls:
             self.is_wanted = self.is_member
             self._withdraw()
+            # Later, so that the caller can first record the failure, or replace the call with another.
+            self._shell.clock.callLater(0, self.join_ended.wake)
 
     def _explain(self) -> str:
         if self.failure is not None or (self.hold and self._is_new and not self._seeds):
@@ -394,6 +406,7 @@ class GroupJoiner:
         calls, self._calls = self._calls, []
         for call in calls:
             call.callback(None)
+        self.join_ended.wake()
 
     def _withdraw(self) -> None:
         """Stop using the seeds. The core would otherwise probe them for ever, even after they have left the group."""
