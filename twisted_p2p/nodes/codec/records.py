@@ -109,9 +109,9 @@ def convert_record(value: Any) -> Any:
 def _convert_and_check(record: Any) -> Any:
     """Convert a record, and check its round trip if it may show something new.
 
-    A round trip costs several times as much as the conversion. Corruption, and the loss of a subclass's fields, depend on
-    the types of the values, so a record is checked whenever a fragile field has a type that has not yet been checked in
-    it. Other changes, such as rounding, are found by sampling.
+    A round trip costs several times as much as the conversion. Corruption, and the loss of a subclass's fields, depend
+    on the types of the values, so a record is checked whenever a fragile field has a type that has not yet been checked
+    in it. Other changes, such as rounding, are found by sampling.
     """
     kind: type = type(record)
     plain, checks, shape = _to_plain(record), _checks_of(kind), shape_of(record)
