@@ -48,7 +48,10 @@ def _owners_on(disk: SimPeer) -> set[str]:
     values += [entry.record.more.encode() for entry in disk.core.membership.entries.values()]
     if not disk.dictionaries.is_closed:
         values += [
-            row[-1] for name in disk.dictionaries.names() for rows in disk.dictionaries.read(name) for row in rows
+            row[-1]
+            for name in disk.dictionaries.names_with_entries()
+            for rows in disk.dictionaries.read(name)
+            for row in rows
         ]
     return owners_in(b" ".join(values))
 

@@ -37,6 +37,7 @@ from twisted_p2p.nodes.argument_checks import TopicFilter, read_seconds, read_to
 from twisted_p2p.nodes.bootstrap import Contacts
 from twisted_p2p.nodes.callbacks import AsyncHandlers, CallbackRegistry, MessageDelivery, call
 from twisted_p2p.nodes.codec.messages import FILE, FOLDER_TOPIC, MessageEncoder
+from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.direct_messaging import HANDLERS_TOPIC, Direct, DirectHandler, DirectMessaging, EncodedValue
 from twisted_p2p.nodes.handlers import ConcurrencyLimits
 from twisted_p2p.nodes.members import ExpulsionGuard
@@ -221,6 +222,7 @@ class NodeComponents(LazyComponents):
         expulsion: fails the calls that need other peers, if this peer is expelled.
         neighbours: the first step of `when_caught_up` and of a dictionary's `when_complete`.
         dictionaries: None until the first dictionary is opened.
+        indexer: finds the writes to the dictionaries that are not open.
         listening, ready, stopped: the calls that wait until the node is listening, has joined a network, or has left.
         stop_reason: if not empty, the message of the NotRunning error for calls after the stop.
     """
@@ -267,6 +269,7 @@ class NodeComponents(LazyComponents):
         self.directs.set_internal_handler(STREAM_TOPIC, self.stream_server.answer)
         self.async_handlers = AsyncHandlers(self.callbacks.call)
         self.dictionaries: DictionaryRegistry | None = None
+        self.indexer = LogIndexer(self.readers)
         self.neighbours = NeighbourWait(
             shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
         )
@@ -328,6 +331,7 @@ class NodeComponents(LazyComponents):
             self.is_listening = True
             self.directory.set_own(self.shell.peer, self.shell.address)
             self.readers.open()
+            self.indexer.start()
             self._start_lazy()
             self.listening.wake()
 
@@ -355,6 +359,7 @@ class NodeComponents(LazyComponents):
         self.inquiries.stop()
         if self.dictionaries is not None:
             self.dictionaries.end(self.stop_reason)
+        self.indexer.end()
         self.directs.flush()
         left = self.shell.leave()
         self.directory.stopService()
@@ -429,6 +434,7 @@ class NodeComponents(LazyComponents):
             self.directs.on_core_event(event)
             return
         if isinstance(event, Deliver):
+            self.indexer.on_bundles(event.bundles)
             self.delivery.on_bundles(event.bundles)
         elif isinstance(event, Changed):
             self.directory.update(event)

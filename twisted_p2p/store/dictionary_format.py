@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import sqlite3
 import zlib
 from collections.abc import Iterable, Iterator
@@ -23,6 +24,17 @@ CREATE TABLE IF NOT EXISTS cursors (
     name TEXT PRIMARY KEY, cursor INTEGER NOT NULL, fingerprint INTEGER NOT NULL, checksum INTEGER NOT NULL
 ) WITHOUT ROWID
 """
+# These tables need no new version: a release that ignores them takes a dictionary without a cursor for unknown.
+KEEPING_TABLES = (
+    """CREATE TABLE IF NOT EXISTS kept (
+    name TEXT PRIMARY KEY, written INTEGER NOT NULL, size INTEGER NOT NULL, removed INTEGER NOT NULL,
+    marks BLOB NOT NULL, checksum INTEGER NOT NULL
+)""",
+    """CREATE TABLE IF NOT EXISTS progress (
+    cursor INTEGER NOT NULL, fingerprint INTEGER NOT NULL, checksum INTEGER NOT NULL
+)""",
+)
+STORE_KEPT = "REPLACE INTO kept VALUES (?, ?, ?, ?, ?, ?)"
 STORE_ENTRY = "REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?)"
 STORE_CURSOR = "REPLACE INTO cursors VALUES (?, ?, ?, ?)"
 _FORMAT_1_TYPES = str, int, str, int, str, bytes
@@ -77,6 +89,20 @@ def salvage(damaged: DamagedDatabase, database: sqlite3.Connection) -> None:
     if damaged.failures:
         database.executemany(STORE_ENTRY, _intact(_search_entries(damaged)))
     _reset_cursors(database)
+    _salvage_kept(damaged, database)
+
+
+def _salvage_kept(damaged: DamagedDatabase, database: sqlite3.Connection) -> None:
+    """Copy the intact records. A dictionary whose record is lost counts as opened, so that it is not evicted."""
+    for statement in KEEPING_TABLES:
+        database.execute(statement)
+    opened = {name for (name,) in damaged.rows("SELECT name FROM cursors")}
+    for row in damaged.rows("SELECT * FROM kept"):
+        with contextlib.suppress(DamagedRow):
+            name, _, size, _, _ = verify(row)
+            database.execute(STORE_KEPT, row)
+            if size and name not in opened:
+                database.execute("DELETE FROM cursors WHERE name = ?", (name,))
 
 
 def _intact(rows: Iterable[_Columns]) -> Iterator[_Columns]:

@@ -40,7 +40,8 @@ class _ThreadedDictionary(SharedMapping):
     def skipped(self) -> dict[str, str]:
         """The members whose copies the latest successful `when_complete` did not merge: the reason, by peer id.
 
-        It is empty if the local copy includes the copies of all members.
+        It is empty if the local copy includes the copies of all members. It also lists a peer, possibly this one, that
+        has confirmed and then lost a write that the local copy lacks.
         """
         return {**self._opened.rounds.skipped}
 
@@ -103,9 +104,9 @@ class Dictionary(_ThreadedDictionary):
         blocking_bridge.outcome(self._when_complete(timeout))
 
     def close(self) -> None:
-        """Store the dictionary, release its memory, and stop updating it. Later writes raise NotRunning.
+        """Store the dictionary and release its memory. Later writes raise NotRunning.
 
-        The peer still serves the stored copy to other peers. Without a data directory, the copy is discarded.
+        The peer still updates the stored copy, and serves it. Without a data directory, the copy is discarded.
         `Network.dictionary` opens it again, as a new object.
 
         Raises:
@@ -116,6 +117,8 @@ class Dictionary(_ThreadedDictionary):
 
     def remove(self) -> None:
         """Close the dictionary and delete the local copy. To delete the keys at all peers, use `clear` instead.
+
+        This peer neither stores nor serves the dictionary until it is opened here again.
 
         Raises:
             DataDirError, NotRunning

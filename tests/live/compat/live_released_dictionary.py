@@ -75,3 +75,13 @@ def test_old_peer_fetches_from_a_new_holder(old: Evaluate, tmp_path: Path) -> No
         old(f'peer.join_network("127.0.0.1", {peer.port})')
         assert old('[peer.dictionary(name).when_complete() for name in ("d", "unknown")]') == "[None, None]"
         assert old(f'dict(peer.dictionary("d")) == {KEYS}') == "True"
+
+
+def test_old_peer_fetches_from_a_new_peer_that_has_never_opened_the_dictionary(old: Evaluate, tmp_path: Path) -> None:
+    with Network(genesis=True, data_dir=tmp_path / "new") as server:
+        with Network() as writer:
+            writer.join_network("127.0.0.1", server.port)
+            writer.dictionary("d")["ann"] = 1
+            writer.dictionary("d").who_has("ann", TIMEOUT)
+        old(f'peer.join_network("127.0.0.1", {server.port})')
+        assert old('peer.dictionary("d").when_complete(), dict(peer.dictionary("d"))') == "(None, {'ann': 1})"

@@ -17,7 +17,7 @@ import pytest
 
 from tests.forked import in_child
 from tests.live.patient import DEFINE_PATIENT, PATIENT
-from tests.live.processes import TIMEOUT, wait_until
+from tests.live.processes import TIMEOUT, Peers, wait_until
 from tests.systems import posix_only
 from twisted_p2p import AsyncNetwork, Change, Dictionary, Network, NotRunning
 from twisted_p2p.store.dictionary_db import DictionaryDatabase
@@ -39,6 +39,35 @@ with Network(config=PATIENT, data_dir=sys.argv[1]) as peer:
             scores.who_has(f"key {number}")
             print(number, flush=True)
 """
+
+
+COUNTER = DEFINE_PATIENT
+COUNTER += """
+import sys
+from twisted_p2p import Network
+
+with Network(config=PATIENT) as peer:
+    peer.join_network("127.0.0.1", int(sys.argv[1]))
+    counts = peer.dictionary("counts")
+    counts.when_complete()
+    counts["runs"] = counts.get("runs", 0) + 1
+    print(counts["runs"], counts.skipped)
+"""
+
+
+@pytest.mark.parametrize("has_data_dir", [False, True])
+def test_counter_outlives_its_scripts_on_an_unprepared_genesis(
+    peers: Peers, tmp_path: Path, has_data_dir: bool
+) -> None:
+    """A genesis with a data directory is also killed before the last script."""
+    options = ["--data-dir", str(tmp_path / "genesis")] if has_data_dir else ["--ephemeral"]
+    genesis = peers.genesis(*options)
+    for count in (1, 2, 3):
+        if count == 3 and has_data_dir:
+            genesis.stop(signal.SIGKILL)
+            genesis = peers.genesis(*options)
+        script = peers.process(sys.executable, "-c", COUNTER, str(genesis.port))
+        assert (script.wait_end(), script.stdout) == (0, f"{count} {{}}\n")
 
 
 def start_writer(*arguments: object) -> tuple[subprocess.Popen[str], int]:

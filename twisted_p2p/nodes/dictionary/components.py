@@ -7,6 +7,7 @@ from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
+from twisted_p2p.nodes.dictionary.keeper import DictionaryKeeper
 from twisted_p2p.nodes.dictionary.log_follower import LogFollower
 from twisted_p2p.nodes.dictionary.merge_rounds import DictionaryRounds
 from twisted_p2p.nodes.dictionary.replica import Replica
@@ -27,8 +28,12 @@ class LoadedDictionary:
         was_borrowed: whether a request has used it since the latest turn of anti-entropy.
     """
 
-    def __init__(self, replica: Replica, neighbours: NeighbourWait, follower: LogFollower) -> None:
+    def __init__(
+        self, replica: Replica, neighbours: NeighbourWait, follower: LogFollower, keeper: DictionaryKeeper
+    ) -> None:
         self.replica, self.server, self._follower = replica, DictionaryServer(replica), follower
+        self._keeper = keeper
+        self.server.find_lost = lambda: keeper.find_lost(replica.name, replica.entries)
         self.rounds = DictionaryRounds(replica, self.server, neighbours)
         self.is_pinned = self.is_loaded = self.was_borrowed = False
         self.borrowers = 0
@@ -52,6 +57,8 @@ class LoadedDictionary:
         yield from self.replica.loading
         yield from self._follower.replay(self.replica)
         self.is_loaded = True
+        if not self.replica.is_ended():
+            self._keeper.followed.add(self.replica.name)
 
     def load(self) -> None:
         """Read the stored entries, and replay the log."""
@@ -69,6 +76,7 @@ class LoadedDictionary:
         if not self.is_pinned:
             self.is_pinned = True
             self.replica.register()
+            self._keeper.on_opened(self.replica.name)
             self.rounds.complete_in_background()
 
     def on_missed_writes(self) -> None:
@@ -79,7 +87,10 @@ class LoadedDictionary:
 
     def when_complete(self, timeout: float | None) -> Deferred[None]:
         """Run a round: see `NodeDictionary.when_complete`."""
-        return self.rounds.when_complete(timeout)
+        return self.rounds.when_complete(timeout).addCallback(self._apply_log)
+
+    def _apply_log(self, _: None) -> None:
+        self._follower.catch_up()
 
     def close(self, reason: str, save: bool = True) -> None:
         """Stop all work. Later writes raise NotRunning with the text `reason`."""

@@ -233,6 +233,11 @@ class LwwMap:
             return self._live
 
     @property
+    def size(self) -> int:
+        """The bytes of memory that the entries take."""
+        return self._size
+
+    @property
     def is_blank(self) -> bool:
         """Whether there are neither entries nor tombstones."""
         return not any(self.parts)

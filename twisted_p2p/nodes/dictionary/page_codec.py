@@ -17,6 +17,8 @@ KEY_MAX, VALUE_MAX = 1_024, 65_536
 """The maximum size in bytes of a key as UTF-8, and of a value as JSON."""
 PAGE_MAX = 180_000
 """The maximum size of a page before compression. In Base64 this is at most 240,000 bytes, which fits in a response."""
+MESSAGE_MIN = 131_072
+"""The smallest `message_max` with which peers can exchange all entries."""
 ROW_BYTES = 32
 """The size of a row in addition to its key and value, in bytes."""
 

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import sys
-import zlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import CURSOR_BITS
-from twisted_p2p.errors import DataDirError, DictionaryFull, LogError
+from twisted_p2p.errors import DataDirError, DictionaryFull
 from twisted_p2p.nodes.dictionary.lww_map import MEMORY_LIMIT, Entry, LwwMap, part_of
+from twisted_p2p.nodes.reader import fingerprint_of
 
 if TYPE_CHECKING:
     from twisted_p2p.core.shell_interface import IPeerShell
@@ -94,9 +93,9 @@ class ReplicaPersistence:
         except DataDirError as error:
             self._report(error)
             return
-        self.has_name = self.has_name or cursor > 0 or not self._entries.is_blank
+        self.has_name = self.has_name or cursor > 0  # a never-opened dictionary has entries, but no name
         # The log may have been replaced, restored from a backup, or cut short by a power failure. A replay is safe.
-        if fingerprint and fingerprint == self._fingerprint(cursor):
+        if fingerprint and fingerprint == fingerprint_of(self._shell.core.log, cursor):
             self.cursor = self._saved_cursor = cursor
 
     def _read(self, database: DictionaryDatabase) -> Iterator[list[str]]:
@@ -121,17 +120,6 @@ class ReplicaPersistence:
                 for _, key, stamp, writer, value in rows
                 if self._entries.merge(key, Entry(stamp, sys.intern(writer), value), 2 * MEMORY_LIMIT)
             ]
-
-    def _fingerprint(self, cursor: int) -> int:
-        """Return a checksum of the log entry at `cursor`, or 0 if the log does not have that entry."""
-        number = cursor >> CURSOR_BITS
-        try:
-            found = self._shell.core.log.entries(number - 1, 1) if number else ()
-        except LogError:
-            return 0
-        if not found or found[0].number != number:
-            return 0
-        return zlib.crc32(found[0].line or b"", zlib.crc32(repr((*found[0].stream, found[0].seq)).encode()))
 
     def save(self) -> None:
         """Store the dirty entries and the cursor. After an error, this is left to the retry timer."""
@@ -194,7 +182,7 @@ class ReplicaPersistence:
         rows = [(part_of(key), key, *entry) for key, entry in changed.items() if entry is not None]
         removed = [(part_of(key), key) for key, entry in changed.items() if entry is None]
         try:
-            database.store(self._name, rows, self.cursor, self._fingerprint(self.cursor), removed)
+            database.store(self._name, rows, self.cursor, fingerprint_of(self._shell.core.log, self.cursor), removed)
         except DataDirError:
             with entries.lock:
                 self._dirty.update(dict.fromkeys(changed))

@@ -14,17 +14,20 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.errors import AskError, DataDirError, NotRunning
+from twisted_p2p.errors import AskError, DataDirError, LogError, NotRunning
 from twisted_p2p.nodes.codec.messages import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.dictionary.anti_entropy import DictionaryAntiEntropy, answer_catalogue
 from twisted_p2p.nodes.dictionary.components import LoadedDictionary
 from twisted_p2p.nodes.dictionary.log_follower import LogFollower
+from twisted_p2p.nodes.dictionary.page_codec import MESSAGE_MIN
+from twisted_p2p.nodes.dictionary.passive_copies import PassiveCopies
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
 from twisted_p2p.nodes.user_text import normalise_name
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.nodes.wire_errors import DICTIONARY_BUSY, NO_HANDLER
 
 if TYPE_CHECKING:
+    from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
     from twisted_p2p.nodes.direct_messaging import Direct
     from twisted_p2p.nodes.interfaces import LocalNode
     from twisted_p2p.nodes.neighbour_sync import NeighbourWait
@@ -36,8 +39,6 @@ BLANK_MAX = 128
 """The maximum number of empty dictionaries that a node retains for HTTP clients. Each takes about 100 kB."""
 NAME_MAX = TOPIC_MAX - len(DICTIONARY_TOPIC_PREFIX)
 """The maximum length of a name, in characters."""
-MESSAGE_MIN = 131_072
-"""The smallest `message_max` with which peers can exchange all entries."""
 
 
 def read_name(value: object) -> str:
@@ -53,8 +54,8 @@ def read_name(value: object) -> str:
 class DictionaryRegistry:
     """The dictionaries of one node.
 
-    The node serves every dictionary in its store to other peers. One that is not open is loaded for the request, and
-    unloaded when it has been idle for a turn of anti-entropy.
+    The node serves every dictionary in its store or its log to other peers. One that is not open is loaded for the
+    request, and unloaded when it has been idle for a turn of anti-entropy.
     """
 
     _log = Logger()
@@ -66,6 +67,7 @@ class DictionaryRegistry:
         date: Callable[[], float],
         readers: LogWaiters,
         neighbours: NeighbourWait,
+        indexer: LogIndexer,
     ) -> None:
         self._node, self._clock = node, node.shell.clock
         self._encode, self._date, self._neighbours = encode, date, neighbours
@@ -73,6 +75,8 @@ class DictionaryRegistry:
         self._stored: dict[str, str] | None = None
         """The names in the store, each with the root that it had when it was last closed, or ""."""
         self._follower = LogFollower(readers)
+        self._indexer, self._keeper = indexer, indexer.load_keeper()
+        self._passive = PassiveCopies(node.shell, lambda name: Replica(node, name, encode, date, None))
         self._anti_entropy = DictionaryAntiEntropy(node.shell, node.puller, self.list_open, self._catalogue)
         self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
         self._timer: IDelayedCall | None = None
@@ -118,7 +122,7 @@ class DictionaryRegistry:
         unused = [each for each in self.list_open() if not (each.has_facades or each.borrowers)]
         for each in [each for each in unused if each.replica.is_known_blank][:-BLANK_MAX]:
             with contextlib.suppress(DataDirError):  # the name then stays in the store
-                self.remove(each.replica.name)
+                self._delete(each.replica.name, is_lasting=False)
 
     def reopen(self, names: Iterable[str]) -> None:
         """Open the named dictionaries in the background, in turn. A request for one of them loads it immediately."""
@@ -163,8 +167,11 @@ class DictionaryRegistry:
                 raise ValueError(
                     f"Dictionaries need a message_max of at least {MESSAGE_MIN:,} bytes; this peer has {limit:,}."
                 )
+            self._indexer.flush()
+            self._passive.unload(known)
+            self._keeper.loaded.add(known)
             replica = Replica(node, known, self._encode, self._date, node.shell.dictionaries)
-            self._opened[known] = LoadedDictionary(replica, self._neighbours, self._follower)
+            self._opened[known] = LoadedDictionary(replica, self._neighbours, self._follower, self._keeper)
             self._schedule_turn()
         return self._opened[known]
 
@@ -179,24 +186,35 @@ class DictionaryRegistry:
         replica = opened.replica
         if self._opened.get(replica.name) is not opened:
             return
+        self._follower.catch_up()
         replica.flush()
+        self._indexer.flush()
         del self._opened[replica.name]
+        self._keeper.on_closed(replica.name, replica.entries, opened.is_pinned or replica.is_stored)
         if self._stored is not None and replica.is_stored:
             self._stored[replica.name] = replica.entries.root() if opened.is_loaded else ""
         opened.close(CLOSED)
 
     def remove(self, name: object) -> bool:
         """Close a dictionary, and delete the local copy. Return whether there was one. Raises DataDirError."""
-        known, store = read_name(name), self._node.shell.dictionaries
-        opened, stored = self._opened.get(known), self._stored_names()
-        exists = opened is not None or known in stored
-        if exists and store is not None:
-            store.remove(known)
-        stored.pop(known, None)
-        if opened is not None:
-            del self._opened[known]
-            opened.close(CLOSED, save=False)
+        known = read_name(name)
+        self._follower.catch_up()
+        self._indexer.catch_up()
+        record = self._keeper.find(known)
+        exists = known in self._opened or known in self._stored_names() or not (record is None or record.is_removed)
+        if exists:
+            self._delete(known, is_lasting=True)
         return exists
+
+    def _delete(self, name: str, is_lasting: bool) -> None:
+        """Close a dictionary, and delete the local copy: see `DictionaryKeeper.remove`. Raises DataDirError."""
+        opened, stored = self._opened.get(name), self._stored_names()
+        self._keeper.remove(name, None if opened is None else opened.replica.entries, is_lasting)
+        self._passive.unload(name)
+        stored.pop(name, None)
+        if opened is not None:
+            del self._opened[name]
+            opened.close(CLOSED, save=False)
 
     def end(self, reason: str = "") -> None:
         """Store all changes when the node stops. Later calls fail with `reason`, if it is not empty."""
@@ -206,6 +224,10 @@ class DictionaryRegistry:
             self._timer = None
         if self._turn is not None:
             self._turn.cancel()
+        self._follower.catch_up()
+        self._indexer.flush()
+        self._keeper.followed.clear()  # the keeper stores the writes that arrive while the node leaves
+        self._passive.end()
         for opened in [*self._opened.values()]:
             opened.close(self._stop_reason)
 
@@ -219,16 +241,28 @@ class DictionaryRegistry:
         try:
             if not name:
                 return answer_catalogue(self._catalogue(), direct.message)
-            if name in self._opened or name in self._stored_names():
+            if not self._has_copy(name):
+                await self._indexer.when_current()
+            if self._has_copy(name):
                 async with self.borrow(name) as opened:
+                    if not self._follower.catch_up():
+                        raise AskError(DICTIONARY_BUSY)
                     return await opened.server.answer(direct)
-        except (DataDirError, NotRunning):
+            if (record := self._keeper.find(name)) is not None:
+                self._schedule_turn(is_needed=True)
+                is_served = self._keeper.can_serve and not record.is_removed
+                return await self._passive.answer(name, record, is_served, direct)
+        except (DataDirError, LogError, NotRunning):
             raise AskError(DICTIONARY_BUSY) from None  # a denial would count as "has nothing"
         except ValueError as error:
             raise AskError(str(error)) from None
         if direct.message == "who":
             return False  # unlike a refusal, this is delivered in a poll
         raise AskError(NO_HANDLER)
+
+    def _has_copy(self, name: str) -> bool:
+        """Return whether the application has opened a dictionary, and the copy still exists. Raises DataDirError."""
+        return name in self._opened or name in self._stored_names()
 
     def _stored_names(self) -> dict[str, str]:
         """Return the names in the store, each with its last known root hash. Raises DataDirError."""
@@ -251,8 +285,8 @@ class DictionaryRegistry:
 
     # --- periodic work
 
-    def _schedule_turn(self) -> None:
-        if self._timer is None and self._opened and not self._is_stopped:
+    def _schedule_turn(self, is_needed: bool = False) -> None:
+        if self._timer is None and (is_needed or self._opened or self._passive) and not self._is_stopped:
             self._timer = self._clock.callLater(
                 ANTI_ENTROPY_INTERVAL * self._random.uniform(0.75, 1.25), self._on_timer
             )
@@ -265,6 +299,7 @@ class DictionaryRegistry:
                 with contextlib.suppress(DataDirError):  # the next turn tries again
                     self.close(opened)
             opened.was_borrowed = False
+        self._passive.unload_idle()
         self._schedule_turn()
         if self._turn is None:
             turn = self._turn = Deferred.fromCoroutine(self._anti_entropy.run_turn())

@@ -69,7 +69,7 @@ def has_foreign_writes(shell: IPeerShell) -> bool:
     stored: DictionaryDatabase | None = shell.dictionaries
     if stored is None:
         return False
-    batches = (rows for name in stored.names() for rows in stored.read(name))
+    batches = (rows for name in stored.names_with_entries() for rows in stored.read(name))
     return any(writer != shell.peer for rows in batches for _, _, _, writer, _ in rows)
 
 

@@ -29,7 +29,13 @@ _QUIET_INTERVALS = {
     "refill_interval": 5.0,
 }
 """The shortest intervals in a group. The trunk has the keepalive, and the main network detects failed peers."""
-_EPHEMERAL_LIMITS = {"retention_age": 3.0, "retention_bytes": 2**25, "gap_patience": 1.0, "keep_unsent": 0}
+_EPHEMERAL_LIMITS = {
+    "retention_age": 3.0,
+    "retention_bytes": 2**25,
+    "gap_patience": 1.0,
+    "keep_unsent": 0,
+    "kept_dictionary_bytes": 0,
+}
 """The highest values in an ephemeral group. A member that has fallen behind reports a gap almost at once."""
 
 

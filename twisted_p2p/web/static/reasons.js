@@ -22,6 +22,7 @@ const CAUSES = {
   "group-unhealthy": ["reporting a problem in a group", "Run p2p doctor there to see the cause."],
   gap: ["permanently missing messages", "The peer was offline for longer than other peers retain messages."],
   "limit-reached": ["at a limit on senders or peers", "Run p2p status there to see the setting."],
+  "dictionary-dropped": ["dropping dictionaries that it has not opened", "Run p2p status there to see which."],
   "unsent-dropped": ["dropping unsent messages", "Its log was full while no other peer had them. Raise --retention."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "no-key": ["running without a network key", "The network had a key. Restart the peer with --network-key-file."],

@@ -1,0 +1,328 @@
+"""A dictionary outlives its writers on a server that has never opened it, or the server reports that it has not."""
+
+from pathlib import Path
+
+import attrs
+from twisted.logger import capturedLogs, formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.nodes.dictionary.cluster import SHORT
+from tests.nodes.dictionary.test_durability import failing
+from twisted_p2p import DataDirError, NotCaughtUp
+from twisted_p2p.nodes.dictionary import keeper, log_follower, passive_copies
+from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
+from twisted_p2p.nodes.dictionary.merge_rounds import WRITES_LOST
+from twisted_p2p.nodes.dictionary.server import DictionaryServer
+from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.store.dictionary_db import DictionaryDatabase
+from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.web.monitor.overview import NodeOverview
+
+
+class KeepingCase(SynchronousTestCase):
+    """A server, and programs that join it one after the other."""
+
+    config = SHORT
+
+    def setUp(self):
+        self.network = MemoryNetwork(config=self.config)
+        self.server = self.network.node()
+        self.lost = {self.server.peer: WRITES_LOST}
+
+    def join(self):
+        node = self.network.node(join=[self.server])
+        self.network.result(node.when_ready())
+        return node
+
+    def write(self, name="d", /, **items):
+        """Run a program that writes keys without reading, and leaves once the server has confirmed them."""
+        node = self.join()
+        node.dictionary(name).update(items)
+        receipt = self.network.result(node.dictionary(name).who_has([*items][-1]))
+        self.assertIn(self.server.peer, receipt.has)
+        self.network.result(node.stopService())
+
+    def complete(self, node, name="d"):
+        copy = node.dictionary(name)
+        self.network.result(copy.when_complete())
+        return dict(copy), copy.skipped
+
+    def read(self, name="d"):
+        """Run a program that reads a dictionary, and return its copy and the skipped members."""
+        node = self.join()
+        found = self.complete(node, name)
+        self.network.result(node.stopService())
+        return found
+
+    def ask(self, request, name="d"):
+        return self.server.dictionaries.answer(Direct(request, "f" * 64, f"p2p.dictionary.{name}", 0.0, True))
+
+    def expire(self):
+        last = self.server.shell.core.log.last
+        self.network.advance(200)
+        self.assertGreater(self.server.shell.core.log.first, last)
+
+    def restart(self):
+        self.network.kill(self.server)
+        self.server = self.network.restart(self.server)
+        self.server.reopen_dictionaries()
+
+    def stored(self):
+        self.network.advance(1)
+        return self.server.shell.dictionaries.names_with_entries()
+
+
+class DiskTests(KeepingCase):
+    """The server has a data directory."""
+
+    def test_counter_of_successive_programs_survives_expiry_and_restarts(self):
+        for count, step in enumerate((bool, self.expire, self.restart, bool), 1):
+            self.write(runs=self.read()[0].get("runs", 0) + 1)
+            step()
+            self.assertEqual(self.read(), ({"runs": count}, {}))
+
+    def test_kept_dictionary_is_neither_listed_nor_held_in_memory(self):
+        self.write(ann=1)
+        self.restart()
+        self.read()
+        self.network.advance(200)
+        registry = self.server.dictionaries
+        self.assertEqual((registry.counts(), registry._opened, len(registry._passive)), ({}, {}, 0))
+        self.assertEqual((self.server.shell.dictionaries.names(), self.stored()), ([], ["d"]))
+
+    def test_older_write_does_not_replace_a_stored_one(self):
+        self.write(ann="new")
+        node = self.join()
+        node.broadcast_prepared([node.prepare(None, "p2p.dictionary.d")._replace(value=b'["ann",1,"old"]')])
+        self.expire()
+        self.assertEqual(self.read(), ({"ann": "new"}, {}))
+
+    def test_log_of_an_earlier_release_is_indexed_at_the_start(self):
+        """So is a write that a crash has left only in the log."""
+        earlier = self.patch(LogIndexer, "on_bundles", lambda *_: None)
+        self.write(ann=1)
+        earlier.restore()
+        self.restart()
+        self.assertEqual(self.network.result(self.ask("who"))[0], False)
+        self.read("other")  # a restarted peer expires nothing until another peer has confirmed the time
+        self.expire()
+        self.assertEqual(self.read(), ({"ann": 1}, {}))
+
+    def test_indexed_part_of_the_log_is_not_read_again(self):
+        self.write(ann=1)
+        self.network.advance(1)
+        self.patch(keeper.DictionaryKeeper, "add", failing(AssertionError("read again")))
+        self.restart()
+        self.assertEqual(self.read(), ({"ann": 1}, {}))
+
+    def test_closed_dictionary_keeps_later_writes(self):
+        self.server.dictionary("d").close()
+        self.write(ann=1)
+        self.expire()
+        self.assertEqual(self.read(), ({"ann": 1}, {}))
+
+    def test_write_that_arrives_while_the_server_leaves_is_stored(self):
+        self.server.dictionary("d")
+        self.server.dictionaries.end()
+        internals_of(self.server).indexer.end()
+        self.write(ann=1)
+        self.assertEqual([row[1] for rows in self.server.shell.dictionaries.read("d") for row in rows], ["ann"])
+
+    def test_server_is_busy_while_it_cannot_store_and_then_recovers(self):
+        full = self.patch(DictionaryDatabase, "keeping", failing(DataDirError("The disk is full.")))
+        self.write(ann=1)
+        node = self.join()
+        self.assertRaises(NotCaughtUp, self.network.result, node.dictionary("d").when_complete(7))
+        full.restore()
+        self.network.result(node.stopService())
+        self.expire()
+        self.assertEqual(self.read(), ({"ann": 1}, {}))
+
+    def test_open_dictionary_applies_the_log_before_it_answers(self):
+        self.complete(self.server)
+        self.patch(log_follower.LogFollower, "_on_wake", lambda *_: None)
+        self.write(ann=1)
+        self.assertEqual(self.read(), ({"ann": 1}, {}))
+
+    def test_removed_dictionary_stays_removed_until_it_is_opened(self):
+        self.write(ann=1)
+        self.assertEqual([self.server.dictionaries.remove("d") for _ in range(2)], [True, False])
+        self.write(bob=2)
+        self.restart()
+        self.assertEqual((self.read(), self.stored()), (({}, self.lost), []))
+        self.server.dictionary("d").close()
+        self.write(cid=3)
+        self.expire()
+        self.restart()
+        self.assertEqual(self.read(), ({"ann": 1, "bob": 2, "cid": 3}, {}))
+
+    def test_removal_is_not_reported_to_a_peer_that_has_the_writes(self):
+        holder = self.join()
+        holder.dictionary("d")
+        self.write(ann=1)
+        self.server.dictionary("d").remove()
+        self.assertEqual((self.complete(holder), self.read()), (({"ann": 1}, {}),) * 2)
+
+    def test_rows_of_a_damaged_file_return_from_the_log_and_removals_last(self):
+        path = Path(self.mktemp())
+        database = self.server.shell.dictionaries = DictionaryDatabase(path)
+        self.addCleanup(database.close)
+        for name in "def":
+            self.write(name, ann=1, bob=2)
+        self.server.dictionaries.remove("f")
+        with database._database.use() as connection:
+            connection.execute("UPDATE entries SET stamp = 0 WHERE name = 'd' AND key = 'ann'")
+        self.assertEqual(self.read(), ({"ann": 1, "bob": 2}, {}))
+        self.assertEqual((database.losses, database.names(), self.stored()), (1, [], ["d", "e"]))
+
+    def test_passive_copy_refuses_entries(self):
+        self.write(ann=1)
+        self.assertRaisesRegex(Exception, "is full", self.network.result, self.ask(["take", ""]))
+
+    def test_loaded_copies_are_limited(self):
+        self.patch(passive_copies, "LOADED_MAX", 2)
+        for name in "abc":
+            self.write(name, ann=1)
+        self.assertEqual([self.read(name) for name in "abc"], [({"ann": 1}, {})] * 3)
+        self.assertEqual(len(self.server.dictionaries._passive), 2)
+
+
+class LimitTests(KeepingCase):
+    """The server has room for three small keys."""
+
+    config = attrs.evolve(SHORT, kept_dictionary_bytes=1_000)
+
+    def test_least_recently_written_is_dropped_and_reported(self):
+        for name in "abca":
+            self.write(name, ann=1)
+        self.restart()
+        monitor = NodeOverview(self.server, self.network.world.seconds).findings
+        with capturedLogs() as events:
+            self.write("d", ann=1)
+            self.assertEqual(self.stored(), ["a", "c", "d"])
+        self.assertIn("has dropped the dictionary 'b'", "".join(map(formatEvent, events)))
+        monitor.check()
+        self.assertIn("dictionary-dropped", monitor.codes())
+        self.assertEqual(self.read("b"), ({"ann": 1}, {}))  # from the log
+        self.expire()
+        self.restart()
+        self.assertEqual(self.read("b"), ({}, self.lost))
+
+    def test_dictionary_that_was_ever_opened_is_not_dropped(self):
+        self.write("a", ann=1)
+        self.expire()
+        self.server.dictionary("a").close()
+        self.network.kill(self.server)
+        self.server = self.network.restart(self.server)
+        self.write("a", bob=1, cid=1, dan=1)
+        for name in "bcde":
+            self.write(name, ann=1)
+        self.assertEqual(self.stored(), ["a", "c", "d", "e"])
+        self.expire()
+        self.assertEqual(len(self.read("a")[0]), 4)
+
+    def test_number_of_names_is_limited(self):
+        self.patch(keeper, "KEPT_MAX", 2)
+        for name in "abcdef":
+            self.write(name, ann=1)
+        self.assertEqual(self.stored(), ["e", "f"])
+        self.assertEqual(sorted(row[0] for row in self.server.shell.dictionaries.kept_records()), [*"cdef"])
+
+    def test_server_that_opens_a_dropped_dictionary_does_not_call_it_complete(self):
+        self.write(ann=1, bob=1, cid=1, dan=1)
+        self.expire()
+        self.assertEqual(self.complete(self.server), ({}, self.lost))
+        self.assertIs(self.network.result(self.ask("who"))[0], False)
+        self.assertEqual(self.read(), ({}, self.lost))
+        self.write(ann=2, bob=2, cid=2, dan=2)
+        self.assertEqual(self.complete(self.server)[1], {})
+        self.assertIs(self.network.result(self.ask("who"))[0], True)
+
+
+class MemoryTests(KeepingCase):
+    """The server has no data directory."""
+
+    def setUp(self):
+        super().setUp()
+        self.server.shell.dictionaries = None
+
+    def test_writes_in_the_log_are_served(self):
+        for count in (1, 2, 3):
+            self.write(runs=self.read()[0].get("runs", 0) + 1)
+            self.assertEqual(self.read(), ({"runs": count}, {}))
+
+    def test_only_the_entries_of_the_requested_name_are_read(self):
+        for name in "ada":
+            self.write(name, ann=1)
+        read = []
+        self.patch(
+            passive_copies, "read_batch", lambda *given: read.append(log_follower.read_batch(*given)) or read[-1]
+        )
+        self.assertEqual((self.read("unknown"), self.read()), (({}, {}), ({"ann": 1}, {})))
+        self.assertEqual([batch.count for batch in read], [1])
+
+    def test_one_expired_write_among_many_is_reported(self):
+        keys = dict.fromkeys((f"key {number}" for number in range(100)), 1)
+        self.write(**keys, ann=1)
+        self.expire()
+        self.write(**keys)
+        self.assertEqual(self.read(), (keys, self.lost))
+
+    def test_expired_write_that_was_replaced_is_not_reported(self):
+        self.write(ann=1)
+        self.expire()
+        self.write(ann=2)
+        self.assertEqual(self.read(), ({"ann": 2}, {}))
+
+    def test_closed_dictionary_is_served_from_the_log_and_then_reported(self):
+        copy = self.server.dictionary("d")
+        self.write(ann=1)
+        copy.close()
+        self.assertEqual(self.read(), ({"ann": 1}, {}))
+        self.expire()
+        self.assertEqual((self.read(), self.complete(self.server)), (({}, self.lost),) * 2)
+
+    def test_removed_dictionary_is_not_served_from_the_log(self):
+        self.write(ann=1)
+        self.server.dictionary("d").remove()
+        self.assertEqual(self.read(), ({}, self.lost))
+
+    def test_index_is_limited_and_the_log_is_still_served(self):
+        self.patch(keeper, "MARKS_MAX", 20)
+        self.patch(keeper, "NUMBERS_MAX", 2)
+        for run in range(5):
+            self.write(**{f"{run}/{number}": 1 for number in range(10)})
+        self.assertEqual(len(self.read()[0]), 50)
+        record = internals_of(self.server).indexer.keeper.find("d")
+        self.assertEqual((len(record.marks) <= 20, record.numbers), (True, None))
+
+
+class BystanderTests(KeepingCase):
+    """Members that have joined at different times, and so have different parts of a dictionary."""
+
+    def setUp(self):
+        super().setUp()
+        self.holder, self.others = self.join(), []
+        for run in range(4):
+            self.holder.dictionary("d").update({f"{run}/{number}": 1 for number in range(20)})
+            self.network.advance(1)
+            self.others.append(self.join())
+        self.network.settle()
+
+    def test_nothing_is_fetched_from_them_if_a_complete_holder_has_their_samples(self):
+        served, answer = [], DictionaryServer._answer
+        self.patch(
+            DictionaryServer, "_answer", lambda server, request: served.append(server) or answer(server, request)
+        )
+        copy, skipped = self.read()
+        self.assertEqual((len(copy), skipped), (80, {}))
+        self.assertEqual({server.replica.node for server in served}, {self.holder})
+
+    def test_their_parts_are_merged_without_a_holder(self):
+        self.network.result(self.holder.stopService())
+        self.network.result(self.server.stopService())
+        self.server = self.others[-1]
+        self.network.settle()
+        copy, skipped = self.read()
+        self.assertEqual((len(copy), skipped), (60, {}))

@@ -1,0 +1,337 @@
+"""Keeps the writes to dictionaries that are not open on this peer, within limits, and remembers what it has lost."""
+
+from __future__ import annotations
+
+import contextlib
+from array import array
+from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+from itertools import count
+from math import inf
+
+import attrs
+
+from twisted_p2p.core.actions import CURSOR_BITS, Bundle
+from twisted_p2p.core.shell_interface import IPeerShell
+from twisted_p2p.core.wire.nesting_depth import exceeds_depth
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.net.log_limits import BoundedLog
+from twisted_p2p.nodes.codec.messages import DICTIONARY_TOPIC_PREFIX, Message
+from twisted_p2p.nodes.codec.plain_json import MAX_NESTING_DEPTH
+from twisted_p2p.nodes.dictionary.log_follower import writes_by_topic
+from twisted_p2p.nodes.dictionary.lww_map import MEMORY_LIMIT, LwwMap, part_of
+from twisted_p2p.nodes.dictionary.marks import (
+    Marks,
+    add_marks,
+    marks_of,
+    missing_marks,
+    pack_marks,
+    sample_marks,
+    unpack_marks,
+)
+from twisted_p2p.nodes.dictionary.page_codec import MESSAGE_MIN, Rows
+from twisted_p2p.nodes.dictionary.replica import row_of
+from twisted_p2p.store.dictionary_db import DictionaryDatabase, KeepingTransaction
+
+KEPT_MAX = 10_000
+"""The maximum number of never-opened dictionaries with stored entries. As many others are remembered by name."""
+MARKS_MAX = 100_000
+"""Beyond this number of marks, which take about 10 MB, each dictionary retains half of its marks."""
+NUMBERS_MAX = 1_000_000
+"""Beyond this number of indexed log entries, which take 8 MB, the busiest dictionaries are found by reading the log."""
+STORED_MARKS = 64
+"""The number of marks that the store has for one dictionary."""
+ADVICE = "To keep a dictionary, open it on this peer (p2p get NAME). To keep more, raise kept_dictionary_bytes."
+
+
+@attrs.define(eq=False)
+class KeptRecord:
+    """What a peer knows about a dictionary apart from its entries.
+
+    Attributes:
+        written: increases with each write to any dictionary.
+        size: the bytes that its stored entries count as; 0 if it has none, or if it has been opened here.
+        is_removed: the application has removed it, and has not opened it since.
+        marks: the writes that this peer has received, but has not stored or has deleted.
+        numbers: the log entries with its writes, in order; None if they are not indexed.
+    """
+
+    written: int = 0
+    size: int = 0
+    is_removed: bool = False
+    marks: Marks = attrs.field(factory=dict)
+    numbers: array[int] | None = None
+
+
+class DictionaryKeeper:
+    """The index of the dictionaries that other peers have written, and the store of those that are not open.
+
+    A peer without a data directory stores only marks, and serves the writes from its log. Any peer can tell from the
+    marks whether a copy lacks a write that the peer has confirmed.
+
+    Attributes:
+        loaded: the names that are open or being opened. They are not evicted.
+        followed: those among them whose replica stores the new writes itself.
+    """
+
+    def __init__(self, shell: IPeerShell) -> None:
+        self._shell = shell
+        self.loaded: set[str] = set()
+        self.followed: set[str] = set()
+        self._latest_loss = -inf, ""
+        """The clock time and the description of the latest loss at a limit."""
+        self._kept: OrderedDict[str, KeptRecord] = OrderedDict()
+        """The never-opened dictionaries with stored entries, least recently written first."""
+        self._unkept: OrderedDict[str, KeptRecord] = OrderedDict()
+        """Those without stored entries, in the same order."""
+        self._own: dict[str, KeptRecord] = {}
+        """Removed dictionaries, and opened ones with marks. Only the application adds names, so none is forgotten."""
+        self._opened: dict[str, int | None] = {}
+        """The dictionaries that were opened here and are in the store, each with its size if that is known."""
+        self._size = self._additions = 0
+        self._order = count(1)
+        self._losses: int | None = None
+        """The store's `losses` when the records were read; None if they must be read."""
+        self._warnings = BoundedLog("", "more warnings about dropped dictionaries were not logged.", 600.0, True)
+
+    @property
+    def _database(self) -> DictionaryDatabase | None:
+        database: DictionaryDatabase | None = self._shell.dictionaries
+        return database
+
+    @property
+    def can_serve(self) -> bool:
+        """Whether this peer's `message_max` lets it send entries."""
+        return bool(self._shell.core.config.message_max >= MESSAGE_MIN)
+
+    # --- queries
+
+    def find(self, name: str) -> KeptRecord | None:
+        """Return the record of a dictionary, if there is one. Raises DataDirError."""
+        self._read()
+        return self._kept.get(name) or self._unkept.get(name) or self._own.get(name)
+
+    def find_lost(self, name: str, entries: LwwMap) -> Marks:
+        """Return marks of the confirmed writes that an open dictionary lacks, and forget the other marks."""
+        with contextlib.suppress(DataDirError):  # the replica reports the store's errors
+            if (record := self.find(name)) is not None:
+                record.marks = sample_marks(missing_marks(record.marks, entries), STORED_MARKS)
+                return record.marks
+        return {}
+
+    def describe_loss(self, seconds: float) -> tuple[str, str] | None:
+        """Return what a limit has dropped last and the remedy, if that happened within `seconds`."""
+        when, text = self._latest_loss
+        return (text, ADVICE) if self._shell.clock.seconds() < when + seconds else None
+
+    def _read(self) -> None:
+        """Read the records, unless those in memory are valid. Raises DataDirError."""
+        database = self._database
+        if database is None or self._losses == database.losses:
+            return
+        names, rows = database.names(), database.kept_records()
+        self._opened, self._size, self._losses = dict.fromkeys(names), 0, database.losses
+        self._kept, self._unkept, self._own = OrderedDict(), OrderedDict(), {}
+        self._order = count(1 + (rows[-1][1] if rows else 0))
+        for name, written, size, is_removed, marks in rows:
+            record = KeptRecord(written, size, bool(is_removed), unpack_marks(marks))
+            if name in self._opened:  # an earlier release does not update the record when it opens a dictionary
+                record.size, record.is_removed = 0, False
+            self._file(name, record)
+            self._limit_memory(len(record.marks))
+
+    # --- changes
+
+    @contextlib.contextmanager
+    def _changing(self) -> Iterator[KeepingTransaction | None]:
+        """Change the records and the store together. Raises DataDirError, after which the records are read again."""
+        self._read()
+        if self._database is None:
+            yield None
+            return
+        try:
+            with self._database.keeping() as transaction:
+                yield transaction
+        except DataDirError:
+            self._losses = None
+            raise
+
+    def _take(self, name: str) -> KeptRecord:
+        """Remove the record of a dictionary from its table and return it, or return a new one."""
+        record = self._kept.pop(name, None) or self._unkept.pop(name, None) or self._own.pop(name, None)
+        self._size -= record.size if record else 0
+        return record or KeptRecord(numbers=array("Q"))
+
+    def _file(self, name: str, record: KeptRecord, transaction: KeepingTransaction | None = None) -> None:
+        """Put a record at the end of its table, and store it."""
+        is_own = record.is_removed or name in self._opened or (name in self.loaded and not record.size)
+        if is_own and not (record.is_removed or record.marks):
+            if transaction is not None:
+                transaction.delete_record(name)
+            return
+        (self._own if is_own else self._kept if record.size else self._unkept)[name] = record
+        self._size += record.size
+        if transaction is not None:
+            record.marks = sample_marks(record.marks, STORED_MARKS)
+            transaction.put_record(name, record.written, record.size, record.is_removed, pack_marks(record.marks))
+
+    def _limit_memory(self, added: int) -> None:
+        """Enforce `MARKS_MAX` and `NUMBERS_MAX`. This counts only now and then, because that visits every record."""
+        self._additions += added
+        if self._additions <= MARKS_MAX // 4:
+            return
+        self._additions = 0
+        records = [*self._kept.values(), *self._unkept.values(), *self._own.values()]
+        if sum(len(record.marks) for record in records) > MARKS_MAX:
+            for record in records:
+                record.marks = sample_marks(record.marks, max(2, len(record.marks) // 2))
+        room, first = NUMBERS_MAX, self._shell.core.log.first
+        for record in sorted(records, key=lambda record: len(record.numbers or ())):
+            if record.numbers is not None:
+                del record.numbers[: bisect_left(record.numbers, first)]
+                room -= len(record.numbers)
+                record.numbers = record.numbers if room >= 0 else None
+
+    def add(self, bundles: Sequence[Bundle], get_position: Callable[[], tuple[int, int]]) -> bool:
+        """Keep the writes in these bundles. Return whether there were any to keep. Raises DataDirError.
+
+        Args:
+            get_position: returns the cursor and the fingerprint of the log, which are stored with the writes.
+        """
+        found: dict[str, tuple[list[Message], Rows]] = {}
+        skipped = {DICTIONARY_TOPIC_PREFIX + name for name in self.followed}
+        for topic, messages in writes_by_topic(bundles, skipped).items():
+            name = topic.removeprefix(DICTIONARY_TOPIC_PREFIX)
+            rows = [row for row in map(row_of, messages) if row and not exceeds_depth(row[1].value, MAX_NESTING_DEPTH)]
+            if rows and name and name.isprintable():
+                found[name] = messages, rows
+        if found:
+            with self._changing() as transaction:
+                for name, (messages, rows) in found.items():
+                    self._add(name, messages, rows, transaction)
+                self._enforce_limits(transaction)
+                if transaction is not None:
+                    transaction.set_position(*get_position())
+        return bool(found)
+
+    def _add(self, name: str, messages: list[Message], rows: Rows, transaction: KeepingTransaction | None) -> None:
+        record = self._take(name)
+        record.written = next(self._order)
+        if transaction is not None and not record.is_removed and self._store(name, record, rows, transaction):
+            record.numbers = None
+        else:
+            add_marks(record.marks, ((key, entry.stamp) for key, entry in rows))
+        if record.numbers is not None:
+            last = record.numbers[-1] if record.numbers else 0
+            record.numbers.extend(
+                sorted({number for each in messages if (number := each.cursor >> CURSOR_BITS) > last})
+            )
+        self._file(name, record, transaction)
+        self._limit_memory(len(rows))
+
+    def _store(self, name: str, record: KeptRecord, rows: Rows, transaction: KeepingTransaction) -> bool:
+        """Merge writes into the stored entries, if the limits allow that. Return whether they do."""
+        is_opened = name in self._opened
+        if not (is_opened or (self._shell.core.config.kept_dictionary_bytes and self.can_serve)):
+            return False
+        size = (self._opened[name] or transaction.measure(name)) if is_opened else record.size
+        has_room = size < 2 * MEMORY_LIMIT  # no more could be loaded
+        if has_room:
+            size += transaction.merge(name, [(part_of(key), key, *entry) for key, entry in rows])
+        else:
+            self._report(f"The dictionary {name!r} is full, so this peer drops new writes to it.")
+        if is_opened:
+            self._opened[name] = size
+        else:
+            record.size = size
+        return has_room
+
+    def _enforce_limits(self, transaction: KeepingTransaction | None) -> None:
+        limit = self._shell.core.config.kept_dictionary_bytes
+        while transaction is not None and (len(self._kept) > KEPT_MAX or self._size > limit):
+            name = next((name for name in self._kept if name not in self.loaded), None)
+            if name is None:
+                break
+            record = self._take(name)
+            self._delete_entries(name, record, transaction)
+            self._file(name, record, transaction)
+            self._limit_memory(len(record.marks))
+            self._report(
+                f"This peer has dropped the dictionary {name!r}, which was never opened here. It keeps at most "
+                f"{KEPT_MAX:,} such dictionaries, with {limit:,} bytes in all."
+            )
+        while len(self._unkept) > KEPT_MAX:
+            name, _ = self._unkept.popitem(last=False)
+            if transaction is not None:
+                transaction.delete_record(name)
+            self._report(
+                f"This peer has forgotten the dictionary {name!r}, which is not open here. It remembers at most "
+                f"{KEPT_MAX:,} dictionaries that it does not store."
+            )
+
+    def _delete_entries(self, name: str, record: KeptRecord, transaction: KeepingTransaction) -> None:
+        add_marks(record.marks, transaction.sample(name, STORED_MARKS // 2, self._shell.peer))
+        transaction.delete(name)
+        record.size = 0
+
+    def _report(self, text: str) -> None:
+        now = self._shell.clock.seconds()
+        self._latest_loss = now, text
+        self._warnings.emit(now, "{what} {advice}", text, what=text, advice=ADVICE)
+
+    # --- what the application does
+
+    def on_opened(self, name: str) -> None:
+        """Exempt a dictionary from the limits, and end its removal. Its replica stores the name."""
+        with contextlib.suppress(DataDirError):  # the stored name overrides the stored record
+            record = self.find(name)
+            if self._database is not None:
+                self._opened[name] = None
+            if record is not None:
+                with self._changing() as transaction:
+                    record = self._take(name)
+                    record.size, record.is_removed = 0, False
+                    self._file(name, record, transaction)
+
+    def on_closed(self, name: str, entries: LwwMap, is_stored: bool) -> None:
+        """Take over from the replica of a dictionary. Without a store, its entries are about to be discarded."""
+        if is_stored:
+            self.on_opened(name)
+        self.loaded.discard(name)
+        self.followed.discard(name)
+        if self._database is None and not (entries.is_blank and self.find(name) is None):
+            record = self._take(name)
+            record.numbers = None
+            self._add_marks_of(entries, record)
+            self._file(name, record)
+            self._limit_memory(len(record.marks))
+            self._enforce_limits(None)
+
+    def _add_marks_of(self, entries: LwwMap, record: KeptRecord) -> None:
+        # A peer confirms only the writes of other peers.
+        for checksum, stamp in marks_of(entries, except_writer=self._shell.peer).items():
+            record.marks[checksum] = max(stamp, record.marks.get(checksum, 0))
+
+    def remove(self, name: str, entries: LwwMap | None, is_lasting: bool) -> None:
+        """Delete the stored copy of a dictionary. Raises DataDirError.
+
+        Args:
+            entries: its entries in memory, if it is loaded.
+            is_lasting: do not keep or serve the dictionary until it is opened again.
+        """
+        with self._changing() as transaction:
+            record = self._take(name)
+            if transaction is not None:
+                self._delete_entries(name, record, transaction)
+            if entries is not None:
+                self._add_marks_of(entries, record)
+            record.is_removed, record.marks = is_lasting, sample_marks(record.marks, STORED_MARKS)
+            record.numbers = None
+            self._opened.pop(name, None)
+            if is_lasting or record.marks:
+                self._file(name, record, transaction)
+            elif transaction is not None:
+                transaction.delete_record(name)
+        self.loaded.discard(name)
+        self.followed.discard(name)

@@ -1,0 +1,158 @@
+"""Serves the dictionaries that were never opened on this peer, from read-only copies that it loads on request."""
+
+from __future__ import annotations
+
+import sys
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any
+
+from twisted.internet.defer import DeferredLock
+
+from twisted_p2p.core.actions import cursor_after
+from twisted_p2p.core.token_buckets import OverdraftBucket
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.dictionary.keeper import KeptRecord
+from twisted_p2p.nodes.dictionary.log_follower import read_batch
+from twisted_p2p.nodes.dictionary.lww_map import Entry
+from twisted_p2p.nodes.dictionary.marks import marks_of, missing_marks, sample_marks
+from twisted_p2p.nodes.dictionary.replica import Replica
+from twisted_p2p.nodes.dictionary.server import DictionaryServer
+from twisted_p2p.nodes.reader import BATCH_BYTES
+from twisted_p2p.nodes.waiters import pause
+from twisted_p2p.nodes.wire_errors import DICTIONARY_BUSY
+
+if TYPE_CHECKING:
+    from twisted_p2p.core.shell_interface import IPeerShell
+    from twisted_p2p.nodes.direct_messaging import Direct
+
+LOADED_MAX, LOADED_BYTES = 32, 256 * 1024 * 1024
+"""The maximum number of copies in memory, and the bytes beyond which idle ones are unloaded."""
+BURST, RATE = 30_000, 300
+"""The token bucket for loading, in estimated milliseconds of CPU time. The burst suffices for a full store."""
+_READ_COST, _LOG_ENTRY_COST, _WRITE_COST, _MARK_COST, _BYTE_COST = 0.02, 0.003, 0.01, 0.001, 0.000_002
+"""Estimated milliseconds: for a read of the log, and for each log entry, write, mark and byte."""
+_STEP_COST = 5.0
+"""The milliseconds of work after which the reactor runs."""
+
+
+class _PassiveCopy:
+    """A copy that takes part in no rounds and stores nothing. It is brought up to date for each request."""
+
+    def __init__(self, replica: Replica, record: KeptRecord) -> None:
+        self.replica, self.server = replica, DictionaryServer(replica, sample={})
+        self.lock = DeferredLock()
+        self.requests, self.was_used = 0, True
+        self._shell = replica.node.shell
+        # Only the writes that the store lacks need the older part of the log.
+        self._last: int = 0 if record.marks or not record.size else self._shell.core.log.last
+        self._needs_store = True
+        self._summarised: tuple[str, int] | None = None
+
+    def update(self, record: KeptRecord) -> Iterator[float]:
+        """Read the new writes, and yield the cost of each step. Raises DataDirError, LogError."""
+        replica, end = self.replica, self._shell.core.log.last
+        while self._last < end:
+            after, max_bytes = self._last, BATCH_BYTES
+            if record.numbers is not None:
+                if (index := bisect_right(record.numbers, max(after, self._shell.core.log.first - 1))) == len(
+                    record.numbers
+                ):
+                    break
+                after, max_bytes = record.numbers[index] - 1, 1
+            batch = read_batch(self._shell.core.log, after, max_bytes)
+            replica.apply(batch.writes.get(replica.topic, []), cursor_after(batch.last))
+            self._last, self._needs_store = batch.last, self._needs_store or batch.has_gap
+            writes = sum(map(len, batch.writes.values()))
+            yield _READ_COST + batch.count * _LOG_ENTRY_COST + writes * _WRITE_COST + batch.size * _BYTE_COST
+        if self._needs_store and record.size:
+            for rows in self._shell.dictionaries.read(replica.name):
+                replica.merge([(key, Entry(stamp, sys.intern(writer), value)) for _, key, stamp, writer, value in rows])
+                yield len(rows) * _WRITE_COST + sum(len(row[-1]) for row in rows) * _BYTE_COST
+            self._needs_store = False
+
+    def summarise(self, record: KeptRecord) -> float:
+        """Update the marks for the reply to "who", and return the cost."""
+        entries = self.replica.entries
+        if self._summarised == (entries.root(), record.written):
+            return 0.0
+        self._summarised = entries.root(), record.written
+        held, lost = marks_of(entries), sample_marks(missing_marks(record.marks, entries))
+        self.server.sample, self.server.find_lost = sample_marks(held), lost.copy
+        return (len(held) + len(record.marks)) * _MARK_COST
+
+
+class PassiveCopies:
+    """The loaded copies of one node, with limits on their memory and on the work of loading them.
+
+    Args:
+        make_replica: returns an empty replica without a store.
+    """
+
+    def __init__(self, shell: IPeerShell, make_replica: Callable[[str], Replica]) -> None:
+        self._clock, self._make_replica = shell.clock, make_replica
+        self._copies: dict[str, _PassiveCopy] = {}
+        """The least recently requested first."""
+        self._work = OverdraftBucket(BURST, RATE)
+        self._unpaid = 0.0
+
+    def __len__(self) -> int:
+        return len(self._copies)
+
+    async def answer(self, name: str, record: KeptRecord, is_served: bool, direct: Direct) -> Any:
+        """Return the response to a request. Raises AskError, DataDirError, LogError, NotRunning.
+
+        Args:
+            is_served: if False, the copy stays empty, and the reply to "who" only reports the writes that it lacks.
+        """
+        if name not in self._copies and not self._make_room(LOADED_MAX - 1):
+            raise AskError(DICTIONARY_BUSY)
+        copy = self._copies[name] = self._copies.pop(name, None) or _PassiveCopy(self._make_replica(name), record)
+        copy.requests, copy.was_used = copy.requests + 1, True
+        try:
+            await copy.lock.acquire()
+            try:
+                copy.replica.check_open()
+                for cost in copy.update(record) if is_served else ():
+                    await self._spend(cost)
+                    copy.replica.check_open()
+                if direct.message == "who":
+                    await self._spend(copy.summarise(record))
+            finally:
+                copy.lock.release()
+            self._make_room(LOADED_MAX)
+            return await copy.server.answer(direct)
+        finally:
+            copy.requests -= 1
+
+    async def _spend(self, cost: float) -> None:
+        self._unpaid += cost
+        if self._unpaid >= _STEP_COST:
+            cost, self._unpaid = self._unpaid, 0.0
+            await pause(self._clock, self._work.spend(cost, self._clock.seconds()))
+
+    def _make_room(self, count: int) -> bool:
+        """Unload idle copies until at most `count` remain within `LOADED_BYTES`. Return whether that was possible."""
+        size = sum(copy.replica.entries.size for copy in self._copies.values())
+        for name, copy in [*self._copies.items()]:
+            if (len(self._copies) > count or size > LOADED_BYTES) and not copy.requests:
+                size -= copy.replica.entries.size
+                self.unload(name)
+        return len(self._copies) <= count and size <= LOADED_BYTES
+
+    def unload(self, name: str) -> None:
+        """Release the copy of a dictionary, if it is loaded. Its open requests are refused as busy."""
+        if (copy := self._copies.pop(name, None)) is not None:
+            copy.replica.close(save=False)
+
+    def unload_idle(self) -> None:
+        """Release the copies that were not requested since the previous call."""
+        for name, copy in [*self._copies.items()]:
+            if not (copy.was_used or copy.requests):
+                self.unload(name)
+            copy.was_used = False
+
+    def end(self) -> None:
+        """Release all copies."""
+        for name in [*self._copies]:
+            self.unload(name)
