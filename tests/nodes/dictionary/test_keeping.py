@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.dictionary.cluster import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import DataDirError, NotCaughtUp
-from twisted_p2p.nodes.dictionary import keeper, log_follower, passive_copies
+from twisted_p2p.nodes.dictionary import keeper, log_follower, merge_rounds, passive_copies
 from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import WRITES_LOST
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
@@ -310,14 +310,28 @@ class BystanderTests(KeepingCase):
             self.others.append(self.join())
         self.network.settle()
 
+    def record_requests(self):
+        """Return the set of the nodes that are asked for hashes or entries from now on."""
+        served, answer = set(), DictionaryServer._answer
+
+        def record(server, request):
+            served.add(server.replica.node)
+            return answer(server, request)
+
+        self.patch(DictionaryServer, "_answer", record)
+        return served
+
     def test_nothing_is_fetched_from_them_if_a_complete_holder_has_their_samples(self):
-        served, answer = [], DictionaryServer._answer
-        self.patch(
-            DictionaryServer, "_answer", lambda server, request: served.append(server) or answer(server, request)
-        )
+        served = self.record_requests()
         copy, skipped = self.read()
-        self.assertEqual((len(copy), skipped), (80, {}))
-        self.assertEqual({server.replica.node for server in served}, {self.holder})
+        self.assertEqual((len(copy), skipped, served), (80, {}, {self.holder}))
+
+    def test_sole_holder_fetches_only_a_few_after_its_restart(self):
+        self.patch(merge_rounds, "FRUITLESS_MAX", 1)
+        self.network.result(self.holder.stopService())
+        served = self.record_requests()
+        copy, skipped = self.complete(self.network.restart(self.holder))
+        self.assertEqual((len(copy), skipped, len(served)), (80, {}, 1))
 
     def test_their_parts_are_merged_without_a_holder(self):
         self.network.result(self.holder.stopService())

@@ -76,7 +76,9 @@ class LogIndexer:
         if self._is_behind and not self._is_ending:
             return
         for bundle in bundles:
-            if MARKER in (messages := bytes(bundle.messages)):
+            messages = bytes(bundle.messages)
+            # The marker ends with a dot, and Base64 has none. Finding one byte is ten times as fast.
+            if messages.find(MARKER, 0, messages.rfind(b".") + 1) >= 0:
                 self._pending.append(bundle)
                 self._pending_bytes += len(messages)
         if self._pending_bytes > BATCH_BYTES or (self._pending and self._is_ending):

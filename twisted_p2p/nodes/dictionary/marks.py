@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import heapq
 import struct
 import zlib
 from collections.abc import Iterable
@@ -25,12 +24,17 @@ def add_marks(marks: Marks, writes: Iterable[tuple[str, int]]) -> None:
 
 
 def sample_marks(marks: Marks, count: int = SENT_MARKS) -> Marks:
-    """Return up to `count` marks: the oldest, which logs lose first, and the newest, which outdated copies lack."""
+    """Return up to `count` marks, which must be at least 2.
+
+    A quarter are the oldest, which logs lose first, and a quarter the newest, which outdated copies lack. The rest are
+    spread evenly between them.
+    """
     if len(marks) <= count:
         return marks
-    oldest = heapq.nsmallest(count // 2, marks, key=marks.__getitem__)
-    newest = heapq.nlargest(count - count // 2, marks, key=marks.__getitem__)
-    return {checksum: marks[checksum] for checksum in (*oldest, *newest)}
+    ordered, ends = sorted(marks, key=marks.__getitem__), max(1, count // 4)
+    middle, spread = ordered[ends:-ends], count - 2 * ends
+    chosen = [middle[(2 * step + 1) * len(middle) // (2 * spread)] for step in range(spread)]
+    return {checksum: marks[checksum] for checksum in (*ordered[:ends], *chosen, *ordered[-ends:])}
 
 
 def marks_of(entries: LwwMap, except_writer: str = "") -> Marks:

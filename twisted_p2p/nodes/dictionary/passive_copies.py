@@ -107,7 +107,8 @@ class PassiveCopies:
         """
         if name not in self._copies and not self._make_room(LOADED_MAX - 1):
             raise AskError(DICTIONARY_BUSY)
-        copy = self._copies[name] = self._copies.pop(name, None) or _PassiveCopy(self._make_replica(name), record)
+        copy = self._copies.pop(name) if name in self._copies else _PassiveCopy(self._make_replica(name), record)
+        self._copies[name] = copy
         copy.requests, copy.was_used = copy.requests + 1, True
         try:
             await copy.lock.acquire()
