@@ -52,6 +52,15 @@ class PublicNamesakeTests(NamesakeCase):
         disk.log = MemoryLog(disk.config)
         self.assertRaises(JoinError, self.open(self.bob).join_network, self.join(self.ann).invite(name="bob"))
 
+    def test_never_opened_dictionary_of_the_namesake_blocks_an_invitation_too(self) -> None:
+        member = self.join(self.bob)
+        self.outsider.dictionary("pay")["account"] = "the outsider's"
+        self.network.advance(3)
+        self.leave(member)
+        disk = self.disk_of(self.bob)
+        disk.log = MemoryLog(disk.config)
+        self.assertRaises(JoinError, self.open(self.bob).join_network, self.join(self.ann).invite(name="bob"))
+
     def test_outsider_receives_neither_metadata_nor_member_names(self) -> None:
         written, write = list[bytes](), Channel.write
 
