@@ -269,6 +269,15 @@ class PageTests(SynchronousTestCase):
         server = PageServer(database, lambda function: fail(DatabaseUnavailable("password rejected")))
         self.assertNotIn("password", str(self.failureResultOf(server.answer(request), AskError).value))
 
+    def test_empty_page_after_a_huge_number_is_a_valid_response(self) -> None:
+        database = open_sqlite(self.mktemp(), "p2p")
+        self.addCleanup(database.close)
+        database.add([])
+        for after, last in (7, 7), (2**53 - 1, 2**53 - 1), (2**53, 2**53 - 1), (2**63 - 1, 2**53 - 1):
+            answered = PageServer(database, execute).answer(Direct({"after": after}, "a" * 64, TOPIC, 0.0, True))
+            block, packed = read_block(self.successResultOf(answered))
+            self.assertEqual((block.last, unpack(packed)), (last, []))
+
     def test_server_refuses_concurrent_and_malformed_requests(self) -> None:
         """A cancelled request counts until the database has finished with it."""
         asked: list[Deferred[Any]] = []

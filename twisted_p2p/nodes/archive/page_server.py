@@ -21,7 +21,7 @@ from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavaila
 from twisted_p2p.nodes.archive.database_thread import BlockingCall
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.pull.jobs import BadReply
-from twisted_p2p.nodes.pull.source_client import Count, PeerId, decompress
+from twisted_p2p.nodes.pull.source_client import COUNT_MAX, Count, PeerId, decompress
 from twisted_p2p.nodes.wire_errors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING
 
 TOPIC = "p2p-archive"
@@ -192,7 +192,8 @@ class PageServer:
             lines, last, total = self.database.page(request.after, PAGE_BYTES, request.until)
         packed = self._pack(lines, request.begin)
         data = base64.b64encode(packed[request.begin : request.begin + BLOCK]).decode()
-        return {"last": last, "total": total, "size": len(packed), "data": data}
+        # An empty page repeats the requested `after`, which may exceed what a response can hold.
+        return {"last": min(last, COUNT_MAX), "total": total, "size": len(packed), "data": data}
 
     def _pack(self, lines: Sequence[bytes], begin: int) -> bytes:
         """Compress a page. A long line takes dozens of blocks, so its page is cached until the last one."""
