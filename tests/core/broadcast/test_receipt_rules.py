@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.broadcast.test_echo import neighbour
@@ -11,6 +13,7 @@ from twisted_p2p.core.actions import Receipt, ReceiptUpdate
 from twisted_p2p.core.broadcast import echo as echo_module
 from twisted_p2p.core.broadcast import receipts as receipts_module
 from twisted_p2p.core.broadcast.echo import ECHO_INTERVAL, SHARED_RATE, short_id
+from twisted_p2p.core.broadcast.receipts import SentMessages
 from twisted_p2p.core.wire import Echo, Wave
 from twisted_p2p.nodes.codec.messages import MessageEncoder
 
@@ -278,3 +281,82 @@ class SearchTests(ReceiptCase):
     def test_stopping_core_ends_a_search(self):
         self.ask(self.ids[-1][0])
         self.assertEqual(self.stage.core.abandon(), [ReceiptUpdate(1, None)])
+
+
+class SearchCostTests(ReceiptCase):
+    """The searches for an outbox read a constant number of bundles per message, in any order."""
+
+    COUNT = 200
+
+    def setUp(self):
+        super().setUp()
+        self.sent, self.stream = SentMessages(self.stage.log), self.stage.core.eager_push.own
+        self.lines_read, read = 0, type(self.stage.log).read
+
+        def counted(*args):
+            self.lines_read += len(lines := read(*args))
+            return lines
+
+        self.patch(type(self.stage.log), "read", counted)
+
+    def outbox(self, count=COUNT):
+        """Broadcast bundles of three messages, and return the last id of each."""
+        return [self.publish(3)[-1] for _ in range(count)]
+
+    def seq_of(self, message_id, streams=()):
+        search = self.sent.search(message_id, streams or [self.stream])
+        try:
+            while True:
+                next(search)
+        except StopIteration as end:
+            return end.value and end.value[0].seq
+
+    def assert_found_cheaply(self, seqs_by_id, lines_per_call=16):
+        self.lines_read = 0
+        self.assertEqual({each: self.seq_of(each) for each in seqs_by_id}, seqs_by_id)
+        self.assertLess(self.lines_read, lines_per_call * len(seqs_by_id))
+
+    def test_oldest_first(self):
+        self.assert_found_cheaply({each: seq for seq, each in enumerate(self.outbox(), 1)}, 5)
+
+    def test_newest_first(self):
+        self.assert_found_cheaply(dict(reversed([(each, seq) for seq, each in enumerate(self.outbox(), 1)])))
+
+    def test_random_order(self):
+        pairs = [(each, seq) for seq, each in enumerate(self.outbox(), 1)]
+        self.assert_found_cheaply(dict(random.Random(1).sample(pairs, len(pairs))))
+
+    def test_ids_that_are_not_in_the_log(self):
+        """Most messages of an old outbox may have expired."""
+        expired = [self.encoder.prepare("a", 1.5).id for _ in range(self.COUNT)]
+        self.outbox()
+        self.assert_found_cheaply(dict.fromkeys(expired), 5)
+
+    def test_ids_that_were_assigned_in_another_order_than_their_bundles(self):
+        """Threads assign ids before they queue their messages, and republished messages keep their ids."""
+        prepared = [self.encoder.prepare("a", 1.5) for _ in range(60)]
+        prepared[5], prepared[50] = prepared[50], prepared[5]
+        prepared[20:20] = [MessageEncoder(10_000, 1_000).prepare("a", 1.5)]
+        for each in prepared:
+            self.stage.perform(self.stage.core.broadcast(self.encoder.groups([each]), self.stage.now))
+        self.assertEqual([self.seq_of(each.id) for each in prepared[::-1]], [*range(61, 0, -1)])
+
+    def test_bundles_that_are_added_after_a_search_are_found(self):
+        self.outbox(5)
+        self.assertIsNone(self.seq_of("f" * 64))
+        self.assertEqual([self.seq_of(each) for each in self.outbox(30)[::-1]], [*range(35, 5, -1)])
+
+    def test_index_of_a_long_log_is_bounded_and_complete(self):
+        self.patch(receipts_module, "MAX_BLOCKS", 6)
+        pairs = [(each, seq) for seq, each in enumerate(self.outbox(), 1)]
+        self.assert_found_cheaply(dict(pairs[::-3]), self.COUNT / 3)
+        self.assertIn(len(self.sent._blocks[self.stream]), range(3, 8))
+
+    def test_index_forgets_expired_bundles_and_streams(self):
+        self.outbox(30)
+        self.seq_of("f" * 64)
+        self.patch(type(self.stage.log), "floor", lambda log, stream, seq=1: max(seq, 30) if seq <= 30 else 0)
+        self.seq_of("f" * 64)
+        self.assertEqual([block.end for block in self.sent._blocks[self.stream]], [31])
+        self.seq_of("f" * 64, [(self.stream[0], 1)])
+        self.assertNotIn(self.stream, self.sent._blocks)
