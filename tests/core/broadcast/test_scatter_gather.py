@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import attrs
 import msgspec
 
 from tests.core.broadcast.test_echo import NAME, WaveCase, neighbour
+from tests.core.overlay.test_shuffle import SampleStage
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
 from twisted_p2p.core.broadcast import echo as echo_module
+from twisted_p2p.core.broadcast import scatter_gather
 from twisted_p2p.core.broadcast.echo import CarriedRequest
 from twisted_p2p.core.broadcast.scatter_gather import (
     FORWARDED_POLL_BURST,
+    MAX_POLL_RATE,
     POLL_BURST,
     POLL_NUMBER_OFFSET,
 )
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.directory.reachability_format import FAST_POLL_LEVEL
 from twisted_p2p.core.wire import Echo, Inquiry, Wave
 
 VALUE = msgspec.Raw(b'{"a":1}')
@@ -130,10 +136,10 @@ class IncomingPollTests(PollCase):
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         self.left.close()
         self.stage.pass_time(0.3)
-        self.assertEqual(self.taken(self.up), [Echo(NAME, more=True, cut=True)])
+        self.assertEqual(self.taken(self.up), [Echo(NAME, more=True, cut=True, slow=True)])
         self.right.send(Echo(NAME, cut=True))
         self.answer(error="no")
-        self.assertEqual(self.taken(self.up), [Echo(NAME, cut=True)])
+        self.assertEqual(self.taken(self.up), [Echo(NAME, cut=True, slow=True)])
 
     def test_request_with_changed_sender_name_or_value_is_rejected(self) -> None:
         good = inquiry(self.asker)
@@ -152,12 +158,22 @@ class IncomingPollTests(PollCase):
         self.assertEqual([type(each) for each in self.taken(line)], [Wave])
 
     def test_polls_are_rate_limited_per_requester_across_links(self) -> None:
-        for n in range(100):
+        for n in range(FORWARDED_POLL_BURST + 10):
             line = (self.up, self.left, self.right)[n % 3]
             line.send(Wave(f"{n:016x}", 2.0, question=inquiry(self.asker, f"{n:016x}")))
         self.assertEqual(len(self.take_notifications()), FORWARDED_POLL_BURST)
         self.up.send(Wave("f" * 16, 2.0, question=inquiry(self.one, "f" * 16)))
         self.assertEqual(len(self.take_notifications()), 1)
+
+    def test_repeats_are_rate_limited_per_requester_apart_from_its_polls(self) -> None:
+        """Any peer can repeat a poll, which must not cost the requester its next one."""
+        for n in range(FORWARDED_POLL_BURST // 5 + 1):
+            name = f"{n:016x}"
+            question = inquiry(self.asker, name)
+            self.up.send(Wave(name, 2.0, question=question))
+            self.left.send(*(Wave(f"{k}{name[1:]}", 2.0, None, True, question, name) for k in range(1, 6)))
+        repeats = [wave.repeats for wave in self.right.take_kind(Wave)]
+        self.assertEqual((repeats.count(None), len(repeats)), (n + 1, n + 1 + FORWARDED_POLL_BURST))
 
     def test_short_ids_in_poll_echo_are_dropped(self) -> None:
         """Together with the responses, they could exceed the maximum line length."""
@@ -171,8 +187,8 @@ class IncomingPollTests(PollCase):
 
     def test_polls_of_unknown_requesters_are_charged_to_forwarding_neighbour(self) -> None:
         """Keys are free to create (Sybil attack)."""
-        for n in range(100):
-            puppet, name = Puppet(0x81 + n), f"{n:016x}"
+        for n in range(FORWARDED_POLL_BURST + 10):
+            puppet, name = Puppet(0x81 + n % 100), f"{n:016x}"
             self.up.send(Wave(name, 2.0, question=inquiry(puppet, name)))
         self.assertEqual(len(self.take_notifications()), FORWARDED_POLL_BURST)
         self.left.send(Wave("f" * 16, 2.0, question=inquiry(Puppet(0x81), "f" * 16)))
@@ -217,8 +233,8 @@ class OutgoingPollTests(PollCase):
 
     def test_polls_take_an_equal_share_while_all_peers_together_exceed_their_budget(self) -> None:
         """Links would otherwise drop the polls, and their callers would get incomplete results."""
-        budget = self.stage.core.polls.waves._poll_budget
-        self.patch(echo_module, "SHARED_RATE", 1)  # the five peers get one poll in 5 s each
+        budget = self.stage.core.polls.waves.poll_budget
+        self.patch(scatter_gather, "SHARED_RATE", 1)  # the five peers get one poll in 5 s each
         budget.spend(echo_module.SHARED_BURST + 6 * budget.rate, self.stage.now)
         for n in range(3):
             self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.5, self.stage.now))
@@ -230,9 +246,9 @@ class OutgoingPollTests(PollCase):
     def test_polls_of_other_peers_count_towards_the_budget_for_polls_only(self) -> None:
         waves = self.stage.core.polls.waves
         for n in range(echo_module.SHARED_BURST + 1):
-            self.assertEqual(waves.poll_interval(), 0)
+            self.assertEqual(waves.poll_budget.seconds_overdrawn(self.stage.now), 0)
             waves._add(f"{n:016x}", None, CarriedRequest(NAME, inquiry(self.asker), 0.0), None, 1.0)
-        self.assertGreater(waves.poll_interval(), 0)
+        self.assertGreater(waves.poll_budget.seconds_overdrawn(self.stage.now), 0)
         self.assertEqual(waves._budget.seconds_overdrawn(self.stage.now), 0)
 
     def test_polls_that_are_cancelled_in_the_queue_leave_no_timers(self) -> None:
@@ -281,3 +297,80 @@ class OutgoingPollTests(PollCase):
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 1.0, self.stage.now))
         self.stage.pass_time(1.5)
         self.assertEqual(self.take_notifications(), [PollUpdate(5, {}, PollState.UNFINISHED)])
+
+
+class PollRateTests(PollCase):
+    """The rate of our polls, with one neighbour of the current release."""
+
+    def setUp(self, max_known: int = 0) -> None:
+        self.stage = (SampleStage if max_known else Stage)(attrs.evolve(LAN, max_known=max_known))
+        self.asker = self.puppet(0x10, FAST_POLL_LEVEL)
+        self.up = self.stage.befriend(self.asker)
+
+    def puppet(self, number: int, level: int) -> Puppet:
+        puppet = Puppet(number)
+        puppet.more = f"p2p={level}"
+        return puppet
+
+    def queue(self, count: int = 80, timeout: float = 9.0) -> None:
+        for n in range(count):
+            self.stage.perform(self.stage.core.ask_all(n, "t", b"1", timeout, self.stage.now))
+
+    def sent_in_a_second(self, **echo: bool) -> int:
+        """Echo each poll for a second, and return the number of polls that were sent in that time."""
+        sent = -len(waves := self.up.take_kind(Wave))
+        for _ in range(8):
+            sent += len(waves)
+            self.up.send(*(Echo(wave.wave, **echo) for wave in waves))
+            self.stage.pass_time(0.126)
+            waves = self.up.take_kind(Wave)
+        self.up.send(*(Echo(wave.wave, **echo) for wave in waves))
+        return sent + len(waves)
+
+    def test_rate_is_one_per_second_only_while_a_live_peer_would_drop_more(self) -> None:
+        self.queue()
+        self.up.send(wire.JoinedInNetwork(self.puppet(0x20, 1).record()))
+        self.assertIn(self.sent_in_a_second(), range(20, MAX_POLL_RATE + 1))
+        self.up.send(wire.JoinedInNetwork(self.puppet(0x30, FAST_POLL_LEVEL - 1).record()))
+        self.assertEqual(self.sent_in_a_second(), 1)
+        self.up.send(wire.JoinedInNetwork(self.puppet(0x30, FAST_POLL_LEVEL).record(life=2)))
+        self.assertGreaterEqual(self.sent_in_a_second(), 20)
+
+    def test_rate_falls_with_the_shared_budget(self) -> None:
+        self.stage.core.polls.waves.poll_budget.spend(echo_module.SHARED_BURST * 0.8, self.stage.now)
+        self.queue()
+        self.assertIn(self.sent_in_a_second(), range(4, 8))
+
+    def test_with_a_sample_only_echoes_without_an_older_peer_raise_the_rate(self) -> None:
+        for slow, rates in (False, range(20, MAX_POLL_RATE + 1)), (True, [1]):
+            self.setUp(max_known=10)
+            self.queue()
+            self.assertIn(self.sent_in_a_second(slow=slow), rates)
+
+    def test_with_a_sample_polls_that_time_out_do_not_raise_the_rate(self) -> None:
+        self.setUp(max_known=10)
+        self.queue(timeout=0.3)
+        self.stage.pass_time(1.1)
+        self.assertEqual(len(self.up.take_kind(Wave)), POLL_BURST + 1)
+
+    def test_echo_reports_an_older_peer_further_down(self) -> None:
+        child = self.stage.befriend(self.puppet(0x20, FAST_POLL_LEVEL))
+        for name, slow in ("1" * 16, True), ("2" * 16, False):
+            self.up.send(Wave(name, 2.0, None, True, inquiry(self.asker, name)))
+            child.send(Echo(name, slow=slow))
+            self.answer(error="no", name=name)
+            self.assertEqual(self.up.take_kind(Echo), [Echo(name, slow=slow)])
+
+    def test_open_polls_hold_back_further_ones(self) -> None:
+        self.queue()
+        self.stage.pass_time(1.1)
+        self.assertEqual(len(self.up.take_kind(Wave)), POLL_BURST + 1)
+
+    def test_prompt_responses_widen_the_window_and_late_ones_narrow_it(self) -> None:
+        self.queue(timeout=1.0)
+        waves, windows = self.up.take_kind(Wave), []
+        for answered, pause in (waves[:4], 0.6), (waves[4:5], 0):
+            self.up.send(*(Echo(wave.wave, answers=[reply(self.asker, wave.wave)]) for wave in answered))
+            windows.append(self.stage.core.polls._window)
+            self.stage.pass_time(pause)
+        self.assertEqual(windows, [POLL_BURST + 1, POLL_BURST])

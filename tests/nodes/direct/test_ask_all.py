@@ -67,7 +67,7 @@ class AskAllTests(SynchronousTestCase):
         asked = [self.node.ask_all(number) for number in range(11)]
         for number, each in enumerate(asked):
             self.assertEqual(self.network.result(each), {other.peer: number for other in self.others})
-        self.assertEqual(round(self.network.world.now - began), 1)
+        self.assertEqual(round(self.network.world.now - began, 1), 0.3)
 
     def test_invalid_arguments_raise_and_stop_fails_pending_requests(self) -> None:
         self.assertRaises(MessageTooBig, self.node.ask_all, "x" * INQUIRY_MAX)

@@ -5,7 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, gatherResults
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.broadcast.scatter_gather import POLL_BURST, POLL_INTERVAL
+from tests.logs import logged, texts
+from twisted_p2p.core.broadcast.scatter_gather import MAX_POLL_RATE, POLL_BURST
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes import pending_queries
 from twisted_p2p.testing import MemoryNetwork
@@ -19,10 +20,27 @@ class AskAllTests(SynchronousTestCase):
         self.network.settle()
 
     def test_calls_that_are_queued_for_longer_than_their_timeout_get_all_responses(self) -> None:
-        numbers, began = range(POLL_BURST + 5), self.network.world.now
+        numbers, began = range(POLL_BURST + MAX_POLL_RATE), self.network.world.now
         results = self.network.result(gatherResults([self.caller.ask_all(n, timeout=0.5) for n in numbers]))
         self.assertEqual(results, [{self.worker.peer: n} for n in numbers])
-        self.assertGreater(self.network.world.now - began, 4 * POLL_INTERVAL)
+        self.assertGreater(self.network.world.now - began, 0.9)
+
+    def test_status_page_keeps_up_without_a_warning(self) -> None:
+        events = logged(self)
+        for n in range(3 * POLL_BURST):
+            asked = self.caller.ask_all(n, timeout=1)
+            self.network.advance(1 / 3)
+            self.assertEqual(self.successResultOf(asked), {self.worker.peer: n})
+        self.assertEqual([text for text in texts(events) if "ask_all" in text], [])
+
+    def test_calls_that_wait_longer_than_their_timeout_cause_one_warning_per_minute(self) -> None:
+        events = logged(self)
+        for timeout, warnings in (5, 0), (0.2, 1), (0.2, 1), (0.2, 2):
+            self.network.result(gatherResults([self.caller.ask_all(n, timeout=timeout) for n in range(POLL_BURST + 2)]))
+            late = [text for text in texts(events) if "ask_all" in text]
+            self.assertEqual(len(late), warnings)
+            self.network.advance(pending_queries.LATE_WARNING_INTERVAL / 2)
+        self.assertIn("longer than its timeout of 0.2 s (late calls since the last warning: 4)", late[-1])
 
     def test_call_that_is_cancelled_in_the_queue_is_not_sent(self) -> None:
         *_, cancelled, last = (self.caller.ask_all(n) for n in range(POLL_BURST + 2))

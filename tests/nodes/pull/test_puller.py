@@ -201,7 +201,7 @@ class PollTests(PullerCase):
     def test_rate_limited_poll_is_reported_as_not_sent(self) -> None:
         """The caller can tell an unsent poll from one without replies."""
         self.peers("wrongly nothing")
-        polls = [self.puller.poll(JOB, 1, list[Count], timeout=0.9) for _ in range(POLL_BURST + 1)]
+        polls = [self.puller.poll(JOB, 1, list[Count], timeout=0.2) for _ in range(POLL_BURST + 1)]
         states = [self.network.result(polled).state for polled in polls]
         self.assertEqual(states, [PollState.FINISHED] * POLL_BURST + [PollState.NOT_SENT])
 
