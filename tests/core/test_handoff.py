@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Line, Puppet, Stage, message
@@ -122,7 +123,7 @@ class HandoffTests(SynchronousTestCase):
         self.stage.pass_time(4)
         self.line.close()
         self.stage.pass_time(1)
-        self.confirm(5, self.stage.befriend(Puppet(0x20)))
+        self.confirm(5, self.stage.befriend(Puppet(0x20), (*self.stage.core.eager_push.own, 1)))
         self.assert_finishes_after(LAN.leave_linger)
 
     def test_baseline_for_a_new_peer_does_not_end_the_wait(self) -> None:
@@ -191,3 +192,213 @@ class HandoffTests(SynchronousTestCase):
         self.line.send(wire.Disconnect(self.line.puppet.record(2, "left")), wire.Bye("leaving"))
         self.stage.pass_time(0.1)
         self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(5, ALONE)]))
+
+
+class StayingNeighbourTests(SynchronousTestCase):
+    """Ann has sent three bundles and begun to leave. The server's link is congested, so that it lacks them."""
+
+    def setUp(self) -> None:
+        self.stage = Stage(CONFIG)
+        self.server, self.ann = self.stage.befriend(Puppet(0x10)), self.stage.befriend(Puppet(0x20))
+        self.server.congest()
+        self.stream = self.ann.puppet.stream
+        self.ann.send_lines(*map(self.ann.puppet.bundle, (1, 2, 3)))
+        self.begin_to_leave(self.ann)
+
+    def begin_to_leave(self, line: Line, is_level: bool = True) -> None:
+        core = self.stage.core
+        streams = core.positions.digest.root() if is_level else "0" * 16
+        line.send(wire.Roots(core.membership.digest.root(), streams, leaving=True))
+
+    def outcome_after(self, seconds: float) -> tuple[bool, int]:
+        self.stage.pass_time(seconds)
+        return self.stage.finished, self.stage.core.leaving.discarded
+
+    def add_member(self) -> Puppet:
+        member = Puppet(0x30)
+        self.server.send(wire.JoinedInNetwork(member.record()))
+        self.stage.take_dials()
+        return member
+
+    def test_every_leaving_peer_reports_that_in_its_roots(self) -> None:
+        for is_volatile in (False, True):
+            self.setUp()
+            self.stage.leave(is_volatile)
+            self.assertEqual([each.leaving for each in self.server.take_kind(wire.Roots)], [True])
+
+    def test_bundles_of_a_leaving_origin_are_passed_on(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(8), (False, 0))
+        self.assertEqual(self.stage.unsent, [UnsentAtLeave(3)])
+        self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+
+    def test_warning_counts_the_bundles_of_a_leaving_origin(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.server.send(wire.Positions([(*self.stream, 2)], []))
+        self.assertEqual(self.outcome_after(CONFIG.paused_timeout + 1), (True, 2))
+
+    def test_bundles_that_arrive_after_the_start_are_not_waited_for(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.ann.send_lines(self.ann.puppet.bundle(4))
+        self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+
+    def test_leaving_neighbour_does_not_confirm_our_bundles(self) -> None:
+        self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.stage.broadcast("ours")
+        self.ann.send(wire.Positions([(*self.stage.core.eager_push.own, 2)], []))
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(8), (False, 0))
+
+    def test_bundles_of_a_live_origin_are_not_reported(self) -> None:
+        self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.ann.send_lines(self.add_member().bundle(1))
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(CONFIG.paused_timeout + 1), (True, 0))
+
+    def test_equal_bucket_confirms_a_stream_while_another_differs(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.server.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16))
+        self.server.send(wire.Positions([(*self.server.puppet.stream, 2)], [0x10]))
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+
+    def test_unsolicited_positions_confirm_no_other_stream(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.server.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16))
+        self.server.send(wire.Positions([(*self.server.puppet.stream, 2)], []))
+        self.assertEqual(self.outcome_after(1), (False, 0))
+
+    def test_peers_that_all_leave_neither_wait_nor_warn(self) -> None:
+        self.stage.leave(is_volatile=True)
+        self.begin_to_leave(self.server, is_level=False)
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+        self.assertTrue(self.stage.core.leaving.is_acknowledged)
+
+    def test_another_member_is_sought_although_the_leaving_neighbours_have_everything(self) -> None:
+        member = self.add_member()
+        self.begin_to_leave(self.server)
+        self.stage.leave(is_volatile=True)
+        [dial] = self.stage.take_dials()
+        line = self.stage.connect(member, dial)
+        line.shake_hands()
+        line.send(wire.NodeConnAnswer(True))
+        line.go_live((*self.stream, 1))
+        self.assertEqual(self.outcome_after(5), (False, 0))
+        line.send(wire.Positions([(*self.stream, 4)], []))
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+
+    def test_member_that_does_not_respond_causes_a_warning_and_one_that_has_gone_does_not(self) -> None:
+        for delay, discarded in ((0.1, 0), (LAN.dial_timeout, 3)):
+            self.setUp()
+            self.add_member()
+            self.begin_to_leave(self.server, is_level=False)
+            self.stage.leave(is_volatile=True)
+            [dial] = self.stage.take_dials()
+            self.assertEqual(self.outcome_after(delay), (False, 0))
+            self.stage.fail(dial)
+            self.assertEqual(self.outcome_after(0.2), (True, discarded))
+
+
+class FrozenNeighbourTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.stage = Stage()
+        self.line = self.stage.befriend(Puppet(0x10))
+        self.line.answers = False
+
+    def test_small_messages_are_given_up_with_the_link(self) -> None:
+        self.stage.broadcast("a", "b")
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(LAN.ping_timeout + 0.1)
+        self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(2, ALONE)))
+
+    def test_another_member_is_dialled_before_the_link_times_out(self) -> None:
+        member = Puppet(0x20)
+        self.stage.broadcast("a")
+        self.stage.leave(is_volatile=True)
+        self.line.send(wire.JoinedInNetwork(member.record()))
+        self.stage.pass_time(0.9)
+        self.assertEqual(self.stage.take_dials(), [])
+        self.stage.pass_time(0.6)
+        self.assertIn(member.address, [(dial.host, dial.port) for dial in self.stage.take_dials()])
+
+    def test_receiver_leaves_after_the_timeout_without_a_warning(self) -> None:
+        self.line.send_lines(Puppet(0x20).bundle(1), self.line.puppet.bundle(1))
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(LAN.leave_timeout + 0.1)
+        self.assertEqual((self.stage.finished, self.stage.unsent), (True, []))
+
+    def test_silence_while_the_groups_leave_is_not_waited_for_again(self) -> None:
+        for is_silent in (True, False):
+            self.setUp()
+            self.stage.perform(self.stage.core.prepare_leave(self.stage.now))
+            self.stage.pass_time(LAN.leave_timeout)
+            if not is_silent:
+                self.line.send(wire.Ping(1))
+            self.stage.leave()
+            self.stage.pass_time(0.6)
+            self.assertEqual(self.stage.finished, is_silent)
+
+
+class ResponseTests(SynchronousTestCase):
+    """A caller that is no neighbour waits for two large responses."""
+
+    def setUp(self) -> None:
+        self.stage = Stage(CONFIG)
+        self.neighbour, self.caller = self.stage.befriend(Puppet(0x10)), self.stage.meet(Puppet(0x20))
+
+    def respond(self, topic: str = "jobs", size: int = 10_000) -> None:
+        for number in (1, 2):
+            self.caller.send(wire.Ask(number, msgspec.Raw(b"0"), topic))
+            value = b'"%b"' % (b"x" * size)
+            self.stage.perform(self.stage.core.answer(self.caller.puppet.peer, number, value, "", self.stage.now))
+
+    def test_departure_follows_the_queued_responses(self) -> None:
+        for is_volatile in (False, True):
+            self.setUp()
+            self.caller.congest()
+            self.respond()
+            self.stage.leave(is_volatile)
+            self.stage.pass_time(10)
+            self.assertEqual(self.neighbour.take_kind(wire.Disconnect), [])
+            self.caller.drain()
+            self.stage.pass_time(0.2)
+            self.assertEqual((self.stage.finished, len(self.caller.take_kind(wire.Answer))), (True, 2))
+            self.assertEqual(self.stage.unsent, [UnsentAtLeave(0, "", 2)])
+
+    def test_written_responses_are_reported_if_their_link_times_out(self) -> None:
+        self.caller.answers = False
+        self.respond()
+        self.stage.leave()
+        self.stage.pass_time(LAN.ping_timeout - 0.1)
+        self.assertFalse(self.stage.finished)
+        self.stage.pass_time(0.4)
+        self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(0, ALONE, 2)))
+
+    def test_caller_that_responds_but_reads_nothing_ends_the_wait(self) -> None:
+        self.caller.congest()
+        self.respond()
+        self.stage.leave()
+        self.stage.pass_time(CONFIG.paused_timeout + CONFIG.message_max / 8_000 + 1)
+        self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(0, ALONE, 2)))
+
+    def test_hurry_ends_the_wait(self) -> None:
+        self.caller.congest()
+        self.respond()
+        self.stage.core.hurry_leave()
+        self.stage.leave()
+        self.stage.pass_time(0.6)
+        self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(0, ENDED, 2)]))
+
+    def test_small_internal_and_cancelled_responses_are_not_waited_for(self) -> None:
+        for case in ("small", "internal", "cancelled"):
+            self.setUp()
+            self.caller.answers = False
+            if case != "small":
+                self.caller.congest()
+            self.respond("p2p.file" if case == "internal" else "jobs", 10 if case == "small" else 10_000)
+            if case == "cancelled":
+                self.caller.send(wire.Cancel(1), wire.Cancel(2))
+            self.stage.leave()
+            self.stage.pass_time(0.2)
+            self.assertEqual((self.stage.finished, self.stage.unsent), (True, []), case)

@@ -108,7 +108,7 @@ class LeavingTests(SynchronousTestCase):
         self.stage.broadcast("b")
         self.stage.leave()
         kinds = [type(frame) for frame in self.one.peek()]
-        self.assertEqual(kinds[:3], [wire.Broadcast, wire.Broadcast, wire.Ping])
+        self.assertEqual(kinds[:4], [wire.Broadcast, wire.Broadcast, wire.Roots, wire.Ping])
         self.assertFalse(self.stage.finished)
         self.acknowledge_departure(self.one)
         self.check_finished()

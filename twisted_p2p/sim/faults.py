@@ -331,7 +331,7 @@ def _two_with_one_key(play: PlanRunner, rng: random.Random) -> None:
 def _leave(play: PlanRunner, rng: random.Random) -> None:
     running = [peer for peer in play.world.running[1:] if not peer.frozen]
     if len(running) > 2:
-        rng.choice(running).leave()
+        rng.choice(running).leave(is_volatile=rng.random() < 0.5)
 
 
 @fault

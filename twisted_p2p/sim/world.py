@@ -426,7 +426,10 @@ class World:
                 pipe.progress_at = self.now
                 self._report_progress(pipe, incomplete)
 
-        up, down = self.lines[writer].up, self.lines[pipe.reader].down
+        ours, theirs = self.lines[writer], self.lines[pipe.reader]
+        if ours is theirs and writer is not pipe.reader:
+            ours = theirs = AccessLine()  # Traffic between the peers of one host does not cross its line.
+        up, down = ours.up, theirs.down
         when_open, on_sent = partial(self._send, writer, pipe.reader), partial(self._drain, connection, pipe, writer)
         return LineTransfer(self, pipe, up, down, when_open, on_sent, on_arrived)
 

@@ -1,0 +1,124 @@
+"""Peers without a data directory leave with their last messages unsent. `tests.sim.leave_fuzz` runs more plans."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.released import HERE
+from tests.scale import sized
+from tests.sim.leave_fuzz import departed_validity, generate_plan, leave_together, on_one_line, play, reported
+from tests.sim.release_fuzz import old_core_class
+from twisted_p2p.core.config import LAN
+from twisted_p2p.sim.invariants import settles
+from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.scenario_helpers import broadcast_from, build
+from twisted_p2p.sim.world import World
+
+LATENCY = (0.02, 0.022)
+
+
+class LeaversTests(SynchronousTestCase):
+    def network(self, peers, seed=0, rate=125_000):
+        """Return a server, and the other peers behind one line."""
+        self.world = World(seed, latency=LATENCY)
+        server, *site = build(self.world, peers)
+        self.world.run(6)
+        on_one_line(self.world, site, rate)
+        return server, site
+
+    def assert_delivered(self, leavers):
+        self.world.run(5)
+        self.assertEqual((reported(leavers), departed_validity(self.world, leavers)), (0, []))
+
+    def test_two_senders_behind_one_line_deliver_everything(self):
+        for spread in (0, 0.3, 3):
+            _, site = self.network(3)
+            broadcast_from(site, 10, "x" * 100_000)
+            self.world.run(1)
+            leave_together(self.world, site, spread)
+            self.assert_delivered(site)
+
+    def test_last_peer_of_a_site_finds_the_server_although_its_neighbours_had_everything(self):
+        for seed in range(sized(2, 10)):
+            _, site = self.network(20, seed)
+            broadcast_from(site[:4], 5, "x" * 50_000)
+            self.world.run(0.5)
+            leave_together(self.world, site, 2)
+            self.assert_delivered(site)
+
+    def test_peer_that_joins_meanwhile_does_not_confirm_what_it_has_skipped(self):
+        server, [sender, helper] = self.network(3, rate=32_000)
+        broadcast_from([sender], 10, "x" * 50_000)
+        self.world.run(1)
+        leave_together(self.world, [sender])
+        newcomer = self.world.add()
+        on_one_line(self.world, [helper, newcomer], 32_000)
+        newcomer.start()
+        newcomer.join([helper.address])
+        self.assertTrue(self.world.run_until(lambda: newcomer.member_since, 5))
+        leave_together(self.world, [helper])
+        self.world.run(1)
+        self.assertEqual((len(server.received), reported([sender, helper])), (10, 0))
+
+    def test_last_holder_behind_a_failed_line_reports_the_messages_of_others(self):
+        for pause in (0, 30):
+            server, [sender, helper] = self.network(3)
+            self.world.partition([server], [sender, helper])
+            broadcast_from([sender], 3)
+            self.world.run(pause)
+            leave_together(self.world, [sender])
+            leave_together(self.world, [helper])
+            self.assertEqual((reported([sender]), reported([helper])), (0, 3))
+
+    def test_usual_stop_takes_two_round_trips_and_the_linger(self):
+        for peers in (2, 12):
+            _, site = self.network(peers, rate=0)
+            broadcast_from(self.world.peers, 3)
+            self.world.run(1)
+            self.assertLess(leave_together(self.world, site[:1]), 4 * LATENCY[1] + LAN.leave_linger + 0.001)
+
+    def test_idle_network_stops_without_a_search(self):
+        self.network(16, rate=0)
+        broadcast_from(self.world.peers[:3])
+        self.world.run(LAN.paused_timeout + 1)
+        self.assertLess(leave_together(self.world, self.world.peers), 0.3)
+        self.assertEqual(reported(self.world.peers), 0)
+
+    def test_busy_network_stops_without_a_warning(self):
+        for peers, limit in ((3, 0.5), (16, LAN.leave_timeout + 1)):
+            self.network(peers, rate=0)
+            broadcast_from(self.world.peers, 3)
+            self.assertLess(leave_together(self.world, self.world.peers, 0.05), limit)
+            self.assertEqual(reported(self.world.peers), 0)
+
+    def test_burst_reaches_the_remaining_peers_although_a_neighbour_fails(self):
+        for seed in range(sized(6, 40)):
+            world = self.world = World(seed, latency=LATENCY)
+            rng, peers = world.rng, build(world, 5)
+            leaver, victim = rng.sample(peers, 2)
+            for peer in peers:
+                world.shape(peer, rng.choice((16_000, 32_000, 125_000)))
+            count, size = rng.choice(((5, 150_000), (40, 20_000), (100, 4_000)))
+            broadcast_from([leaver], count, "x" * size)
+            world.callLater(rng.uniform(0, 1), rng.choice((SimPeer.kill, SimPeer.leave, world.unplug)), victim)
+            leave_together(world, [leaver])
+            victim.kill()
+            self.assertEqual(settles(world, 300, step=2), [], seed)
+            self.assert_delivered([leaver])
+
+
+class ReleasedPeer(SimPeer):
+    def _make_core(self):
+        return super()._make_core(old_core_class(HERE / "1.5.0"))
+
+
+class ReleasedWorld(World):
+    peer_class = ReleasedPeer
+
+
+class PlanTests(SynchronousTestCase):
+    def test_plans_lose_nothing_silently(self):
+        for seed in range(sized(12, 60)):
+            self.assertEqual(play(generate_plan(seed)).violations, [], seed)
+
+    def test_checker_notices_leavers_that_rely_on_each_other(self):
+        found = (each for seed in range(40) for each in play(generate_plan(seed), ReleasedWorld).violations)
+        self.assertTrue(any(each.startswith("silent loss") for each in found))

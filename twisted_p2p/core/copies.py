@@ -1,0 +1,145 @@
+"""Tracks which bundles each neighbour may lack, so that a leaving peer knows what only it still holds.
+
+The evidence comes from the bundles that a neighbour sends and from anti-entropy, and needs no frames of its own. Only
+the differences from our positions are stored, and each comparison removes most of them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from math import inf
+
+import attrs
+
+from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.broadcast.positions import StreamPositions
+from twisted_p2p.core.broadcast.send_state import LinkFlow
+from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.peer_entry import LEFT
+from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.links.link_state import Link
+from twisted_p2p.core.turn_context import TurnContext
+
+_MAX_FORMER = 16
+"""The number of former neighbours that are remembered."""
+
+
+@attrs.define(eq=False, repr=False)
+class Holder:
+    """What a current or former neighbour is known to have.
+
+    Attributes:
+        lacks: The first seq that it may lack, for each stream in which it is not known to be at our position. For a
+            leaving peer, that refers to the moment when it began to leave, because it passes on nothing later.
+        skipped: For a new peer, the positions with which it arrived. It may never have had the earlier bundles.
+    """
+
+    link: Link
+    lacks: dict[Stream, int]
+    skipped: dict[Stream, int]
+
+
+def first_missing(stream: Stream, end: int, members: Iterable[Holder], sources: Iterable[Holder]) -> int:
+    """Return the first seq before `end` that one of `members` may lack and cannot get from `sources`, or `end`."""
+    first = min([end, *(each.lacks.get(stream, end) for each in members)])
+    for source in sorted(sources, key=lambda each: each.skipped.get(stream, 1)):
+        if source.skipped.get(stream, 1) <= first:
+            first = max(first, source.lacks.get(stream, end))
+    return min(first, end)
+
+
+@attrs.define(eq=False, repr=False)
+class NeighbourCopies:
+    """The `Holder` of each live neighbour link, and of the neighbours that have recently left or fallen silent.
+
+    Attributes:
+        holders: By peer id.
+        changes: Increases whenever a holder is added, lost or compared.
+        keeps_former: Whether every lost neighbour is remembered from now on, because the local peer is leaving.
+        accepted_at: When the last bundle was accepted.
+    """
+
+    turn: TurnContext
+    membership: Membership
+    positions: StreamPositions
+    holders: dict[str, Holder] = attrs.field(factory=dict)
+    changes: int = 0
+    keeps_former: bool = False
+    accepted_at: float = -inf
+
+    def is_leaving(self, link: Link) -> bool:
+        """Return whether the peer on a link has begun to leave. Releases up to 1.5 announce only the departure."""
+        entry = self.membership.entries.get(link.peer)
+        return link.is_leaving or link.end is Reason.LEAVING or (entry is not None and entry.record.state == LEFT)
+
+    def on_link_live(self, flow: LinkFlow) -> None:
+        """Start tracking a neighbour after the initial sync, which leaves a cursor in each stream that differs."""
+        link, ours = flow.link, self.positions.of
+        lacks = {stream: seq for stream, seq in flow.cursor.items() if seq < ours(stream) and stream[0] != link.peer}
+        self.holders.pop(link.peer, None)
+        unspread = (stream for each in self.holders.values() for stream in each.lacks) if self._is_new(link) else ()
+        skipped = {stream: lacks.get(stream, ours(stream)) for stream in unspread if stream[0] != link.peer}
+        self.holders[link.peer] = Holder(link, lacks, skipped)
+        self.changes += 1
+
+    def _is_new(self, link: Link) -> bool:
+        """Return whether a peer has started lately, and after us. An incarnation begins as the start time."""
+        lately = (self.turn.date - self.turn.config.paused_timeout) * 1000
+        return link.record is not None and link.record.incarnation > max(lately, self.membership.own.incarnation)
+
+    def on_neighbour_down(self, link: Link, reason: Reason) -> None:
+        """Remember a lost neighbour for as long as its view of the streams still matters."""
+        holder, config = self._holder_of(link), self.turn.config
+        self.changes += 1
+        if holder is None:
+            return
+        if self.is_leaving(link):
+            # Until the overlay is repaired, what this neighbour lacked may be missing at all of its other neighbours.
+            self.turn.timers.after(config.leave_timeout, lambda: self._drop(holder))
+        elif reason in (Reason.PING_TIMEOUT, Reason.STUCK):
+            # Our own line may have failed, so that the network still waits for what we hold.
+            self.turn.timers.after(config.paused_timeout, lambda: self._drop(holder))
+        else:
+            self._drop(holder)
+        for peer in [peer for peer, each in self.holders.items() if not each.link.is_neighbour][:-_MAX_FORMER]:
+            del self.holders[peer]
+
+    def _drop(self, holder: Holder) -> None:
+        if not self.keeps_former and self._holder_of(holder.link):
+            del self.holders[holder.link.peer]
+
+    def _holder_of(self, link: Link) -> Holder | None:
+        holder = self.holders.get(link.peer)
+        return holder if holder is not None and holder.link is link else None
+
+    def on_accepted(self, source: Link | None, stream: Stream, seq: int) -> None:
+        """Handle a new bundle, which only its origin and the link that delivered it are known to have."""
+        self.accepted_at = self.turn.now
+        for peer, holder in self.holders.items():
+            if holder.link is source and not holder.link.is_leaving:
+                holder.lacks.pop(stream, None)
+            elif stream not in holder.lacks and peer != stream[0]:
+                holder.lacks[stream] = seq
+
+    def doubted(self, link: Link) -> dict[Stream, int]:
+        """Return our positions in the streams in which a neighbour may be behind."""
+        holder = self._holder_of(link)
+        return {} if holder is None else {stream: self.positions.of(stream) for stream in holder.lacks}
+
+    def on_positions(self, link: Link, reported: Mapping[Stream, int]) -> None:
+        """Handle positions that a neighbour has reached."""
+        self.changes += 1
+        holder = self._holder_of(link)
+        if holder is None or link.is_leaving:
+            return
+        for stream, position in reported.items():
+            if position >= self.positions.of(stream):
+                holder.lacks.pop(stream, None)
+            elif position > holder.lacks.get(stream, position):
+                holder.lacks[stream] = position
+
+    def forget(self, stream: Stream) -> None:
+        """Drop the state of a forgotten stream."""
+        for holder in self.holders.values():
+            holder.lacks.pop(stream, None)
+            holder.skipped.pop(stream, None)
