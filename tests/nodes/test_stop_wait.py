@@ -1,10 +1,14 @@
 """A node without a data directory waits for its unsent messages when it stops, and logs what it discards."""
 
+from types import SimpleNamespace
+
 from twisted.logger import LogLevel
 
 from tests.logs import logged
 from tests.net.machines import MachinesCase
+from twisted_p2p import AskError
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.wire_errors import STOPPING
 
 WAITING = "This peer is stopping, and waits until another peer has its last 2 messages. Ctrl-C ends the wait."
 DISCARDED = "has stopped, and discarded 2 messages that no other peer has confirmed: the wait was ended."
@@ -77,3 +81,31 @@ class StopWaitTests(MachinesCase):
     def test_ephemeral_messages_are_logged_but_fail_no_command(self) -> None:
         self.stop_with_unsent_group_messages(ephemeral=True)
         self.assertEqual(internals_of(self.node).wait.discarded, 0)
+
+
+class RefusalTests(MachinesCase):
+    """A worker's stop takes a while, because the messages of its group cannot be delivered."""
+
+    plaintext = True
+
+    def test_peer_and_group_refuse_requests_from_the_first_moment(self) -> None:
+        machine, started = self.machine(), []
+        caller = self.start(machine, genesis=True)
+        worker = self.start(machine, join=[caller.address])
+        groups = [node.group("photos") for node in (caller, worker)]
+        for group in groups:
+            group.startService()
+            group.join_network()
+            self.net.run(5)
+        for node in (worker, groups[1]):
+            node.on_direct(started.append, topic="jobs")
+        self.patch(groups[0].shell.core.dispatcher, "_spread", SimpleNamespace(receive=lambda *_: None))
+        groups[1].broadcast("never confirmed")
+        stopped = worker.stopService(timeout=2)
+        asked = [node.ask(worker.peer, 1, "jobs") for node in (caller, groups[0])]
+        self.net.run(1)
+        self.assertNoResult(stopped)
+        self.assertEqual([str(self.failureResultOf(each, AskError).value) for each in asked], [STOPPING] * 2)
+        self.assertEqual(started, [])
+        self.net.run(4)
+        self.successResultOf(stopped)

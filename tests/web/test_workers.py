@@ -10,6 +10,7 @@ from tests.web.client import HttpResponse, HttpTestConnection, connect
 from tests.web.test_routing_table import StreamCase
 from twisted_p2p.errors import AskError, NoAnswer, NoHandler
 from twisted_p2p.nodes.argument_checks import _check_literal
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.wire_errors import NO_HANDLER, TOO_MANY_REQUESTS, WORKER_LATE, WORKER_LOST, to_wire
 from twisted_p2p.web.access_control import GuardedResource, HttpGuard
 from twisted_p2p.web.api_base import OCTET_STREAM
@@ -54,6 +55,14 @@ class WorkerCase(StreamCase):
 
 class AnswerTests(WorkerCase):
     """A worker's responses and errors reach the caller."""
+
+    def test_stopping_peer_refuses_waiting_and_new_requests_and_finishes_the_running_one(self) -> None:
+        worker, running, waiting = self.worker(concurrency=1), self.ask(1), self.ask(2)
+        internals_of(self.ann).prepare_stop(has_groups=False)
+        self.assertEqual([self.error(each) for each in (self.ask(3), waiting)], ["The peer is shutting down."] * 2)
+        (event,) = self.events(worker)
+        self.answer(event, value="done")
+        self.assertEqual(self.successResultOf(running), "done")
 
     def test_request_names_its_sender_and_is_answered_once(self) -> None:
         worker, asked = self.worker(), self.ask({"n": 3})

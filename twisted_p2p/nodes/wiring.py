@@ -6,6 +6,7 @@ that a node starts faster.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Callable
 from math import inf
@@ -27,7 +28,7 @@ from twisted_p2p.core.actions import (
 )
 from twisted_p2p.core.queries import directory_of, has_joining_neighbour, has_shared_baseline
 from twisted_p2p.core.shell_interface import ApplicationEvent, IPeerShell
-from twisted_p2p.errors import NotRunning
+from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
@@ -250,6 +251,7 @@ class NodeComponents(LazyComponents):
         self.directs.set_internal_handler(HANDLERS_TOPIC, self._list_handlers)
         self._limits = ConcurrencyLimits(shell.clock, ReactorCaller(shell.clock).answer)
         self.callbacks.on_handler_removed = self._limits.refuse_removed
+        self.directs.refuse_waiting = self._limits.end
         self._services: ServiceClient | None = None
         # A simulated reactor has no threads.
         call_soon = getattr(reactor, "callFromThread", None) or (lambda *call: shell.clock.callLater(0, *call))
@@ -340,6 +342,15 @@ class NodeComponents(LazyComponents):
         self.directory.startService()
         self.contacts.begin(self._genesis)
 
+    def prepare_stop(self, has_groups: bool) -> None:
+        """Refuse new requests at once, although the node runs until its groups have left."""
+        check_for_fork()
+        if self.is_listening and not (self.is_stopping or self._runs_in_parent):
+            self.directs.refuse_requests()
+            if has_groups:
+                with contextlib.suppress(LogError):  # the core then has no links
+                    self.shell.run(lambda core, now: core.prepare_leave(now))
+
     def end(self) -> Deferred[None]:
         """Send all queued messages, leave the network, and stop all components."""
         check_for_fork()
@@ -353,7 +364,7 @@ class NodeComponents(LazyComponents):
         self.stream_server.end()
         if self._services is not None:
             self._services.end()
-        self._limits.end()
+        self.directs.refuse_requests()
         self.contacts.end()
         self._end_jobs()
         self.inquiries.stop()

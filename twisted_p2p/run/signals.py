@@ -68,7 +68,7 @@ class SignalHandlers:
         """Ignore every shutdown signal after the first, and unblock the signals held during start-up.
 
         Call this once the reactor is running. The reactor would print a traceback on a second Ctrl-C or SIGTERM.
-        A stopping node adds its own handler, with which Ctrl-C ends its wait for unsent messages.
+        A stopping node adds its own handler, with which a second signal ends its wait for unsent messages.
         """
         if threading.current_thread() is not threading.main_thread():
             return
@@ -86,8 +86,10 @@ class SignalHandlers:
         machine.unblock_signals(_HELD_SIGNALS)
 
     def _on_quit(self, number: int, frame: FrameType | None) -> None:
-        # The reactor shuts the peer down gracefully on SIGTERM.
-        signal.raise_signal(signal.SIGTERM)
+        # The reactor shuts the peer down gracefully on SIGTERM. A closing terminal can send several SIGHUPs, which must
+        # not end the wait for unsent messages.
+        if not self.is_leaving:
+            signal.raise_signal(signal.SIGTERM)
 
     def _on_hangup(self, number: int, frame: FrameType | None) -> None:
         # If the terminal still exists, this is a reload request and not a real hangup.

@@ -87,6 +87,40 @@ def test_ctrl_c_ends_the_wait_with_a_visible_warning(api: str, peers: Peers) -> 
     assert "ReactorNotRunning" not in sender.stderr
 
 
+SLEEP = "print('sent', flush=True); time.sleep(600)"
+RUNS = {
+    "exit": BLOCKING + SLEEP,
+    "with": BLOCKING + f"with contextlib.ExitStack() as stack: stack.callback(peer.stop); {SLEEP}",
+    "asyncio": ASYNCIO.format("print('sent', flush=True); await asyncio.sleep(600)"),
+    "twisted": TWISTED.replace("reactor.stop()", "print('sent', flush=True)"),
+}
+EXIT_ON_SIGTERM = "import contextlib; signal.signal(signal.SIGTERM, lambda *_: sys.exit())"
+
+
+@pytest.mark.parametrize("api", RUNS)
+def test_second_sigterm_ends_the_wait(api: str, peers: Peers) -> None:
+    _, sender = send_to_suspended_peer(peers, EXIT_ON_SIGTERM + RUNS[api])
+    sender.wait_output("sent")
+    sender.send_signal(signal.SIGTERM)
+    sender.wait_output(WAITING)
+    sender.send_signal(signal.SIGTERM)
+    sender.wait_end()
+    assert sender.stderr.count(DISCARDED) == 1
+    assert "Traceback" not in sender.stderr
+
+
+@pytest.mark.parametrize("api", ["stop", "twisted"])
+def test_first_sigterm_does_not_end_a_wait_that_the_program_has_begun(api: str, peers: Peers) -> None:
+    receiver, sender = send_to_suspended_peer(peers, EXIT_ON_SIGTERM + WAITS[api])
+    sender.wait_output(WAITING)
+    sender.send_signal(signal.SIGTERM)
+    time.sleep(1)
+    receiver.send_signal(signal.SIGCONT)
+    receiver.wait_messages("a", "b", "c")
+    sender.wait_end()
+    assert "discarded" not in sender.stderr
+
+
 @pytest.mark.parametrize(
     "program",
     [BLOCKING + "peer.stop(timeout=1)", ASYNCIO.format("await peer.stop(timeout=1)")],
