@@ -238,6 +238,24 @@ class ChangedRecordTests(ChangeTestCase):
             record(Order, urgent(1, "tea", 2)), {"data": {"number": 1, "item": "tea", "days": 2}}, "Record.data"
         )
 
+    def test_each_nested_class_that_is_lost_is_warned_of_once_even_behind_another_change(self) -> None:
+        names = "Urgent", "Gift", "Bulk"
+        urgent, gift, bulk = (dataclasses.make_dataclass(name, [], bases=(Order,))(1, "tea") for name in names)
+        kind = dataclasses.make_dataclass("Batch", [("tags", set[int]), ("orders", list[Order])])
+        events = logged(self)
+        for orders in [], [urgent, urgent], [Order(1, "tea"), urgent, gift, bulk]:
+            for _ in range(FIRST_CHECKS + 1):
+                sent(kind([1, 1], orders))
+        fields = ["Batch.tags", "Batch.orders[0]", "Batch.orders[2]", "Batch.orders[3]"]
+        self.assertEqual([event["field"] for event in events], fields)
+        self.assertIn("not a Gift", texts(events)[2])
+
+    def test_classes_that_a_program_keeps_creating_are_warned_of_once_per_name(self) -> None:
+        kind, events = dataclasses.make_dataclass("Job", [("order", Order)]), logged(self)
+        for _ in range(3):
+            sent(kind(dataclasses.make_dataclass("Urgent", [], bases=(Order,))(1, "tea")))
+        self.assertEqual([event["field"] for event in events], ["Job.order"])
+
     def test_tuple_in_an_untyped_field_becomes_a_list(self) -> None:
         self.assertEqual(restore(sent(Loose({"size": (1, 2)})), Loose), Loose({"size": [1, 2]}))
 

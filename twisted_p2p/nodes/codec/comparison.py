@@ -215,12 +215,16 @@ def _from_base64(text: bytes) -> bytes:
         return b""
 
 
-def find_changed_field(sent: Any, restored: Any, skipped: frozenset[str] = frozenset()) -> str | None:
-    """Return the path of the first field that differs between two records, such as ".items[2].name"."""
+def find_changes(sent: Any, restored: Any, skipped: frozenset[str] = frozenset()) -> Iterator[tuple[str, str]]:
+    """Yield the path of each field that differs between two records, such as ".items[2].name".
+
+    If the field holds a record that arrives as another type, the name of its class follows the path; otherwise "".
+    """
     if _compare(sent, restored):
-        return None
+        return
     if type(sent) is not type(restored):
-        return ""
+        yield "", type(sent).__name__
+        return
     kind, received = type(sent), compared_fields(restored)
     # A converter does not run at the receiver, so it cannot turn a list into a tuple again.
     converted = [field.name for field in attrs.fields(kind) if field.converter] if attrs.has(kind) else []
@@ -228,34 +232,37 @@ def find_changed_field(sent: Any, restored: Any, skipped: frozenset[str] = froze
         if name in skipped:
             continue
         if name not in received or (name in converted and isinstance(value, tuple) and type(received[name]) is list):
-            return f".{name}"
+            yield f".{name}", ""
+            continue
         if declared := getattr(kind, "__pydantic_fields__", {}).get(name):
             if isinstance(value, enum.Enum) and _compare(value.value, received[name]):
                 continue  # use_enum_values
             if type(value) in typing.get_args(declared.annotation) and _is_declared_form(value, received[name]):
-                return f".{name}"  # another choice of a union
-        if (path := _find_change(value, received[name])) is not None:
-            return f".{name}{path}"
-    return None
+                yield f".{name}", ""  # another choice of a union
+        for path, lost in _find_value_changes(value, received[name]):
+            yield f".{name}{path}", lost
 
 
-def _find_change(sent: Any, restored: Any) -> str | None:
-    """Return the path of the first difference, which is "" for the whole value. A tuple may become a list."""
+def _find_value_changes(sent: Any, restored: Any) -> Iterator[tuple[str, str]]:
+    """Like `find_changes`, for any value. The path of the whole value is "". A tuple may become a list."""
     kind: type = type(sent)
     if is_record(kind):
-        return find_changed_field(sent, restored)
+        yield from find_changes(sent, restored)
+        return
     is_equal = _compare(sent, restored)
     if is_equal or _is_declared_form(sent, restored):
-        return None
+        return
     restored_kind: type = type(restored)
     if isinstance(sent, Mapping) and is_record(restored_kind):
         restored = {name: value for name, value in compared_fields(restored).items() if name in sent}
     if isinstance(sent, list | tuple) and isinstance(restored, list | tuple):
         sent, restored = dict(enumerate(sent)), dict(enumerate(restored))
     if isinstance(sent, Mapping) and isinstance(restored, Mapping) and sent.keys() == restored.keys():
-        changes = ((key, _find_change(item, restored[key])) for key, item in sent.items())
-        return next((f"[{key!r}]{path}" for key, path in changes if path is not None), None)
-    return None if is_equal is None and kind is restored_kind else ""
+        for key, item in sent.items():
+            for path, lost in _find_value_changes(item, restored[key]):
+                yield f"[{key!r}]{path}", lost
+    elif is_equal is not None or kind is not restored_kind:
+        yield "", ""
 
 
 def _is_declared_form(sent: Any, restored: Any) -> bool:

@@ -25,7 +25,7 @@ from twisted_p2p.errors import NotJSON, TypeMismatch
 from twisted_p2p.nodes.codec.comparison import (
     MASK,
     compared_fields,
-    find_changed_field,
+    find_changes,
     find_corrupted_field,
     is_record,
     shape_of,
@@ -54,6 +54,10 @@ _NESTED_BYTES = (
     "JSON cannot represent the type bytes inside a list, a dict or an untyped field: the receiver could not restore "
     "them. Send the bytes as the whole value, or in a dataclass field that is declared as bytes."
 )
+_CHANGED = (
+    "The field {field} is sent, but a receiver with the same class gets another value{detail}. If that is not "
+    "intended, check the field's declaration, validators and serializers. This is logged once per class."
+)
 _WAY_OUT = ", or send a dict of JSON values"
 _WAY_OUT_OF_MODEL = ', or send model_dump(mode="json") to use pydantic\'s own format'
 _CANNOT_SEND = "Cannot send the"
@@ -74,7 +78,8 @@ class _ClassChecks:
 
     numbers: Iterator[int] = attrs.Factory(itertools.count)
     safe_shape: set[tuple[str, type]] = attrs.Factory(set)
-    has_warned: bool = False
+    warned_of: set[str] = attrs.Factory(set)
+    """The names of the nested classes whose loss was logged, and "" once any other change was."""
 
 
 @functools.lru_cache(MAX_CACHED_TYPES)
@@ -162,7 +167,7 @@ def _convert_field(value: Any) -> Any:
 
 
 def _check_round_trip(record: Any, plain: Any) -> bool:
-    """Restore a record as a receiver with the same class would, and warn once per class if a field has changed.
+    """Restore a record as a receiver with the same class would, and warn if a field has changed in a new way.
 
     Validators and serializers can do anything, so no inspection of the class could replace this.
 
@@ -186,15 +191,12 @@ def _check_round_trip(record: Any, plain: Any) -> bool:
         raise _FieldError(kind, damage[0], damage[1] + (_WAY_OUT_OF_MODEL if is_pydantic(kind) else _WAY_OUT))
     if restored is plain:
         return False
-    checks = _checks_of(kind)
+    warned_of = _checks_of(kind).warned_of
     with contextlib.suppress(RecursionError):  # a validator may restore a cycle
-        if not checks.has_warned and (path := find_changed_field(record, restored, unknown)) is not None:
-            checks.has_warned = True
-            _log.warn(
-                "The field {field} is sent, but a receiver with the same class gets another value. If that is not "
-                "intended, check the field's declaration, validators and serializers. This is logged once per class.",
-                field=kind.__name__ + path,
-            )
+        for path, lost in find_changes(record, restored, unknown):
+            if lost not in warned_of and len(warned_of) < MAX_SHAPE_SIZE:
+                warned_of.add(lost)
+                _log.warn(_CHANGED, field=kind.__name__ + path, detail=lost and f", which is not a {lost}")
     return True
 
 
