@@ -339,6 +339,55 @@ class FrozenNeighbourTests(SynchronousTestCase):
             self.stage.pass_time(0.6)
             self.assertEqual(self.stage.finished, is_silent)
 
+    def lose_link(self) -> None:
+        self.stage.broadcast("a")
+        self.stage.pass_time(LAN.ping_interval * 1.2 + LAN.ping_timeout)
+        self.assertIsNotNone(self.line.ended)
+
+    def prepare(self, seconds: float) -> None:
+        self.stage.perform(self.stage.core.prepare_leave(self.stage.now))
+        self.stage.pass_time(seconds)
+
+    def test_time_without_neighbours_while_the_groups_leave_is_not_waited_for_again(self) -> None:
+        self.lose_link()
+        self.prepare(LAN.leave_timeout)
+        self.stage.leave()
+        self.stage.pass_time(0.6)
+        self.assertTrue(self.stage.finished)
+
+    def test_unanswered_dial_ends_nine_seconds_after_the_groups_began_to_leave(self) -> None:
+        self.line.send(wire.JoinedInNetwork(Puppet(0x20).record()))
+        self.stage.broadcast("a")
+        self.prepare(LAN.ping_timeout + 0.1)
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(LAN.leave_timeout - 0.3)
+        self.assertFalse(self.stage.finished)
+        self.stage.pass_time(0.3)
+        self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(1, ALONE)))
+
+    def test_neighbour_that_responded_while_the_groups_left_gets_the_whole_wait(self) -> None:
+        self.line.answers = True
+        self.prepare(20)
+        self.line.answers = False
+        self.lose_link()
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(LAN.leave_timeout - 0.1)
+        self.assertFalse(self.stage.finished)
+
+    def test_links_that_stayed_silent_are_aborted_once_no_neighbour_is_left(self) -> None:
+        silent, talking = self.stage.meet(Puppet(0x20)), self.stage.meet(Puppet(0x30))
+        silent.answers = False
+        self.stage.broadcast("a")
+        self.stage.leave(is_volatile=True)
+        for line in silent, talking:
+            self.stage.core.links.by_id[line.number].pending_requests = 1
+        self.stage.pass_time(LAN.ping_timeout - 1)
+        talking.send(wire.Ping(1))
+        self.stage.core.hurry_leave()
+        self.line.close()
+        self.stage.pass_time(0.1)
+        self.assertEqual([line.ended.abort for line in (silent, talking)], [True, False])
+
 
 class ResponseTests(SynchronousTestCase):
     """A caller that is no neighbour waits for two large responses."""
