@@ -332,7 +332,8 @@ def report(number: int, mutant: Mutant, outcome: str, detail: str) -> None:
     if outcome != "caught":
         original = mutant.path.read_text(encoding="utf-8").splitlines()
         for line in list(difflib.unified_diff(original, mutant.source.splitlines(), n=0))[3:]:
-            print(f"      {line[0]} {line[1:].strip()}")
+            if not line.startswith("@@"):
+                print(f"      {line[0]} {line[1:].strip()}")
     sys.stdout.flush()
 
 

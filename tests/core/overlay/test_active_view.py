@@ -327,13 +327,21 @@ class OutgoingRequestTests(OverlayCase):
                 line = self.answer(dial, puppet)
                 self.assertEqual(self.asks(line), [])
 
+    def test_chosen_neighbour_is_remembered_through_restarts_without_contact(self) -> None:
+        chosen = Puppet(0x10)
+        self.dialled(chosen).send(wire.NodeConnAnswer(True))
+        for _ in range(2):
+            self.stage = Stage(log=self.stage.log, now=self.stage.now + 1)
+            self.stage.pass_time(1)
+            self.assertEqual([*self.stage.core.overlay.anchors], [chosen.peer])
+
 
 class AddressRangeTests(SynchronousTestCase):
     """Diversity of neighbours across address ranges."""
 
-    def setUp(self) -> None:
+    def setUp(self, **settings: int) -> None:
         """Create a peer that knows one peer in each of ten ranges, and never refills its view."""
-        self.stage = Stage(attrs.evolve(LAN, refill_interval=1e6))
+        self.stage = Stage(attrs.evolve(LAN, refill_interval=1e6, **settings))
         self.number = 0
         for number in range(10):
             self.stage.core.membership.merge([self.puppet(f"40.{number}.1.1").record()])
@@ -444,6 +452,20 @@ class AddressRangeTests(SynchronousTestCase):
         puppet = Puppet(0x60 + number)
         puppet.address = f"66.6.1.{number}", 5050
         return puppet
+
+    def test_ranges_are_ignored_if_no_neighbours_are_drawn(self) -> None:
+        self.setUp(active_drawn=0)
+        self.assertEqual(self.befriended(*["66.6.1.1"] * MAX, "20.1.1.1"), [True] * MAX + [False])
+
+    def test_only_displacements_within_a_range_count_against_its_rate_limit(self) -> None:
+        self.setUp(displacements_burst=1)
+        self.befriended(*(f"20.{number}.1.1" for number in range(MAX)))
+        self.assertEqual(self.befriended(*["66.6.1.1"] * 3, urgent=True), [True, True, False])
+
+    def test_refused_urgent_request_of_a_reachable_peer_leaves_its_link_open(self) -> None:
+        self.setUp(displacements_burst=1)
+        self.assertFalse(self.befriended(*["66.6.1.1"] * (MAX + 2), urgent=True)[-1])
+        self.assertIsNone([*self.stage.lines.values()][-1].ended)
 
 
 class ReplacedLinkTests(OverlayCase):

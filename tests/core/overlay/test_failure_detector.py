@@ -5,7 +5,8 @@ from __future__ import annotations
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.puppet import Line, Puppet, Stage
+from tests.core.natpuppet import NATPuppet, befriend
+from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Kind, Reason
 from twisted_p2p.core.config import LAN, Config
@@ -141,6 +142,23 @@ class ProbeTests(DetectionCase):
         again = self.stage.take_dials()
         self.assertEqual({(dial.host, dial.port) for dial in (*first, *again)}, {("10.7.7.7", 5050)})
         self.assertTrue(first and again)
+
+    def test_failed_peer_that_answers_a_probe_is_asked_urgently_to_become_a_neighbour(self) -> None:
+        """It may be on the other side of a partition."""
+        self.begin(ALICE, BOB, known=(CAROL,))
+        self.lines[0].send(wire.FailedInNetwork(BOB.claim(CAROL.peer)))
+        line = self.stage.connect(CAROL, self.probe(CAROL))
+        line.shake_hands()
+        self.assertEqual(line.take_kind(wire.NodeConnAddr), [wire.NodeConnAddr(urgent=True)])
+
+    def test_refuted_claim_lengthens_the_timeouts_although_a_neighbour_responds(self) -> None:
+        self.begin(ALICE)
+        self.lines[0].send(wire.FailedInNetwork(ALICE.claim(OWN, life=0)))
+        factors = set()
+        for _ in range(round(6 * PERIOD)):
+            self.stage.pass_time(1)
+            factors.add(self.stage.core.turn.health.factor)
+        self.assertEqual(factors, {1, 2})
 
 
 class SuspicionTests(DetectionCase):
@@ -403,6 +421,47 @@ class BrokenLinkTests(DetectionCase):
         line.close()
         self.assertEqual((self.stage.counts["suspicions"], self.asked(self.lines[0])), (0, []))
 
+    def test_peer_that_has_left_is_not_probed_when_its_link_breaks(self) -> None:
+        self.begin(ALICE, BOB)
+        self.lines[1].send(wire.Disconnect(BOB.record(2, "left")))
+        self.lines[1].close()
+        self.assertEqual(self.stage.take_dials(), [])
+
+    def test_suspected_neighbour_is_not_asked_to_be_a_witness(self) -> None:
+        self.begin(ALICE, BOB, DAVE)
+        alice, bob, dave = self.lines
+        self.suspected_after(bob, BOB)
+        dave.close()
+        self.assertEqual((self.asked(alice), self.asked(bob)), ([BOB.peer, DAVE.peer], []))
+
+    def test_overdue_ping_on_a_request_link_raises_no_suspicion(self) -> None:
+        self.begin(ALICE, config=attrs.evolve(CONFIG, probe_interval=1e6))
+        line = self.stage.meet(CAROL)
+        line.answers = False
+        line.send(wire.Ask(1, wire.msgspec.Raw(b"1")))
+        self.stage.pass_time(LAN.ping_timeout)
+        self.assertTrue(line.take_kind(wire.Ping))
+        self.assertEqual(self.suspected, [])
+
+    def test_peer_behind_nat_is_declared_failed_only_once_its_other_relay_confirms_it(self) -> None:
+        self.begin(ALICE)
+        client = NATPuppet(0x50, OWN, ALICE.peer)
+        befriend(self.stage, client, client.router).close()
+        self.stage.pass_time(3 * TIMEOUT)
+        self.assertEqual(self.failed, [])
+        self.lines[0].send(wire.Verdict(client.peer, client.record().incarnation, reached=False))
+        self.stage.pass_time(TIMEOUT)
+        self.assertEqual(self.failed, [client.peer])
+
+    def test_silent_spare_link_does_not_lengthen_the_timeouts_while_another_neighbour_responds(self) -> None:
+        for is_spare, factor in (True, 1), (False, 2):
+            self.begin(ALICE, config=attrs.evolve(CONFIG, probe_interval=1e6, refill_interval=1e6))
+            line = self.stage.meet(BOB)
+            line.send(wire.NodeConnAddr(False, is_spare))
+            line.answers = False
+            self.stage.pass_time(3 * LAN.ping_timeout)
+            self.assertEqual((line.ended.reason, self.stage.core.turn.health.factor), (Reason.PING_TIMEOUT, factor))
+
 
 class WitnessCase(DetectionCase):
     """The set-up and helpers of the quick and the long `WitnessTests`."""
@@ -627,3 +686,23 @@ class DisputeTests(DetectionCase):
     def test_claim_about_a_neighbour_that_has_long_been_silent_is_accepted(self) -> None:
         self.claim_after_silence(TIMEOUT)
         self.assertEqual(self.failed, [BOB.peer])
+
+
+class CutOffTests(DetectionCase):
+    """No neighbour responds, so the application is notified that all peers have failed."""
+
+    def test_peer_that_has_lost_its_last_neighbour_reports_all_peers_as_failed(self) -> None:
+        self.begin(ALICE, known=(CAROL,))
+        self.lines[0].close()
+        self.stage.pass_time(15)
+        self.assertEqual(sorted(self.failed), [ALICE.peer, CAROL.peer])
+
+    def test_peers_are_reported_as_returned_when_a_silent_link_responds_again(self) -> None:
+        self.begin(ALICE, config=attrs.evolve(CONFIG, ping_timeout=60))
+        alice = self.lines[0]
+        alice.answers = False
+        self.stage.pass_time(45)
+        self.assertEqual(self.failed, [ALICE.peer])
+        alice.answers = True
+        self.stage.pass_time(3)
+        self.assertEqual(self.stage.changes_of(Kind.FAILED, Kind.JOINED)[-1], (Kind.JOINED, ALICE.peer))

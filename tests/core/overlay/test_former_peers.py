@@ -116,3 +116,10 @@ class FormerPeerTests(SynchronousTestCase):
         self.stage.core.membership.merge([each.record() for each in puppets(3, 18)])
         probes = sum(self.stage.core.former_peers.next_to_probe() is not None for _ in range(1_000))
         self.assertApproximates(probes, 1_000 / 20, 25)
+
+    def test_peer_behind_nat_is_kept_although_a_live_peer_has_the_same_private_address(self) -> None:
+        hidden = Puppet(4)
+        hidden.address, hidden.more = self.stage.address, encode_reachability(behind_nat(public_ip="20.0.0.1"))
+        self.stage.core.baseline.mark_shared()
+        self.depart([hidden])
+        self.assertEqual(self.former, {hidden.peer})

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from tests.core.natpuppet import NATPuppet
+from tests.core.natpuppet import NATPuppet, befriend
 from tests.core.overlay.test_reachability_check import ROUTER, ReachCase, public
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import HandOver, OpenTunnel, Reason
+from twisted_p2p.core.actions import Dial, HandOver, OpenTunnel, Reason
 from twisted_p2p.core.directory.reachability_format import PUNCH_LEVEL
 from twisted_p2p.core.files.piece_link_frame import Pieces
+from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.core.links.link_state import LinkPurpose
 from twisted_p2p.core.overlay.relay_server import PUNCH_REQUEST_BURST, PUNCH_TIMEOUT
 from twisted_p2p.core.wire import Punch
@@ -51,6 +52,13 @@ class PunchingCase(ReachCase):
         line.shake_hands()
         [frame] = line.take_kind(Punch)
         return line, frame
+
+    def seek_bob(self) -> list[Dial]:
+        """Search for a link to Bob, as if no neighbour had his bundles, and return the resulting dials."""
+        core = self.stage.core
+        self.stage.take_dials()
+        self.stage.perform(core._run_turn(self.stage.now, lambda: core.direct_links.seek(self.bob.peer)))
+        return self.stage.take_dials()
 
 
 class CircuitInitiatorTests(PunchingCase):
@@ -99,12 +107,23 @@ class CircuitInitiatorTests(PunchingCase):
         self.assertEqual(self.told(HandOver), [HandOver(0, self.bob.peer, False, True)])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
-    def test_relay_that_the_proxy_refuses_is_avoided(self) -> None:
+    def add_relay_that_the_proxy_refuses(self) -> Puppet:
         forbidden = public(0x21)
         forbidden.more = f"p2p={PUNCH_LEVEL}"
         self.to_relay.send(wire.JoinedInNetwork(forbidden.record()))
         self.stage.perform(self.stage.core.carry(forbidden.peer, False, self.stage.now))
         self.stage.fail(self.stage.take_dials()[-1], Reason.PROXY_FAILED)
+        return forbidden
+
+    def test_transfers_wait_for_the_relay_being_dialled_instead_of_one_that_the_proxy_refuses(self) -> None:
+        self.bob = NATPuppet(0x40, self.add_relay_that_the_proxy_refuses().peer, self.relay.peer)
+        self.know(self.bob)
+        for _ in range(8):
+            self.carry(self.bob)
+        self.assertEqual(self.told(HandOver), [])
+
+    def test_relay_that_the_proxy_refuses_is_avoided(self) -> None:
+        forbidden = self.add_relay_that_the_proxy_refuses()
         self.assertEqual(self.stage.core.detection.suspicions, {})
         for number in range(0x40, 0x48):
             self.bob = NATPuppet(number, forbidden.peer, self.relay.peer)
@@ -134,6 +153,28 @@ class CircuitInitiatorTests(PunchingCase):
         line, _ = self.dial_relay()
         line.send(wire.Pong(1))
         self.assertIsNone(line.ended)
+
+    def test_other_peer_at_the_address_of_the_relay_gets_no_request(self) -> None:
+        self.carry(self.bob)
+        line = self.stage.connect(public(0x21), *self.stage.take_dials(), host=self.relay.address[0])
+        line.shake_hands()
+        self.assertEqual((line.take_kind(Punch), self.told(HandOver)), ([], [HandOver(0, self.bob.peer, False, True)]))
+
+    def test_response_that_names_another_peer_is_ignored(self) -> None:
+        self.carry(self.bob)
+        line, sent = self.dial_relay()
+        line.send(Punch(sent.n, Puppet(0x40).peer, relay=True))
+        self.assertEqual(self.told(OpenTunnel), [])
+
+    def test_no_circuit_is_requested_to_a_denied_peer(self) -> None:
+        self.stage.perform(self.stage.core.admit(AccessRules(deny=PeerList.of([self.bob.peer])), self.stage.now))
+        self.carry(self.bob)
+        self.assertEqual(
+            (self.told(HandOver), self.stage.take_dials()), ([HandOver(0, self.bob.peer, False, True)], [])
+        )
+
+    def test_search_for_missing_bundles_dials_no_relay_if_the_shell_cannot_punch(self) -> None:
+        self.assertEqual(self.seek_bob(), [])
 
 
 class HolePunchTests(PunchingCase):
@@ -265,6 +306,28 @@ class HolePunchTests(PunchingCase):
         self.assertEqual(self.to_relay.take_kind(Punch), [Punch(N, self.bob.peer)])
         self.assertEqual(self.stage.take_dials(), [])
 
+    def test_refusal_by_the_relay_fails_the_transfer_without_a_request_for_a_circuit(self) -> None:
+        line, n = self.begin()
+        line.send(Punch(n, self.bob.peer))
+        self.assertEqual((line.take_kind(Punch), self.told(HandOver)), ([], [HandOver(0, self.bob.peer, False, True)]))
+
+    def test_circuit_for_a_neighbour_link_causes_no_dial_even_with_an_address(self) -> None:
+        self.stage.perform(self.stage.core._run_turn(self.stage.now, self.meet_bob))
+        line, sent = self.dial_from(4321)
+        line.send(Punch(sent.n, self.bob.peer, relay=True, host=self.bob.router, port=777))
+        self.assertEqual(self.stage.take_dials(), [])
+
+    def test_search_for_missing_bundles_starts_no_punch_to_a_neighbour(self) -> None:
+        befriend(self.stage, self.bob, "192.168.7.2")
+        self.assertEqual(self.seek_bob(), [])
+
+    def test_failed_punch_for_a_neighbour_link_does_not_fall_back_to_a_circuit(self) -> None:
+        self.stage.perform(self.stage.core._run_turn(self.stage.now, self.meet_bob))
+        line, sent = self.dial_from(4321)
+        line.send(Punch(sent.n, self.bob.peer, host=self.bob.router, port=777))
+        self.stage.fail(*self.stage.take_dials())
+        self.assertEqual(line.take(), [wire.Bye("done")])
+
 
 class CircuitTargetTests(PunchingCase):
     """Other peers request a relay circuit to the local peer."""
@@ -292,3 +355,8 @@ class CircuitTargetTests(PunchingCase):
         self.stage.perform(self.stage.core.set_bans({self.bob.peer: self.stage.now + 60}, self.stage.now))
         self.call()
         self.assertEqual(self.stage.take_dials(), [])
+
+    def test_target_that_cannot_punch_asks_for_a_circuit_instead(self) -> None:
+        self.to_relay.send(Punch(N, self.bob.peer))
+        _, sent = self.dial_relay()
+        self.assertEqual(sent, Punch(N, self.bob.peer, relay=True))

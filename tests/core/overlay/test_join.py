@@ -261,6 +261,19 @@ class FailedJoinTests(JoinCase):
         self.assertEqual(stage.take_dials(), [])
         self.assertIsNone(line.ended)
 
+    def test_loss_of_the_genesis_link_causes_no_retry_once_there_is_a_neighbour(self) -> None:
+        genesis = self.reach(GENESIS)
+        genesis.send(wire.ResponseRandomNode(CONTACT.record()))
+        self.reach(CONTACT).send(wire.ConnectableNodes([]), wire.NodeConnAnswer(True))
+        genesis.close()
+        self.assertEqual((self.ready, self.retries()), (False, []))
+
+    def test_unrelated_connection_that_breaks_does_not_make_the_genesis_a_neighbour(self) -> None:
+        genesis = self.reach(GENESIS)
+        genesis.send(wire.ResponseRandomNode(CONTACT.record()))
+        self.stage.connect(FRIEND).close()
+        self.assertEqual(genesis.take_kind(wire.NodeConnAddr), [])
+
 
 class HostileResponseTests(JoinCase):
     """The genesis or the contact sends invalid or misleading responses."""
@@ -472,3 +485,14 @@ class MutualJoinTests(JoinCase):
         self.call_each_other()
         self.next_round()
         self.assertIn(wire.Digest("streams", {}), friend.take())
+
+    def test_peer_that_a_member_is_admitting_does_not_create_a_network(self) -> None:
+        self.assertTrue(self.stage.meet(FRIEND).become_neighbour(urgent=True))
+        self.call_each_other()
+        self.next_round()
+        self.assertTrue(self.stage.core.join_steps.joining)
+
+    def test_newcomer_that_is_not_at_a_genesis_address_does_not_cause_a_new_network(self) -> None:
+        self.stage.meet(Puppet(0xA0), baseline=False).send(wire.Bye("not-joined-yet"))
+        self.next_round()
+        self.assertFalse(self.ready)

@@ -217,6 +217,59 @@ class LocalReachabilityTests(ReachCase):
         again = Stage(log=self.stage.log, now=self.stage.now + 5)
         self.assertEqual(parse_reachability(again.core.membership.own.more), behind_nat([relay.peer], ROUTER))
 
+    def test_peer_behind_a_proxy_declares_nat_whatever_host_it_reaches(self) -> None:
+        self.stage.core.links.screening.is_proxied = True
+        self.enter(Puppet(0x20))
+        self.assertTrue(self.reachability.is_hidden)
+
+    def test_public_listen_address_stays_although_peers_observe_another_one(self) -> None:
+        self.stage.perform(self.stage.core.moved((ROUTER, 5050), self.stage.now))
+        self.enter(public(0x20), NEW_ROUTER)
+        self.assertEqual(self.published(), (ROUTER, 5050, True))
+
+    def test_mapped_address_stays_although_peers_observe_another_one(self) -> None:
+        self.map_port((ROUTER, 6060))
+        self.accept_from_outside(0x50, ROUTER)
+        self.stage.pass_time(LAN.outside_keep + 1)
+        self.enter(public(0x20), NEW_ROUTER)
+        self.assertEqual(self.published(), (ROUTER, 6060, True))
+
+    def test_record_follows_a_new_public_address_although_the_relay_is_the_same(self) -> None:
+        relay = public(0x20)
+        for router in (ROUTER, NEW_ROUTER):
+            line = self.enter(relay, router)
+            self.stage.pass_time(5)
+            self.assertEqual(self.reachability, behind_nat([relay.peer], router))
+            line.send(wire.Bye("done"))
+
+    def test_peer_behind_nat_suggests_another_dialled_address_only_if_it_is_public(self) -> None:
+        self.enter(public(0x20), ROUTER)
+        for dialled, suggested in (("10.0.0.7", 6060), None), ((ROUTER, 6060), (ROUTER, 6060)):
+            line = self.stage.connect(Puppet(0x50), host="10.0.0.9")
+            line.send(msgspec.structs.replace(line.hello(baseline=False), dialled=dialled))
+            [theirs] = line.take_kind(wire.Hello)
+            line.send(line.puppet.proof(OWN, theirs.nonce, line.nonce))
+            self.assertEqual(self.stage.core.reach.other_address, suggested)
+
+    def test_record_is_not_renewed_for_a_neighbour_that_is_no_relay(self) -> None:
+        self.enter(public(0x20), ROUTER)
+        self.stage.pass_time(5)
+        record = self.stage.core.membership.own
+        befriend(self.stage, NATPuppet(0x41), "10.0.0.9")
+        self.stage.pass_time(5)
+        self.assertEqual(self.stage.core.membership.own, record)
+
+    def test_unreachability_that_ends_before_it_is_reported_causes_no_event(self) -> None:
+        self.enter(public(0x20), ROUTER)
+        self.accept_from_outside(0x50, ROUTER)
+        self.stage.pass_time(6)
+        self.assertEqual((self.published(), self.told()), ((ROUTER, 5050, True), []))
+
+    def test_peer_that_advertises_a_host_name_does_not_declare_nat_when_it_dials_a_public_host(self) -> None:
+        self.stage.perform(self.stage.core.moved(("home.example", 5050), self.stage.now))
+        self.enter(public(0x20), ROUTER)
+        self.assertEqual(self.published(), ("home.example", 5050, True))
+
 
 class DialBackTests(ReachCase):
     """The local peer tests its neighbours' reachability by dialling them back."""
@@ -281,3 +334,34 @@ class DialBackTests(ReachCase):
         self.stage.connect(Puppet(0x41), dial, host="127.0.0.1").shake_hands()
         self.assertEqual(line.take_kind(NotReached), [NotReached()])
         self.assertEqual(self.stage.core.detection.suspicions, {})
+
+    def dialled(self, seconds: float = 0.0) -> list[tuple[str, int]]:
+        """Return the addresses that have been dialled after `seconds`."""
+        self.stage.pass_time(seconds)
+        return [(dial.host, dial.port) for dial in self.stage.take_dials()]
+
+    def test_neighbour_from_the_internet_is_dialled_back_at_once(self) -> None:
+        puppet = public(0x40)
+        befriend(self.stage, puppet, puppet.address[0])
+        self.assertEqual(self.dialled(), [puppet.address])
+
+    def test_neighbour_from_another_private_host_is_dialled_back_at_its_advertised_address(self) -> None:
+        puppet = Puppet(0x40)
+        befriend(self.stage, puppet, "10.0.9.9")
+        self.assertEqual(self.dialled(12), [puppet.address])
+
+    def test_neighbour_that_was_dialled_successfully_before_is_not_dialled_back(self) -> None:
+        puppet = Puppet(0x40)
+        self.enter(puppet).send(wire.Bye("done"))
+        befriend(self.stage, puppet, puppet.address[0])
+        self.assertEqual(self.dialled(12), [])
+
+    def test_new_port_of_a_relay_client_is_dialled_back_without_the_backoff(self) -> None:
+        client = NATPuppet(0x41, OWN)
+        line = befriend(self.stage, client, client.router)
+        for _ in range(4):
+            while not self.stage.dials:
+                self.stage.pass_time(1)
+            self.stage.fail(*self.stage.take_dials())
+        line.send(wire.JoinedInNetwork(client.record(2, address=(client.router, 6060))))
+        self.assertEqual(self.dialled(7), [(client.router, 6060)])

@@ -206,3 +206,9 @@ class RelayServerTests(SynchronousTestCase):
         self.server.is_supported = False
         n, line = self.ask(self.ann)
         self.assertEqual(line.take_kind(Punch), [Punch(n, self.bob.peer)])
+
+    def test_circuit_is_opened_if_only_the_initiator_has_requested_it(self) -> None:
+        n, first = self.ask(self.ann)
+        second = self.stage.meet(self.bob, baseline=False, host=self.bob.router)
+        second.send(Punch(n, self.ann.peer))
+        self.assertEqual(self.take_circuits(), [JoinCircuit(first.number, second.number)])

@@ -117,3 +117,8 @@ class PunchSchedulerTests(PunchingCase):
         self.to_relay.close()
         dials = [dial for dial in self.scheduled_dials(30 * SLOT_SECONDS) if dial.host == "20.99.1.1"]
         self.assertLess(len(dials), 30 * MAX_PARTNERS)
+
+    def test_peer_whose_shell_cannot_punch_makes_no_scheduled_dials(self) -> None:
+        self.stage.core.punching.is_supported = False
+        self.to_relay.close()
+        self.assertEqual(self.scheduled_dials(3 * SLOT_SECONDS), [])
