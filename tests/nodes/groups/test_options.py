@@ -48,6 +48,10 @@ class SettingsTests(SynchronousTestCase):
         self.assertRaises(DataDirError, marker.create)
         self.assertTrue(marker.exists())
 
+    def test_peer_with_a_sampled_directory_has_no_groups_even_with_their_own_config(self):
+        main = Settings(config=attrs.evolve(LAN, max_known=50))
+        self.assertRaisesRegex(ValueError, "max_known", GroupOptions("video", config=LAN).settings, main)
+
 
 class OpeningTests(SynchronousTestCase):
     def test_name_without_a_data_directory_stays_private_when_its_group_is_opened_again(self):
