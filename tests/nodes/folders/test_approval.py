@@ -205,6 +205,14 @@ class MissingPatternFileTests(ApprovalCase):
         self.assertNotIn("server.key", self.listed())
         self.assertIn("is missing", self.error())
 
+    def test_gitignore_that_is_still_there_is_not_missed_with_another_one(self) -> None:
+        write_tree(self.source, {".gitignore": b".env", "keys/.gitignore": b"*.o"})
+        self.share(gitignore=True)
+        (self.source / "keys" / ".gitignore").unlink()
+        write_tree(self.source, {"new": b"x"})
+        (warning,) = self.share()["warnings"]
+        self.assertIn("keys", warning)
+
 
 class NestedRepositoryTests(ApprovalCase):
     def test_paths_that_only_the_outer_repository_ignores_are_named_and_stay_private(self) -> None:
@@ -324,6 +332,23 @@ class LinkTests(ApprovalCase):
         self.switch(self.second)
         self.assertRaisesRegex(FileError, "--no-exclude", self.share)
         self.assertEqual(self.share(exclude=[".env"])["files"], 1)
+
+    def test_link_that_an_earlier_release_has_shared_only_with_gitignore_needs_explicit_exclusions(self) -> None:
+        self.share(exclude=[], gitignore=True)
+        self.store_as_release_1_3()
+        self.switch(self.second)
+        self.assertRaisesRegex(FileError, "--no-exclude", self.share)
+
+    def test_exclusions_of_an_earlier_release_do_not_block_a_link_into_another_directory(self) -> None:
+        self.store_as_release_1_3()
+        write_tree(self.root, {"elsewhere/photos/a": b"x"})
+        self.switch(self.root / "elsewhere" / "photos")
+        self.assertEqual(self.share()["files"], 1)
+
+    def test_peer_with_a_fetched_copy_can_share_another_folder_through_a_link(self) -> None:
+        self.fetch()
+        self.switch(self.second)
+        self.assertEqual(self.network.result(self.bob.share(self.source))["files"], 2)
 
 
 class RestoredOptionsTests(ApprovalCase):

@@ -208,3 +208,25 @@ class LargeFileTests(TransferCase):
         self.assertEqual(([*self.downloading], running.called), (["0"], False))
         self.wait(0.25)
         self.assertEqual((self.successResultOf(running), self.downloading), ("No data arrived for 4 s", {}))
+
+    def test_retry_of_a_stalled_file_does_not_restart_the_timeout(self):
+        running = self.start(LARGE, timeout=4)
+        self.wait(3)
+        self.downloads[0].done.errback(NoAnswer("stalled"))
+        self.wait(1)
+        self.assertEqual(self.successResultOf(running), "No data arrived for 4 s")
+
+    def test_file_is_not_given_up_if_data_arrives_while_the_other_peers_are_asked(self):
+        own_copy = Deferred()
+        self.outcomes["ann"], self.find_own = Absent(("ann",)), lambda file: own_copy
+        self.start(LARGE)
+        self.wait(0.25)
+        self.downloads[0].on_data()
+        own_copy.callback(None)
+        self.assertEqual(len(self.downloads), 1)
+
+    def test_file_is_given_up_if_the_local_peer_is_the_only_holder_and_lacks_it(self):
+        running = self.start(LARGE)
+        self.transfer.holders = {self.peer: None}
+        self.wait(1)
+        self.assertEqual(self.successResultOf(running), CHANGED)

@@ -17,6 +17,7 @@ from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import finish, read_files, read_tree, write_tree
 from tests.systems import posix_only
 from twisted_p2p import FileAbsent, FileError
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.nodes.folders.publishing import ShareOptions, watch_pause
 from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.exclusions import ExcludePatterns
@@ -238,6 +239,19 @@ class StatusTests(FolderCase):
         self.assertRaises(FileError, self.fetch)
         self.assertEqual([*self.bob.shared_folders[0]["status"]["failed"]], ["a.txt"])
 
+    def test_failing_watch_counts_as_paused(self) -> None:
+        self.share(watch=True)
+        folders = self.ann._Node__parts.folders
+        self.assertEqual(folders.count_paused(), 0)
+        self.source.rename(self.root / "away")
+        self.network.advance(3)
+        self.assertEqual(folders.count_paused(), 1)
+
+    def test_sharing_a_published_folder_that_is_missing_points_to_its_disk(self) -> None:
+        self.share()
+        self.source.rename(self.root / "away")
+        self.assertRaisesRegex(FileError, "Check that its disk is mounted", self.share)
+
 
 class RestoreTests(FolderCase):
     """The publisher's state goes back to an earlier version, while the follower has a later one."""
@@ -275,3 +289,30 @@ class RestoreTests(FolderCase):
         self.network.advance(1)
         self.assertEqual(self.fetch().version, version)
         self.assertIn("share it again", self.ann.shared_folders[0]["status"]["error"])
+
+
+class RevisionTests(FolderCase):
+    """Storing a revision of a folder's options blocks the peer for several fsyncs."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.stored, store = list[int](), PeerCore.store_revision
+
+        def record(core: PeerCore, folder: str, revision: int, now: float) -> Any:
+            self.stored.append(revision)
+            return store(core, folder, revision, now)
+
+        self.patch(PeerCore, "store_revision", record)
+
+    def test_revision_is_stored_for_new_options_but_not_for_new_content(self) -> None:
+        self.share()
+        self.share(exclude=["a.txt"])
+        write_tree(self.source, {"new": b"x"})
+        self.share()
+        self.assertEqual(self.stored, [1])
+
+    def test_peer_without_a_data_directory_publishes_and_stores_no_revision(self) -> None:
+        self.patch(self.ann.shell, "create_disk", lambda: None)
+        self.share()
+        self.share(exclude=["a.txt"])
+        self.assertEqual((self.ann.shared_folders[0]["durable"], self.stored), (False, []))

@@ -130,6 +130,13 @@ class ResolveTests(NamesCase):
         found = [*map(self.successResultOf, (other, self.resolve(ANN), self.resolve(BOB)))]
         self.assertEqual([*map(self.names.doubt, found)], [""] * 3)
 
+    def test_look_up_without_a_timeout_waits_for_the_first_peer(self):
+        waiting = self.resolve(timeout=None)
+        self.clock.pump([1] * 100)
+        self.replies = {ANN: [version(1)]}
+        self.clock.advance(1)
+        self.assertEqual(self.successResultOf(waiting), version(1))
+
 
 class AnswerTests(NamesCase):
     def answer(self, request):
