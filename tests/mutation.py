@@ -15,6 +15,7 @@ import difflib
 import gc
 import importlib
 import itertools
+import mmap
 import multiprocessing
 import os
 import random
@@ -74,7 +75,8 @@ MORE_TESTS = {
 """A folder's unit tests are in the folder of the same name below `tests`, and in these."""
 OPERATORS = [operator() for operator in map(get_operator, operator_names()) if not operator.arguments()]
 MAX_MEMORY = 4 << 30
-DEADLOCK_TIMEOUT = 300
+DEADLOCK_TIMEOUT = 60
+"""Seconds after which a test counts as deadlocked. The tests' own waits for threads are shorter."""
 
 
 class Mutant(NamedTuple):
@@ -278,8 +280,9 @@ def module_name(path: Path) -> str:
 
 def record(mutants: list[Mutant], modules: list[Path]) -> Recording:
     """Run the tests without a mutation. A test that fails already is reported and left out."""
-    reached = set()
-    builtins.mutation_reached = reached.add
+    places = {place: index for index, place in enumerate({mutant.place for mutant in mutants})}
+    reached = mmap.mmap(-1, len(places) + 1)  # shared with the processes that a test forks
+    builtins.mutation_reached = lambda place: reached.__setitem__(places[place], True)
     by_path = {path: [each for each in mutants if each.path == path] for path in {each.path for each in mutants}}
     replace_modules({path: Probes(own).visit(ast.parse(path.read_bytes())) for path, own in by_path.items()})
     loader, tests, recording = TestLoader(), [], Recording({}, defaultdict(list))
@@ -291,14 +294,15 @@ def record(mutants: list[Mutant], modules: list[Path]) -> Recording:
                 (f"{module.__name__}.{name}.test{end}", case(f"test{end}")) for end in loader.getTestCaseNames(case)
             ]
     for name, test in tests:
-        reached.clear()
+        reached[:] = bytes(len(reached))
         start = time.process_time()
         if not passes(test):
             print(f"Fails without a mutation: {name}", flush=True)
             continue
         recording.seconds[name] = time.process_time() - start
-        for place in reached:
-            recording.tests[place].append(name)
+        for place, index in places.items():
+            if reached[index]:
+                recording.tests[place].append(name)
     return recording
 
 
