@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -14,7 +15,7 @@ from twisted_p2p import AskError
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.threaded.asyncio_callbacks import LOOP_CHECK_INTERVAL, LoopCaller
-from twisted_p2p.threaded.confirmation import START_TIMEOUT
+from twisted_p2p.threaded.confirmation import START_TIMEOUT, Confirmation
 from twisted_p2p.threaded.node_thread import CallbackRunner
 from twisted_p2p.threaded.thread_callbacks import ThreadCaller
 
@@ -127,3 +128,10 @@ class ConfirmationTests(SynchronousTestCase):
         self.assertEqual(caller.wait_for_confirmed(0), 1)
         gate.set()
         self.assertEqual((caller.wait_for_confirmed(TIMEOUT), received), (0, ["request", "message"]))
+
+    def test_refused_message_is_not_confirmed_by_the_timeout(self) -> None:
+        confirmed = list[bool]()
+        confirmation = Confirmation(self.reactor, SimpleNamespace(on_started=lambda: confirmed.append(True)))
+        self.assertTrue(confirmation.try_refuse())
+        self.reactor.advance(START_TIMEOUT)
+        self.assertEqual((confirmed, confirmation.is_confirmed), ([], False))

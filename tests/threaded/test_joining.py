@@ -3,11 +3,18 @@
 import queue
 import signal
 import threading
+from types import SimpleNamespace
 
-from tests.fakenode import THREAD_TIMEOUT, NetworkCase, message
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.fakenode import THREAD_TIMEOUT, FakeNode, NetworkCase, message
 from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Kind, Reason
+from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.errors import JoinError, NotRunning
+from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.threaded.joining import JoinTracker
 
 
 class JoinTests(NetworkCase):
@@ -148,3 +155,28 @@ class JoinTests(NetworkCase):
         self.node.joins.get(timeout=THREAD_TIMEOUT)
         self.peer.stop()
         self.assertIsInstance(result.get(timeout=THREAD_TIMEOUT), NotRunning)
+
+
+class JoinTrackerTests(SynchronousTestCase):
+    """Joins in virtual time."""
+
+    def setUp(self) -> None:
+        self.clock = Clock()
+        self.node = FakeNode(self.clock, port=0)
+        self.tracker = JoinTracker(self.node, self.clock)
+        self.node.on_change(self.tracker.on_change)
+
+    def test_join_that_fails_at_once_leaves_no_timer(self) -> None:
+        self.node.reasons = [Reason.WRONG_NETWORK]
+        self.failureResultOf(self.tracker.join([("192.0.2.1", 1)], 5), JoinError)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_invitation_whose_key_no_member_has_proven_fails_although_the_peer_has_company(self) -> None:
+        network = MemoryNetwork()
+        inviter = network.node()
+        network.settle()
+        self.node.has_company, self.node.accept = True, lambda line: None
+        self.node.screening = SimpleNamespace(unverified_keys=[b"new key"])
+        joining = self.tracker.join(read_invitation(inviter.invite()), 5)
+        self.clock.advance(5)
+        self.failureResultOf(joining, JoinError)

@@ -6,6 +6,7 @@ import pickle
 import queue
 import threading
 from typing import Any
+from unittest import mock
 
 from tests.fakenode import THREAD_TIMEOUT, A, FakeNode, NetworkCase, message, threaded
 from tests.forked import in_child
@@ -133,6 +134,17 @@ class NetworkTests(NetworkCase):
             self.assertEqual(self.peer.connections, [])
             self.peer.start()
             self.peer.stop()
+
+    def test_stop_with_a_timeout_does_nothing_if_the_peer_is_not_running(self) -> None:
+        self.peer.stop(timeout=1)
+        self.assertEqual(self.nodes, [])
+
+    def test_stop_logs_a_failure_to_leave_unless_the_node_had_already_stopped(self) -> None:
+        for error, count in (NotRunning(), 0), (P2PError("broken"), 1):
+            self.peer.start()
+            self.node.stopping = mock.Mock(side_effect=error)
+            self.peer.stop()
+            self.assertEqual(len(self.flushLoggedErrors()), count)
 
     def test_starting_a_running_peer_raises(self) -> None:
         self.peer.start()

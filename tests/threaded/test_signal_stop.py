@@ -68,7 +68,11 @@ class SignalStopTests(NetworkCase):
 
     def test_stop_during_a_broadcast_either_sends_the_message_or_raises(self) -> None:
         def broadcast() -> None:
-            self.peer.broadcast("x")
+            try:
+                self.peer.broadcast("x")
+            except NotRunning:
+                self.assertTrue(self.node.batches.empty())
+                raise
             self.assertEqual(self.node.batches.get(timeout=THREAD_TIMEOUT)[0], [b"x"])
 
         self.stop_at_each_line(broadcast, "_try_enqueue", "_add")

@@ -17,6 +17,7 @@ from tests.threaded.test_signal_stop import interrupt
 from twisted_p2p import AsyncNetwork, Gap, Message, NotCaughtUp, NotRunning, P2PError
 from twisted_p2p.nodes.pubsub.hub import MAX_HELD
 from twisted_p2p.threaded import async_network, node_thread
+from twisted_p2p.threaded.asyncio_callbacks import LoopCaller
 
 
 class ThreadCase(NetworkCase):
@@ -179,6 +180,12 @@ class ThreadTests(ThreadCase):
         self.start_caught_up()
         self.receive(1)
         self.assertEqual(self.next_value(), 1)
+
+    def test_iteration_from_a_cursor_with_timeout_zero_ends_at_the_end_of_the_log(self) -> None:
+        self.peer.start()
+        self.in_reactor(lambda: self.node.append_bundle("a", "b"))
+        read = self.in_thread(lambda: [each.value for each in self.peer.subscribe(">", after=0, timeout=0)])
+        self.assertEqual(read.get(timeout=THREAD_TIMEOUT), ["a", "b"])
 
     def test_callbacks_and_subscriptions_get_separate_values(self) -> None:
         subscription = self.peer.subscribe(">")
@@ -361,3 +368,25 @@ class TaskTests(ThreadCase):
                 return await reading
 
         self.assertEqual(self.run_loop(main()), [1, 2])
+
+    def test_iteration_from_a_cursor_with_timeout_zero_ends_at_the_end_of_the_log(self) -> None:
+        async def main() -> list[Any]:
+            async with self.async_peer:
+                run: Any = threaded(self.async_peer).current()
+                run.thread.call_sync(lambda: run.node.append_bundle("a", "b")).result(THREAD_TIMEOUT)
+                return [each.value async for each in self.async_peer.subscribe(">", after=0, timeout=0)]
+
+        self.assertEqual(self.run_loop(main()), ["a", "b"])
+
+    def test_end_of_an_earlier_run_does_not_wait_for_the_subscriptions_of_the_current_one(self) -> None:
+        async def main() -> int:
+            gate, hub = asyncio.Event(), threaded(self.async_peer).callbacks.subscriptions
+            subscription = self.async_peer.subscribe(">", lambda _: gate.wait())
+            async with self.async_peer:
+                self.receive(1, 2)
+                await LoopCaller(None, bool, hub).finish(2 * THREAD_TIMEOUT)
+                pending = subscription.pending
+                gate.set()
+                return pending
+
+        self.assertGreater(self.run_loop(main()), 0)
