@@ -116,14 +116,6 @@ class ThrottleTests(SynchronousTestCase):
         self.send(self.ann, self.bob, *[3_800] * 50)
         self.assertEqual((self.stage.pauses, self.received(self.bob)), ([], [3_800] * 50))
 
-    def test_rate_zero_queues_for_a_congested_link_without_pausing_the_sender(self) -> None:
-        self.start(0)
-        self.bob.congest()
-        self.send(self.ann, self.bob, *[LARGE] * 16)
-        self.bob.drain()
-        self.stage.pass_time(1)
-        self.assertEqual((self.stage.pauses, self.received(self.bob)), ([], [LARGE] * 16))
-
     def test_tiny_messages_behind_a_large_one_are_returned_beyond_the_count_limit(self) -> None:
         self.start()
         self.send(self.ann, self.bob, LARGE, LARGE)

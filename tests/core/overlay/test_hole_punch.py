@@ -107,23 +107,12 @@ class CircuitInitiatorTests(PunchingCase):
         self.assertEqual(self.told(HandOver), [HandOver(0, self.bob.peer, False, True)])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
-    def add_relay_that_the_proxy_refuses(self) -> Puppet:
+    def test_relay_that_the_proxy_refuses_is_avoided(self) -> None:
         forbidden = public(0x21)
         forbidden.more = f"p2p={PUNCH_LEVEL}"
         self.to_relay.send(wire.JoinedInNetwork(forbidden.record()))
         self.stage.perform(self.stage.core.carry(forbidden.peer, False, self.stage.now))
         self.stage.fail(self.stage.take_dials()[-1], Reason.PROXY_FAILED)
-        return forbidden
-
-    def test_transfers_wait_for_the_relay_being_dialled_instead_of_one_that_the_proxy_refuses(self) -> None:
-        self.bob = NATPuppet(0x40, self.add_relay_that_the_proxy_refuses().peer, self.relay.peer)
-        self.know(self.bob)
-        for _ in range(8):
-            self.carry(self.bob)
-        self.assertEqual(self.told(HandOver), [])
-
-    def test_relay_that_the_proxy_refuses_is_avoided(self) -> None:
-        forbidden = self.add_relay_that_the_proxy_refuses()
         self.assertEqual(self.stage.core.detection.suspicions, {})
         for number in range(0x40, 0x48):
             self.bob = NATPuppet(number, forbidden.peer, self.relay.peer)
@@ -175,6 +164,18 @@ class CircuitInitiatorTests(PunchingCase):
 
     def test_search_for_missing_bundles_dials_no_relay_if_the_shell_cannot_punch(self) -> None:
         self.assertEqual(self.seek_bob(), [])
+
+    def test_transfers_wait_for_the_relay_being_dialled_instead_of_one_that_has_refused_admission(self) -> None:
+        strict = public(0x21)
+        strict.more = f"p2p={PUNCH_LEVEL}"
+        self.know(strict)
+        self.carry(strict)
+        self.stage.connect(strict, *self.stage.take_dials()).send(wire.Bye(Reason.NOT_ADMITTED.value))
+        self.bob = NATPuppet(0x40, strict.peer, self.relay.peer)
+        self.know(self.bob)
+        for _ in range(8):
+            self.carry(self.bob)
+        self.assertEqual(self.told(HandOver), [])
 
 
 class HolePunchTests(PunchingCase):

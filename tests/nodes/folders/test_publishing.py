@@ -309,10 +309,12 @@ class RevisionTests(FolderCase):
         self.share(exclude=["a.txt"])
         write_tree(self.source, {"new": b"x"})
         self.share()
+        self.network.settle()
         self.assertEqual(self.stored, [1])
 
     def test_peer_without_a_data_directory_publishes_and_stores_no_revision(self) -> None:
         self.patch(self.ann.shell, "create_disk", lambda: None)
         self.share()
         self.share(exclude=["a.txt"])
+        self.network.settle()
         self.assertEqual((self.ann.shared_folders[0]["durable"], self.stored), (False, []))

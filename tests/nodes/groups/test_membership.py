@@ -38,11 +38,12 @@ class MembershipTests(JoinerCase):
         self.assertEqual(self.received[group], ["hello"])
 
     def test_peer_that_has_only_opened_a_group_denies_that_it_is_in_it(self):
-        self.open(self.ann)
+        opened = self.open(self.ann)
         self.advertise(self.ann)
         call = self.open(self.bob).join_network()
         self.network.advance(0.5)
         self.successResultOf(call)
+        self.assertEqual(opened.peers, [])
 
     def test_group_whose_log_is_unwritable_is_not_advertised(self):
         group = self.join(self.ann)
