@@ -3,6 +3,7 @@
 import queue
 import threading
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -58,6 +59,7 @@ class FakeNode:
         self.connections: list[Any] = []
         self.has_company = False
         self.directs = self.shell = self
+        self._Node__parts = SimpleNamespace(prepare_stop=lambda has_groups: None, open_groups=list)
         self.log = MemoryLog(LAN)
         self.core, self.clock = self, reactor
         self.eager_push = self.order = self
