@@ -8,6 +8,9 @@ from twisted.web.server import Request
 
 from tests.web.client import HttpResponse, unchunked
 from tests.web.test_routing_table import ApiCase
+from twisted_p2p.nodes.dictionary.lww_map import LwwMap
+from twisted_p2p.nodes.dictionary.marks import marks_for
+from twisted_p2p.nodes.dictionary.server import describe_passive
 from twisted_p2p.web.dictionary_routes import SYNC_TIMEOUT
 
 SCORES = "/api/dictionaries/scores"
@@ -127,6 +130,13 @@ class DictionaryRouteTests(DictionaryRouteCase):
         answer = self.request("GET", SCORES, wait=SYNC_TIMEOUT + 1)
         self.assertEqual((answer.status, answer.json), (200, {"bob": 1}))
         self.assertEqual([*self.request("GET", "/api/dictionaries").json[0]["skipped"]], [silent.peer])
+
+    def test_read_of_one_key_lists_the_member_that_has_lost_the_whole_dictionary(self) -> None:
+        """`p2p get NAME KEY` takes its warning from that list."""
+        reply = describe_passive(LwwMap().root(), marks_for([("ann", 1)]), {})
+        self.bob.directs.set_internal_handler("p2p.dictionary.scores", lambda direct: reply)
+        self.assertEqual(self.request("GET", SCORES + "/ann", wait=5).status, 404)
+        self.assertIn(self.bob.peer, self.request("GET", "/api/dictionaries").json[0]["skipped"])
 
     def test_removing_a_replica_leaves_the_keys_at_other_peers(self) -> None:
         """A second request finds no copy."""

@@ -16,6 +16,7 @@ from twisted_p2p.nodes.caught_up import RETRY_ADVICE
 from twisted_p2p.nodes.dictionary.change_callbacks import Change
 from twisted_p2p.nodes.dictionary.components import LoadedDictionary
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
+from twisted_p2p.nodes.dictionary.merge_rounds import WRITES_LOST
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.event_json import escaped
 from twisted_p2p.nodes.members import check_not_expelled
@@ -107,7 +108,7 @@ class DictionaryHandlers:
 
     @contextlib.asynccontextmanager
     async def _borrow(self, name: str, keep_blank: bool = False) -> AsyncIterator[LoadedDictionary]:
-        """Load a dictionary, and keep it afterwards if it has entries."""
+        """Load a dictionary, and keep it afterwards if it has entries or a member has lost them."""
         dictionaries = self._node.dictionaries
         async with dictionaries.borrow(name) as opened:
             if keep_blank:
@@ -115,7 +116,8 @@ class DictionaryHandlers:
             try:
                 yield opened
             finally:
-                if not (opened.replica.entries.is_blank or opened.replica.is_ended()):
+                is_used = not opened.replica.entries.is_blank or WRITES_LOST in opened.rounds.skipped.values()
+                if is_used and not opened.replica.is_ended():
                     dictionaries.pin(opened)
 
     async def _wait(self, opened: LoadedDictionary, timeout: float = SYNC_TIMEOUT) -> NotCaughtUp | None:

@@ -8,13 +8,15 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.dictionary.cluster import SHORT
 from tests.nodes.dictionary.test_durability import failing
-from twisted_p2p import DataDirError, NotCaughtUp
-from twisted_p2p.nodes.dictionary import keeper, log_follower, merge_rounds, passive_copies
+from tests.nodes.log.test_reader import UnreadableLog
+from twisted_p2p import DataDirError, Gap, LogDamaged
+from twisted_p2p.nodes.dictionary import keeper, log_follower, log_indexer, merge_rounds, passive_copies
 from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import WRITES_LOST
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.store.auxiliary_db import SideDatabase
 from twisted_p2p.store.dictionary_db import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -109,10 +111,25 @@ class DiskTests(KeepingCase):
         self.expire()
         self.assertEqual(self.read(), ({"ann": 1}, {}))
 
+    def test_request_does_not_wait_for_the_indexing_of_other_dictionaries(self):
+        earlier = self.patch(LogIndexer, "on_bundles", lambda *_: None)
+        for name in "eeeeeed":
+            self.write(name, ann=1)
+        earlier.restore()
+        self.patch(log_indexer, "BATCH_BYTES", 1)
+        self.restart()
+        indexer, order = internals_of(self.server).indexer, []
+        calls = [
+            self.ask("who", name).addCallback(lambda reply: order.append((bool(reply), indexer._is_behind)))
+            for name in ("d", "unknown")
+        ]
+        self.network.result(calls[0])
+        self.assertEqual(order, [(False, True), (True, False)])
+
     def test_indexed_part_of_the_log_is_not_read_again(self):
         self.write(ann=1)
         self.network.advance(1)
-        self.patch(keeper.DictionaryKeeper, "add", failing(AssertionError("read again")))
+        self.patch(keeper.DictionaryKeeper, "_add", failing(AssertionError("read again")))
         self.restart()
         self.assertEqual(self.read(), ({"ann": 1}, {}))
 
@@ -129,15 +146,62 @@ class DiskTests(KeepingCase):
         self.write(ann=1)
         self.assertEqual([row[1] for rows in self.server.shell.dictionaries.read("d") for row in rows], ["ann"])
 
-    def test_server_is_busy_while_it_cannot_store_and_then_recovers(self):
-        full = self.patch(DictionaryDatabase, "keeping", failing(DataDirError("The disk is full.")))
+    def fill_disk(self):
+        return self.patch(DictionaryDatabase, "keeping", failing(DataDirError("The disk is full.")))
+
+    def test_server_that_cannot_store_serves_its_log_and_stores_it_later(self):
         self.write(ann=1)
-        node = self.join()
-        self.assertRaises(NotCaughtUp, self.network.result, node.dictionary("d").when_complete(7))
-        full.restore()
-        self.network.result(node.stopService())
         self.expire()
-        self.assertEqual(self.read(), ({"ann": 1}, {}))
+        full = self.fill_disk()
+        with capturedLogs() as events:
+            self.write(bob=2)
+            self.write("e", cid=3)
+            for _ in range(2):
+                found = [self.read(name) for name in ("d", "e", "unknown")]
+                self.assertEqual(found, [({"ann": 1, "bob": 2}, {}), ({"cid": 3}, {}), ({}, {})])
+                self.network.advance(6)
+        self.assertEqual("".join(map(formatEvent, events)).count("The disk is full."), 1)
+        full.restore()
+        self.expire()
+        self.restart()
+        self.assertEqual((self.read(), self.read("e")), (({"ann": 1, "bob": 2}, {}), ({"cid": 3}, {})))
+        self.assertEqual([row[-1] for row in self.server.shell.dictionaries.kept_records()], [b"", b""])
+
+    def test_write_that_expires_before_it_can_be_stored_is_reported(self):
+        full = self.fill_disk()
+        self.write(ann=1)
+        self.expire()
+        self.assertEqual(self.read(), ({}, self.lost))
+        full.restore()
+        self.network.advance(10)
+        self.restart()
+        self.assertEqual(self.read(), ({}, self.lost))
+
+    def test_store_that_cannot_be_created_leaves_no_unreadable_file(self):
+        database = self.server.shell.dictionaries = DictionaryDatabase(Path(self.mktemp()))
+        self.patch(SideDatabase, "_upgrade", failing(OSError("No space left on device")))
+        self.write(ann=1)
+        self.assertEqual((self.read(), database.exists), (({"ann": 1}, {}), False))
+
+    def test_log_damage_that_the_scan_finds_is_raised_once_to_a_reader_of_the_gap(self):
+        self.write(ann=1)
+        self.network.advance(1)
+        core = self.server.shell.core
+        log = core.log
+        log.skip(("a" * 64, 7), 1, 1, self.network.world.now)  # what the repair leaves
+        for position in (0, 0), self.server.shell.dictionaries.indexed_position():
+            self.patch(DictionaryDatabase, "indexed_position", lambda _, position=position: position)
+            core.log = damaged = UnreadableLog(log, LogDamaged())
+            indexer = LogIndexer(internals_of(self.server).readers)
+            if position[0]:  # only the read of the fingerprint fails
+                damaged.entries = lambda after, size: UnreadableLog.entries(damaged, 0, 0) if size == 1 else []  # noqa: B023
+            indexer.catch_up()
+            core.log = log
+            indexer.end()
+            self.assertEqual(self.network.result(self.server.messages().next_batch(1)), [])
+            reader = self.server.messages(after=0)
+            self.assertRaises(LogDamaged, self.network.result, reader.next_batch())
+            self.assertEqual([*map(type, self.network.result(reader.next_batch()))], [Gap])
 
     def test_open_dictionary_applies_the_log_before_it_answers(self):
         self.complete(self.server)
@@ -186,6 +250,36 @@ class DiskTests(KeepingCase):
             self.write(name, ann=1)
         self.assertEqual([self.read(name) for name in "abc"], [({"ann": 1}, {})] * 3)
         self.assertEqual(len(self.server.dictionaries._passive), 2)
+
+
+class LargeDictionaryTests(KeepingCase):
+    """The server replies to "who" without loading the dictionary."""
+
+    def setUp(self):
+        super().setUp()
+        self.patch(passive_copies, "SMALL_BYTES", 3_000)
+        self.keys = dict.fromkeys((f"key {number}" for number in range(40)), 1)
+
+    def test_outdated_holder_fetches_the_latest_write(self):
+        holder = self.join()
+        holder.dictionary("d").update(self.keys)
+        for count in (1, 2):
+            self.complete(holder)
+            self.network.advance(1)
+            self.network.result(holder.stopService())
+            self.write(runs=count)
+            self.expire()
+            holder = self.network.restart(holder)
+            self.assertEqual(self.complete(holder), (self.keys | {"runs": count}, {}))
+            self.network.advance(200)
+
+    def test_only_an_expired_write_is_reported(self):
+        self.server.shell.dictionaries = None
+        self.write(**self.keys, ann=1)
+        self.assertEqual(self.read(), (self.keys | {"ann": 1}, {}))
+        self.expire()
+        self.write(**self.keys)
+        self.assertEqual(self.read(), (self.keys, self.lost))
 
 
 class LimitTests(KeepingCase):
@@ -288,6 +382,15 @@ class MemoryTests(KeepingCase):
         self.server.dictionary("d").remove()
         self.assertEqual(self.read(), ({}, self.lost))
 
+    def test_marks_of_removed_dictionaries_are_limited(self):
+        self.patch(keeper, "MARKS_MAX", 20)
+        for name in "abcd":
+            copy = self.server.dictionary(name)
+            self.write(name, **dict.fromkeys("abcdefghij", 1))
+            copy.remove()
+        records = map(internals_of(self.server).indexer.keeper.find, "abcd")
+        self.assertLessEqual(sum(len(record.marks) for record in records), 20)
+
     def test_index_is_limited_and_the_log_is_still_served(self):
         self.patch(keeper, "MARKS_MAX", 20)
         self.patch(keeper, "NUMBERS_MAX", 2)
@@ -325,6 +428,13 @@ class BystanderTests(KeepingCase):
         served = self.record_requests()
         copy, skipped = self.read()
         self.assertEqual((len(copy), skipped, served), (80, {}, {self.holder}))
+
+    def test_large_dictionary_is_not_loaded_only_to_describe_it(self):
+        self.patch(passive_copies, "SMALL_BYTES", 3_000)
+        self.network.advance(200)
+        copy, skipped = self.read()
+        loaded = [len(node.dictionaries._passive) for node in (self.server, *self.others)]
+        self.assertEqual((len(copy), skipped, loaded), (80, {}, [0] * 5))
 
     def test_sole_holder_fetches_only_a_few_after_its_restart(self):
         self.patch(merge_rounds, "FRUITLESS_MAX", 1)

@@ -22,9 +22,11 @@ from twisted_p2p.nodes.codec.plain_json import MAX_NESTING_DEPTH
 from twisted_p2p.nodes.dictionary.log_follower import writes_by_topic
 from twisted_p2p.nodes.dictionary.lww_map import MEMORY_LIMIT, LwwMap, part_of
 from twisted_p2p.nodes.dictionary.marks import (
+    SENT_MARKS,
     Marks,
-    add_marks,
+    marks_for,
     marks_of,
+    merge_marks,
     missing_marks,
     pack_marks,
     sample_marks,
@@ -32,7 +34,7 @@ from twisted_p2p.nodes.dictionary.marks import (
 )
 from twisted_p2p.nodes.dictionary.page_codec import MESSAGE_MIN, Rows
 from twisted_p2p.nodes.dictionary.replica import row_of
-from twisted_p2p.store.dictionary_db import DictionaryDatabase, KeepingTransaction
+from twisted_p2p.store.dictionary_db import ROW_OVERHEAD, DictionaryDatabase, KeepingTransaction
 
 KEPT_MAX = 10_000
 """The maximum number of never-opened dictionaries with stored entries. As many others are remembered by name."""
@@ -54,14 +56,18 @@ class KeptRecord:
         size: the bytes that its stored entries count as; 0 if it has none, or if it has been opened here.
         is_removed: the application has removed it, and has not opened it since.
         marks: the writes that this peer has received, but has not stored or has deleted.
+        marked_size: an estimate of the bytes of the keys that were marked or deleted since the peer started.
         numbers: the log entries with its writes, in order; None if they are not indexed.
+        sample: marks of some of its stored entries; None until they are needed.
     """
 
     written: int = 0
     size: int = 0
     is_removed: bool = False
     marks: Marks = attrs.field(factory=dict)
+    marked_size: int = 0
     numbers: array[int] | None = None
+    sample: Marks | None = None
 
 
 class DictionaryKeeper:
@@ -89,6 +95,8 @@ class DictionaryKeeper:
         """Removed dictionaries, and opened ones with marks. Only the application adds names, so none is forgotten."""
         self._opened: dict[str, int | None] = {}
         """The dictionaries that were opened here and are in the store, each with its size if that is known."""
+        self._unsaved: dict[str, KeptRecord] = {}
+        """The records whose marks the store lacks, because it has failed."""
         self._size = self._additions = 0
         self._order = count(1)
         self._losses: int | None = None
@@ -120,6 +128,14 @@ class DictionaryKeeper:
                 return record.marks
         return {}
 
+    def sample(self, name: str, record: KeptRecord) -> Marks:
+        """Return marks of some writes that the store or the log may have, without loading them. Raises DataDirError."""
+        if record.size and record.sample is None and self._database is not None:
+            record.sample = marks_for(self._database.sample(name, SENT_MARKS // 2))
+        marks = dict(sample_marks(record.marks))
+        merge_marks(marks, record.sample or {})
+        return marks
+
     def describe_loss(self, seconds: float) -> tuple[str, str] | None:
         """Return what a limit has dropped last and the remedy, if that happened within `seconds`."""
         when, text = self._latest_loss
@@ -140,6 +156,12 @@ class DictionaryKeeper:
                 record.size, record.is_removed = 0, False
             self._file(name, record)
             self._limit_memory(len(record.marks))
+        for name, unsaved in [*self._unsaved.items()]:
+            record = self._take(name)
+            record.written, record.marked_size, record.numbers = next(self._order), unsaved.marked_size, None
+            merge_marks(record.marks, unsaved.marks)
+            self._file(name, record)
+            self._unsaved[name] = record
 
     # --- changes
 
@@ -152,7 +174,10 @@ class DictionaryKeeper:
             return
         try:
             with self._database.keeping() as transaction:
+                for name, record in self._unsaved.items():
+                    self._save(name, record, transaction)
                 yield transaction
+            self._unsaved = {}
         except DataDirError:
             self._losses = None
             raise
@@ -173,8 +198,11 @@ class DictionaryKeeper:
         (self._own if is_own else self._kept if record.size else self._unkept)[name] = record
         self._size += record.size
         if transaction is not None:
-            record.marks = sample_marks(record.marks, STORED_MARKS)
-            transaction.put_record(name, record.written, record.size, record.is_removed, pack_marks(record.marks))
+            self._save(name, record, transaction)
+
+    def _save(self, name: str, record: KeptRecord, transaction: KeepingTransaction) -> None:
+        record.marks = sample_marks(record.marks, STORED_MARKS)
+        transaction.put_record(name, record.written, record.size, record.is_removed, pack_marks(record.marks))
 
     def _limit_memory(self, added: int) -> None:
         """Enforce `MARKS_MAX` and `NUMBERS_MAX`. This counts only now and then, because that visits every record."""
@@ -193,35 +221,55 @@ class DictionaryKeeper:
                 room -= len(record.numbers)
                 record.numbers = record.numbers if room >= 0 else None
 
-    def add(self, bundles: Sequence[Bundle], get_position: Callable[[], tuple[int, int]]) -> bool:
-        """Keep the writes in these bundles. Return whether there were any to keep. Raises DataDirError.
+    def store(self, bundles: Sequence[Bundle], get_position: Callable[[], tuple[int, int]]) -> bool:
+        """Keep the writes in these bundles. Return whether there was anything to keep. Raises DataDirError.
 
         Args:
             get_position: returns the cursor and the fingerprint of the log, which are stored with the writes.
         """
-        found: dict[str, tuple[list[Message], Rows]] = {}
+        found = [*self._find_writes(bundles)]
+        if not (found or self._unsaved):
+            return False
+        with self._changing() as transaction:
+            for name, messages, rows in found:
+                self._add(name, messages, rows, transaction)
+            self._enforce_limits(transaction)
+            if transaction is not None:
+                transaction.set_position(*get_position())
+        return True
+
+    def mark(self, bundles: Sequence[Bundle]) -> None:
+        """Mark the writes in these bundles, because they cannot be stored at the moment. Raises DataDirError."""
+        self._read()
+        for name, messages, rows in self._find_writes(bundles):
+            self._unsaved[name] = self._add(name, messages, rows, None)
+        self._enforce_limits(None)
+
+    def _find_writes(self, bundles: Sequence[Bundle]) -> Iterator[tuple[str, list[Message], Rows]]:
+        """Yield the name, the messages and the valid writes of each dictionary that no replica follows."""
         skipped = {DICTIONARY_TOPIC_PREFIX + name for name in self.followed}
         for topic, messages in writes_by_topic(bundles, skipped).items():
             name = topic.removeprefix(DICTIONARY_TOPIC_PREFIX)
             rows = [row for row in map(row_of, messages) if row and not exceeds_depth(row[1].value, MAX_NESTING_DEPTH)]
             if rows and name and name.isprintable():
-                found[name] = messages, rows
-        if found:
-            with self._changing() as transaction:
-                for name, (messages, rows) in found.items():
-                    self._add(name, messages, rows, transaction)
-                self._enforce_limits(transaction)
-                if transaction is not None:
-                    transaction.set_position(*get_position())
-        return bool(found)
+                yield name, messages, rows
 
-    def _add(self, name: str, messages: list[Message], rows: Rows, transaction: KeepingTransaction | None) -> None:
-        record = self._take(name)
+    def _add(
+        self, name: str, messages: list[Message], rows: Rows, transaction: KeepingTransaction | None
+    ) -> KeptRecord:
+        record, marks = self._take(name), marks_for((key, entry.stamp) for key, entry in rows)
         record.written = next(self._order)
         if transaction is not None and not record.is_removed and self._store(name, record, rows, transaction):
             record.numbers = None
+            record.marks = {key: stamp for key, stamp in record.marks.items() if marks.get(key, -1) < stamp}
+            if record.sample is not None:
+                merge_marks(record.sample, marks)
+                record.sample = sample_marks(record.sample)
         else:
-            add_marks(record.marks, ((key, entry.stamp) for key, entry in rows))
+            count = len(record.marks)
+            merge_marks(record.marks, marks)
+            mean_size = ROW_OVERHEAD + sum(len(entry.value) for _, entry in rows) // len(rows)
+            record.marked_size += (len(record.marks) - count) * mean_size
         if record.numbers is not None:
             last = record.numbers[-1] if record.numbers else 0
             record.numbers.extend(
@@ -229,6 +277,7 @@ class DictionaryKeeper:
             )
         self._file(name, record, transaction)
         self._limit_memory(len(rows))
+        return record
 
     def _store(self, name: str, record: KeptRecord, rows: Rows, transaction: KeepingTransaction) -> bool:
         """Merge writes into the stored entries, if the limits allow that. Return whether they do."""
@@ -263,6 +312,7 @@ class DictionaryKeeper:
             )
         while len(self._unkept) > KEPT_MAX:
             name, _ = self._unkept.popitem(last=False)
+            self._unsaved.pop(name, None)
             if transaction is not None:
                 transaction.delete_record(name)
             self._report(
@@ -271,9 +321,10 @@ class DictionaryKeeper:
             )
 
     def _delete_entries(self, name: str, record: KeptRecord, transaction: KeepingTransaction) -> None:
-        add_marks(record.marks, transaction.sample(name, STORED_MARKS // 2, self._shell.peer))
+        merge_marks(record.marks, marks_for(transaction.sample(name, STORED_MARKS // 2, self._shell.peer)))
         transaction.delete(name)
-        record.size = 0
+        record.marked_size += record.size
+        record.size, record.sample = 0, None
 
     def _report(self, text: str) -> None:
         now = self._shell.clock.seconds()
@@ -303,6 +354,7 @@ class DictionaryKeeper:
         if self._database is None and not (entries.is_blank and self.find(name) is None):
             record = self._take(name)
             record.numbers = None
+            record.marked_size = entries.size
             self._add_marks_of(entries, record)
             self._file(name, record)
             self._limit_memory(len(record.marks))
@@ -310,8 +362,7 @@ class DictionaryKeeper:
 
     def _add_marks_of(self, entries: LwwMap, record: KeptRecord) -> None:
         # A peer confirms only the writes of other peers.
-        for checksum, stamp in marks_of(entries, except_writer=self._shell.peer).items():
-            record.marks[checksum] = max(stamp, record.marks.get(checksum, 0))
+        merge_marks(record.marks, marks_of(entries, except_writer=self._shell.peer))
 
     def remove(self, name: str, entries: LwwMap | None, is_lasting: bool) -> None:
         """Delete the stored copy of a dictionary. Raises DataDirError.
@@ -333,5 +384,6 @@ class DictionaryKeeper:
                 self._file(name, record, transaction)
             elif transaction is not None:
                 transaction.delete_record(name)
+        self._limit_memory(len(record.marks))
         self.loaded.discard(name)
         self.followed.discard(name)

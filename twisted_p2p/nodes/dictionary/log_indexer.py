@@ -14,8 +14,8 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import CURSOR_BITS, Bundle, cursor_after
 from twisted_p2p.errors import DataDirError, LogError
-from twisted_p2p.nodes.dictionary.log_follower import MARKER, bundles_with_writes
-from twisted_p2p.nodes.reader import BATCH_BYTES, LogWaiters, fingerprint_of
+from twisted_p2p.nodes.dictionary.log_follower import MARKER, bundles_with_writes, writes_by_topic
+from twisted_p2p.nodes.reader import BATCH_BYTES, READ_RETRY_DELAY, LogWaiters, fingerprint_of
 from twisted_p2p.nodes.waiters import Waiters
 
 if TYPE_CHECKING:
@@ -24,15 +24,19 @@ if TYPE_CHECKING:
 FLUSH_DELAY = 0.25
 """Seconds for which bundles are collected, so that they share a transaction. The log has them meanwhile."""
 RETRY_DELAY = 5.0
-"""Seconds until the log is read again after an error."""
+"""Seconds until the writes are stored again after an error."""
 CHECKPOINT_ENTRIES = 10_000
 """The position is stored after this many log entries without writes, so that a start after a crash skips them."""
 SMALL_LOG = 4 * 1024 * 1024
 """A log of up to this many bytes is read again at each start, rather than creating a database for its position."""
+PREVIEW_BYTES, PREVIEW_TOPICS = 2 * 1024 * 1024, 10_000
+"""The bytes of the log whose topics are collected in one step, and the number of topics at which that stops."""
 
 
 class LogIndexer:
     """Feeds the keeper: from the log after a start or an error, and otherwise from the bundles that are delivered.
+
+    While the store fails, as on a full disk, the keeper only marks the writes, and the peer serves them from its log.
 
     Attributes:
         keeper: None until it is needed.
@@ -45,15 +49,20 @@ class LogIndexer:
         self.keeper: DictionaryKeeper | None = None
         self._pending: list[Bundle] = []
         self._pending_bytes = 0
-        self._stored = 0
-        """The number of the log entry up to which the keeper has all writes."""
+        self._stored = self._seen = 0
+        """The numbers of the log entries up to which the keeper has stored all writes, and stored or marked them."""
         self._checkpoint = 0
-        """That number when it was last written to the database."""
-        self._losses = 0
+        """The value of `_stored` when it was last written to the database."""
+        self._previewed, self._topics = 0, set[str]()
+        """A log entry, and the topics of the writes between `_stored` and that entry. See `_preview`."""
+        self._losses = self._requests = 0
         self._is_behind = self._is_new = True
         """Whether the log must be read, and whether the stored position is still unknown."""
-        self._is_failing = self._is_ending = False
+        self._retry_at: float | None = None
+        """After an error of the store, the clock time until which writes are only marked."""
+        self._is_unreadable = self._has_logged = self._is_ending = False
         self._timer: IDelayedCall | None = None
+        self._due = 0.0
         self._progress = Waiters()
 
     def load_keeper(self) -> DictionaryKeeper:
@@ -89,25 +98,34 @@ class LogIndexer:
     def flush(self) -> None:
         """Pass the collected bundles to the keeper now. After an error, they are read from the log again."""
         bundles, self._pending, self._pending_bytes = self._pending, [], 0
-        database = self._shell.dictionaries
-        if database is not None and database.losses != self._losses:
-            # The log may still have the rows that a damaged file has lost.
-            self._losses, self._stored, self._checkpoint = database.losses, 0, 0
-            self._is_behind, self._is_new = True, False
-            self._schedule(0.0)
+        self._check_losses()
         try:
             if bundles:
-                self._store(bundles, self._stored if self._is_behind else bundles[-1].number)
+                self._pass(bundles, self._stored if self._is_behind else bundles[-1].number)
         except DataDirError as error:
-            self._on_error(error)
+            self._on_read_error(error)
+        self._check_losses()
 
-    async def when_current(self) -> None:
-        """Wait until the keeper has all writes of the log. Raises DataDirError, NotRunning."""
+    def _check_losses(self) -> None:
+        """Read the whole log again if the store was damaged, because the log may still have the lost rows."""
+        database = self._shell.dictionaries
+        if database is not None and database.losses != self._losses:
+            self._losses, self._stored, self._seen, self._checkpoint = database.losses, 0, 0, 0
+            self._previewed = 0
+            self._is_behind, self._is_new, self._retry_at = True, False, None
+            self._schedule(0.0)
+
+    async def when_current(self, topic: str) -> None:
+        """Wait until the keeper has all writes of the log with this topic. Raises DataDirError, NotRunning."""
         self.flush()
-        while self._is_behind:
-            if self._is_failing:
-                raise DataDirError("The dictionary writes in the log cannot be read or stored at the moment.")
-            await self._progress.wait()
+        self._requests += 1
+        try:
+            while self._is_behind and (topic in self._topics or self._previewed < self._readers.log.last):
+                if self._is_unreadable:
+                    raise DataDirError("The dictionary writes in the log or the store cannot be read at the moment.")
+                await self._progress.wait()
+        finally:
+            self._requests -= 1
 
     def catch_up(self) -> None:
         """Like `when_current`, but block the reactor, and return after an error."""
@@ -126,17 +144,43 @@ class LogIndexer:
         self._progress.close()
 
     def _schedule(self, delay: float) -> None:
-        if self._timer is None and not self._is_ending:
-            self._timer = self._shell.clock.callLater(delay, self._on_timer)
+        """Run `_on_timer` after at most `delay` seconds."""
+        due = self._shell.clock.seconds() + delay
+        if not self._is_ending and (self._timer is None or due < self._due):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._due = self._shell.clock.callLater(delay, self._on_timer), due
 
     def _on_timer(self) -> None:
         self._timer = None
-        if self._is_behind and self._read_step() and self._is_behind:
-            self._schedule(0.0)
         self.flush()
-        if not self._is_behind and self._readers.log.last > self._checkpoint + CHECKPOINT_ENTRIES:
+        if self._retry_at is not None and self._shell.clock.seconds() >= self._retry_at:
+            self._is_behind, self._retry_at = True, None
+        if self._is_behind and (self._preview() or self._read_step()) and self._is_behind:
+            self._schedule(0.0)
+        self._check_losses()
+        if self._retry_at is not None:
+            self._schedule(RETRY_DELAY)
+        elif not self._is_behind and self._readers.log.last > self._checkpoint + CHECKPOINT_ENTRIES:
             self._save_checkpoint()
         self._progress.wake()
+
+    def _preview(self) -> bool:
+        """While requests wait, collect the topics of one batch of the log. Return whether more batches remain.
+
+        Storing a log that is full of writes takes a minute, which must not delay the requests for other dictionaries.
+        """
+        if self._is_new or not self._requests or len(self._topics) >= PREVIEW_TOPICS:
+            return False
+        log = self._readers.log
+        try:
+            entries = log.entries(max(self._previewed, self._stored), PREVIEW_BYTES)
+        except LogError as error:
+            self._readers.on_background_error(error)
+            return False
+        self._topics.update(writes_by_topic(bundles_with_writes(entries), self._topics))
+        self._previewed = entries[-1].number if entries else log.last
+        return self._previewed < log.last
 
     def _read_step(self) -> bool:
         """Pass one batch of the log to the keeper, and return whether that has succeeded."""
@@ -145,40 +189,56 @@ class LogIndexer:
             if self._is_new and database is not None:
                 cursor, fingerprint = database.indexed_position()
                 # The log may have been replaced, restored or cut short. Reading it again is safe.
-                if fingerprint and fingerprint == fingerprint_of(log, cursor):
-                    self._stored = self._checkpoint = cursor >> CURSOR_BITS
+                if fingerprint and fingerprint == self._position(cursor >> CURSOR_BITS)[1]:
+                    self._stored = self._seen = self._checkpoint = cursor >> CURSOR_BITS
             self._is_new = False
-            entries = log.entries(self._stored, BATCH_BYTES)
-            last = entries[-1].number if entries else log.last
-            if bundles := bundles_with_writes(entries):
-                self._store(bundles, last)
+            entries = log.entries(self._stored if self._retry_at is None else self._seen, BATCH_BYTES)
+            self._pass(bundles_with_writes(entries), entries[-1].number if entries else log.last)
         except (DataDirError, LogError) as error:
-            self._on_error(error)
+            self._on_read_error(error)
             return False
-        self._stored, self._is_behind, self._is_failing = last, last < log.last, False
+        self._is_behind = (self._stored if self._retry_at is None else self._seen) < log.last
+        self._is_unreadable = False
         return True
 
     def _position(self, number: int) -> tuple[int, int]:
         cursor = cursor_after(number)
-        return cursor, 0 if self._shell.dictionaries is None else fingerprint_of(self._readers.log, cursor)
+        return cursor, fingerprint_of(self._readers.log, cursor, self._readers.on_background_error)
 
-    def _store(self, bundles: Sequence[Bundle], last: int) -> None:
-        if self.load_keeper().add(bundles, lambda: self._position(last)):
-            self._checkpoint = last
-        self._stored = last
+    def _pass(self, bundles: Sequence[Bundle], last: int) -> None:
+        """Store the writes up to entry `last`, or else mark them. Raises DataDirError if the store is unreadable."""
+        keeper = self.load_keeper() if bundles else self.keeper
+        if self._retry_at is None:
+            try:
+                if keeper is not None and keeper.store(bundles, lambda: self._position(last)):
+                    self._checkpoint, self._has_logged = last, False
+                self._stored = last
+            except DataDirError as error:
+                self._report(error)
+                self._retry_at = self._shell.clock.seconds() + RETRY_DELAY
+                self._schedule(RETRY_DELAY)
+        if keeper is not None and self._retry_at is not None:
+            keeper.mark(bundles)
+        self._seen = max(self._seen, last)
 
     def _save_checkpoint(self) -> None:
         log, database = self._readers.log, self._shell.dictionaries
-        last = self._stored if self._is_behind else log.last
+        last = log.last if self._retry_at is None and not self._is_behind else self._stored
         is_due, self._checkpoint = last > self._checkpoint, last
         if is_due and database is not None and (database.exists or log.size > SMALL_LOG):
             with contextlib.suppress(DataDirError), database.keeping() as transaction:  # it only saves time
                 transaction.set_position(*self._position(last))
 
-    def _on_error(self, error: DataDirError | LogError) -> None:
-        if not self._is_failing:
+    def _on_read_error(self, error: DataDirError | LogError) -> None:
+        self._readers.on_background_error(error)
+        self._report(error)
+        self._is_behind = self._is_unreadable = True
+        self._schedule(READ_RETRY_DELAY)
+
+    def _report(self, error: DataDirError | LogError) -> None:
+        """Log the first of a series of errors."""
+        if not self._has_logged:
             self._log.error(
                 "Cannot keep the writes to dictionaries that are not open: {error} Retrying from the log.", error=error
             )
-        self._is_behind = self._is_failing = True
-        self._schedule(RETRY_DELAY)
+        self._has_logged = True

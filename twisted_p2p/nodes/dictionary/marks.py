@@ -16,10 +16,18 @@ _MARK = struct.Struct(">IQ")
 SENT_MARKS_BYTES = SENT_MARKS * _MARK.size
 
 
-def add_marks(marks: Marks, writes: Iterable[tuple[str, int]]) -> None:
-    """Add a mark for each key and timestamp, unless the key has a later one."""
+def marks_for(writes: Iterable[tuple[str, int]]) -> Marks:
+    """Return the marks for keys and timestamps: of each key, the latest."""
+    marks: Marks = {}
     for key, stamp in writes:
         checksum = zlib.crc32(key.encode())
+        marks[checksum] = max(stamp, marks.get(checksum, 0))
+    return marks
+
+
+def merge_marks(marks: Marks, others: Marks) -> None:
+    """Add other marks, unless their key has a later one."""
+    for checksum, stamp in others.items():
         marks[checksum] = max(stamp, marks.get(checksum, 0))
 
 
@@ -39,17 +47,14 @@ def sample_marks(marks: Marks, count: int = SENT_MARKS) -> Marks:
 
 def marks_of(entries: LwwMap, except_writer: str = "") -> Marks:
     """Return the marks of a copy's entries."""
-    marks: Marks = {}
-    for part in entries.parts:
-        add_marks(marks, ((key, entry.stamp) for key, entry in part.copy().items() if entry.writer != except_writer))
-    return marks
+    items = (item for part in entries.parts for item in part.copy().items())
+    return marks_for((key, entry.stamp) for key, entry in items if entry.writer != except_writer)
 
 
 def missing_marks(marks: Marks, entries: LwwMap) -> Marks:
     """Return the marks for which a copy has neither the write nor a later one."""
-    held: Marks = {}
-    for number in {checksum % PARTS for checksum in marks}:
-        add_marks(held, ((key, entry.stamp) for key, entry in entries.parts[number].copy().items()))
+    parts = (entries.parts[number].copy() for number in {checksum % PARTS for checksum in marks})
+    held = marks_for((key, entry.stamp) for part in parts for key, entry in part.items())
     return {checksum: stamp for checksum, stamp in marks.items() if held.get(checksum, -1) < stamp}
 
 

@@ -12,12 +12,12 @@ from twisted.internet.defer import DeferredLock
 from twisted_p2p.core.actions import cursor_after
 from twisted_p2p.core.token_buckets import OverdraftBucket
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.dictionary.keeper import KeptRecord
+from twisted_p2p.nodes.dictionary.keeper import DictionaryKeeper, KeptRecord
 from twisted_p2p.nodes.dictionary.log_follower import read_batch
 from twisted_p2p.nodes.dictionary.lww_map import Entry
 from twisted_p2p.nodes.dictionary.marks import marks_of, missing_marks, sample_marks
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.dictionary.server import DictionaryServer
+from twisted_p2p.nodes.dictionary.server import DictionaryServer, describe_passive
 from twisted_p2p.nodes.reader import BATCH_BYTES
 from twisted_p2p.nodes.waiters import pause
 from twisted_p2p.nodes.wire_errors import DICTIONARY_BUSY
@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 LOADED_MAX, LOADED_BYTES = 32, 256 * 1024 * 1024
 """The maximum number of copies in memory, and the bytes beyond which idle ones are unloaded."""
+SMALL_BYTES = 1_000_000
+"""A dictionary that may be larger is not loaded only to reply to "who"."""
 BURST, RATE = 30_000, 300
 """The token bucket for loading, in estimated milliseconds of CPU time. The burst suffices for a full store."""
 _READ_COST, _LOG_ENTRY_COST, _WRITE_COST, _MARK_COST, _BYTE_COST = 0.02, 0.003, 0.01, 0.001, 0.000_002
@@ -89,8 +91,8 @@ class PassiveCopies:
         make_replica: returns an empty replica without a store.
     """
 
-    def __init__(self, shell: IPeerShell, make_replica: Callable[[str], Replica]) -> None:
-        self._clock, self._make_replica = shell.clock, make_replica
+    def __init__(self, shell: IPeerShell, keeper: DictionaryKeeper, make_replica: Callable[[str], Replica]) -> None:
+        self._clock, self._keeper, self._make_replica = shell.clock, keeper, make_replica
         self._copies: dict[str, _PassiveCopy] = {}
         """The least recently requested first."""
         self._work = OverdraftBucket(BURST, RATE)
@@ -99,12 +101,15 @@ class PassiveCopies:
     def __len__(self) -> int:
         return len(self._copies)
 
-    async def answer(self, name: str, record: KeptRecord, is_served: bool, direct: Direct) -> Any:
-        """Return the response to a request. Raises AskError, DataDirError, LogError, NotRunning.
-
-        Args:
-            is_served: if False, the copy stays empty, and the reply to "who" only reports the writes that it lacks.
-        """
+    async def answer(self, name: str, record: KeptRecord, direct: Direct) -> Any:
+        """Return the response to a request. Raises AskError, DataDirError, LogError, NotRunning."""
+        # Otherwise the copy stays empty, and the reply to "who" only reports the writes that it lacks.
+        is_served = self._keeper.can_serve and not record.is_removed
+        is_large = record.size + record.marked_size > SMALL_BYTES
+        if direct.message == "who" and is_served and is_large and name not in self._copies:
+            # Every member gets this request, and few of them are then asked for entries.
+            await self._spend(len(record.marks) * _MARK_COST)
+            return describe_passive("", record.marks, self._keeper.sample(name, record))
         if name not in self._copies and not self._make_room(LOADED_MAX - 1):
             raise AskError(DICTIONARY_BUSY)
         copy = self._copies.pop(name) if name in self._copies else _PassiveCopy(self._make_replica(name), record)

@@ -75,8 +75,9 @@ class DictionaryRegistry:
         self._stored: dict[str, str] | None = None
         """The names in the store, each with the root that it had when it was last closed, or ""."""
         self._follower = LogFollower(readers)
+        self._readers = readers
         self._indexer, self._keeper = indexer, indexer.load_keeper()
-        self._passive = PassiveCopies(node.shell, lambda name: Replica(node, name, encode, date, None))
+        self._passive = PassiveCopies(node.shell, self._keeper, lambda name: Replica(node, name, encode, date, None))
         self._anti_entropy = DictionaryAntiEntropy(node.shell, node.puller, self.list_open, self._catalogue)
         self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
         self._timer: IDelayedCall | None = None
@@ -242,7 +243,7 @@ class DictionaryRegistry:
             if not name:
                 return answer_catalogue(self._catalogue(), direct.message)
             if not self._has_copy(name):
-                await self._indexer.when_current()
+                await self._indexer.when_current(DICTIONARY_TOPIC_PREFIX + name)
             if self._has_copy(name):
                 async with self.borrow(name) as opened:
                     if not self._follower.catch_up():
@@ -250,9 +251,9 @@ class DictionaryRegistry:
                     return await opened.server.answer(direct)
             if (record := self._keeper.find(name)) is not None:
                 self._schedule_turn(is_needed=True)
-                is_served = self._keeper.can_serve and not record.is_removed
-                return await self._passive.answer(name, record, is_served, direct)
-        except (DataDirError, LogError, NotRunning):
+                return await self._passive.answer(name, record, direct)
+        except (DataDirError, LogError, NotRunning) as error:
+            self._readers.on_background_error(error)
             raise AskError(DICTIONARY_BUSY) from None  # a denial would count as "has nothing"
         except ValueError as error:
             raise AskError(str(error)) from None
