@@ -126,6 +126,18 @@ class DiskTests(KeepingCase):
         self.network.result(calls[0])
         self.assertEqual(order, [(False, True), (True, False)])
 
+    def test_scan_takes_smaller_steps_among_writes(self):
+        """Storing a full batch blocks the reactor for 0.2 s, which would slow down every handshake."""
+        earlier = self.patch(LogIndexer, "on_bundles", lambda *_: None)
+        for name in "abcdef":
+            self.write(name, ann="x" * 1_000)
+        earlier.restore()
+        counts, find = [], log_indexer.bundles_with_writes
+        self.patch(log_indexer, "BATCH_BYTES", 4_000)
+        self.patch(log_indexer, "bundles_with_writes", lambda entries: counts.append(len(entries)) or find(entries))
+        self.restart()
+        self.assertEqual((self.stored(), counts[0] > 1, {*counts[1:]}), ([*"abcdef"], True, {1}))
+
     def test_indexed_part_of_the_log_is_not_read_again(self):
         self.write(ann=1)
         self.network.advance(1)

@@ -56,6 +56,7 @@ class LogIndexer:
         self._previewed, self._topics = 0, set[str]()
         """A log entry, and the topics of the writes between `_stored` and that entry. See `_preview`."""
         self._losses = self._requests = 0
+        self._step_bytes = BATCH_BYTES
         self._is_behind = self._is_new = True
         """Whether the log must be read, and whether the stored position is still unknown."""
         self._retry_at: float | None = None
@@ -192,8 +193,11 @@ class LogIndexer:
                 if fingerprint and fingerprint == self._position(cursor >> CURSOR_BITS)[1]:
                     self._stored = self._seen = self._checkpoint = cursor >> CURSOR_BITS
             self._is_new = False
-            entries = log.entries(self._stored if self._retry_at is None else self._seen, BATCH_BYTES)
-            self._pass(bundles_with_writes(entries), entries[-1].number if entries else log.last)
+            entries = log.entries(self._stored if self._retry_at is None else self._seen, self._step_bytes)
+            bundles = bundles_with_writes(entries)
+            # Storing a full batch of writes would block the reactor for 0.2 s in every turn.
+            self._step_bytes = BATCH_BYTES // 8 if bundles else BATCH_BYTES
+            self._pass(bundles, entries[-1].number if entries else log.last)
         except (DataDirError, LogError) as error:
             self._on_read_error(error)
             return False
