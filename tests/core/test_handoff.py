@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Line, Puppet, Stage, message
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import UnsentAtLeave
+from twisted_p2p.core.actions import Dial, UnsentAtLeave
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.metadata import DICTIONARY_TOPIC_PREFIX
 
@@ -298,6 +298,26 @@ class StayingNeighbourTests(SynchronousTestCase):
             self.assertEqual(self.outcome_after(delay), (False, 0))
             self.stage.fail(dial)
             self.assertEqual(self.outcome_after(0.2), (True, discarded))
+
+    def ask_member(self) -> tuple[Puppet, Dial]:
+        member = self.add_member()
+        self.begin_to_leave(self.server, is_level=False)
+        self.stage.leave(is_volatile=True)
+        [dial] = self.stage.take_dials()
+        return member, dial
+
+    def test_dial_to_a_member_that_has_left_meanwhile_is_not_waited_for(self) -> None:
+        member, _ = self.ask_member()
+        self.server.send(wire.Disconnect(member.record(2, "left")))
+        self.assertEqual(self.outcome_after(0.3), (True, 0))
+
+    def test_member_that_closes_a_slow_handshake_causes_a_warning_unless_it_is_leaving(self) -> None:
+        for reason, discarded in (("leaving", 0), ("too-many", 3)):
+            self.setUp()
+            line = self.stage.connect(*self.ask_member())
+            self.assertEqual(self.outcome_after(LAN.leave_timeout + 0.5), (False, 0))
+            line.send(wire.Bye(reason))
+            self.assertEqual(self.outcome_after(0.3), (True, discarded))
 
 
 class FrozenNeighbourTests(SynchronousTestCase):
