@@ -306,6 +306,19 @@ class StayingNeighbourTests(SynchronousTestCase):
         [dial] = self.stage.take_dials()
         return member, dial
 
+    def test_member_that_has_refused_an_ordinary_request_is_asked_again(self) -> None:
+        member = Puppet(0x30)
+        self.server.send(wire.JoinedInNetwork(member.record()))
+        self.stage.core.overlay.request_successor(member.record(), bool)
+        self.server.send(wire.Ping(1))  # The next turn returns the dial.
+        line = self.stage.connect(member, self.stage.take_dials()[0])
+        line.shake_hands()
+        line.send(wire.NodeConnAnswer(False))
+        self.begin_to_leave(self.server, is_level=False)
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(1), (False, 0))
+        self.assertTrue(self.stage.core.overlay.is_requesting(member.peer))
+
     def test_dial_to_a_member_that_has_left_meanwhile_is_not_waited_for(self) -> None:
         member, _ = self.ask_member()
         self.server.send(wire.Disconnect(member.record(2, "left")))
