@@ -288,6 +288,21 @@ class StayingNeighbourTests(SynchronousTestCase):
         line.send(wire.Positions([(*self.stream, 4)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
 
+    def test_member_that_refuses_an_earlier_ordinary_request_is_asked_urgently(self) -> None:
+        member = Puppet(0x30)
+        self.server.send(wire.JoinedInNetwork(member.record()))
+        self.stage.pass_time(2 * LAN.refill_interval)
+        line = self.stage.connect(member, next(dial for dial in self.stage.take_dials() if dial.host == "10.0.1.48"))
+        line.shake_hands()
+        self.assertEqual([each.urgent for each in line.take_kind(wire.NodeConnAddr)], [False])
+        self.begin_to_leave(self.server)
+        self.stage.leave(is_volatile=True)
+        line.send(wire.NodeConnAnswer(False))
+        self.assertEqual(self.outcome_after(0.2), (False, 0))
+        line = self.stage.connect(member, self.stage.take_dials()[-1])
+        line.shake_hands()
+        self.assertEqual([each.urgent for each in line.take_kind(wire.NodeConnAddr)], [True])
+
     def test_member_that_does_not_respond_causes_a_warning_and_one_that_has_gone_does_not(self) -> None:
         for delay, discarded in ((0.1, 0), (LAN.dial_timeout, 3)):
             self.setUp()

@@ -136,7 +136,7 @@ def play(plan: FaultPlan, world_class: type[World] = _World) -> FuzzResult:
         world.run(61 * any(name in FAULTS for name in names))
         unsettled = settles(world, 300, step=2, checks=(validity, agreement, positions_equal))
         found += unsettled or departed_validity(world, leavers)
-    elif took > 2 * LAN.leave_timeout:
+    elif took >= LAN.leave_timeout + LAN.ping_timeout:  # the first timeout that would end a circular wait
         found.append(f"circular wait: leaving took {took:.1f} s")
     if reported(leavers) and not any(name in FAULTS for name in names):
         found.append(f"warning without a fault: {reported(leavers)} messages")
