@@ -14,8 +14,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRANSFERS
-from twisted_p2p.core.token_buckets import OverdraftBucket
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
+from twisted_p2p.net.file_traffic import UploadLimit
 from twisted_p2p.net.piece_links import (
     CHUNK_SIZE,
     DISK_TIMEOUT,
@@ -58,7 +58,7 @@ class Pair:
     def __init__(
         self,
         parts: dict[int | str, bytes],
-        rate_limiter: OverdraftBucket | None = None,
+        rate_limiter: UploadLimit | None = None,
         waits_for_ready: bool = False,
         clock: Clock | None = None,
     ) -> None:
@@ -273,7 +273,7 @@ class PieceLinkTests(SynchronousTestCase):
     def test_link_throttled_by_our_rate_limit_is_not_reported_unused(self) -> None:
         reports, clock = list[bool](), Clock()
         part = ServedPart(3_000, lambda begin, most: succeed(bytes(most)))
-        uploader = PieceLink("a", Wire(), clock, lambda *_: part, False, OverdraftBucket(1_000, 100), reports.append)
+        uploader = PieceLink("a", Wire(), clock, lambda *_: part, False, UploadLimit(clock, 100), reports.append)
         uploader.on_data(b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode())
         clock.pump([1.0] * 15)
         self.assertEqual((reports, uploader.has_ended), ([], False))
@@ -281,7 +281,8 @@ class PieceLinkTests(SynchronousTestCase):
         self.assertEqual(clock.getDelayedCalls(), [])
 
     def test_downloaders_that_share_a_slow_uplink_do_not_time_out(self) -> None:
-        clock, rate_limiter, piece = Clock(), OverdraftBucket(CHUNK_SIZE, 200_000), bytes(2 * CHUNK_SIZE)
+        clock, piece = Clock(), bytes(2 * CHUNK_SIZE)
+        rate_limiter = UploadLimit(clock, 200_000)
         pairs = [Pair({0: piece}, rate_limiter, clock=clock) for _ in range(MAX_INBOUND_TRANSFERS)]
         asked = [pair.downloader.get(FILE, 0, len(piece)) for pair in pairs]
         for _ in range(2 * MAX_INBOUND_TRANSFERS * len(piece) // 200_000):
@@ -292,12 +293,30 @@ class PieceLinkTests(SynchronousTestCase):
             self.assertTrue(self.successResultOf(each) == piece)
 
     def test_uploader_obeys_its_rate_limit(self) -> None:
-        pair = Pair({0: bytes(11 * CHUNK_SIZE)}, OverdraftBucket(CHUNK_SIZE, CHUNK_SIZE))
+        clock = Clock()
+        pair = Pair({0: bytes(11 * CHUNK_SIZE)}, UploadLimit(clock, CHUNK_SIZE), clock=clock)
         asked = pair.downloader.get(FILE, 0, 11 * CHUNK_SIZE)
         while not asked.called:
             pair.exchange()
             pair.clock.advance(0.25)
-        self.assertEqual(round(pair.clock.seconds()), 10)  # the first chunk is sent at once
+        self.assertEqual(round(pair.clock.seconds()), 10)  # after a short burst
+
+    def test_open_link_follows_each_change_of_the_rate_limit(self) -> None:
+        clock, piece = Clock(), bytes(range(256)) * (8 * CHUNK_SIZE // 256)
+        limit = UploadLimit(clock)
+        pair = Pair({0: piece}, limit, clock=clock)
+        asked = pair.downloader.get(FILE, 0, len(piece))
+        pair.uploader.on_data(pair.up.written)  # Further chunks are read ahead before the limit is set.
+        pair.up.written = b""
+        limit.set_rate(1_000)
+        for _ in range(4 * 100):
+            pair.exchange()
+            clock.advance(0.25)
+        self.assertNoResult(asked)
+        limit.set_rate(0)
+        clock.advance(0)
+        pair.exchange()
+        self.assertTrue(self.successResultOf(asked) == piece)
 
 
 class PieceLinkOpeningTests(SynchronousTestCase):

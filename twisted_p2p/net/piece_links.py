@@ -20,9 +20,11 @@ from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.files.manifest import MAX_PIECE_COUNT
 from twisted_p2p.core.files.piece_link_frame import Pieces
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.token_buckets import OverdraftBucket
 from twisted_p2p.core.wire import encode
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
+from twisted_p2p.net.file_traffic import CHUNK_MIN as CHUNK_MIN
+from twisted_p2p.net.file_traffic import CHUNK_TIME as CHUNK_TIME
+from twisted_p2p.net.file_traffic import TrafficMeter, UploadLimit
 from twisted_p2p.net.tls import enable_bulk_mode
 
 Bytes = bytes | bytearray
@@ -41,11 +43,6 @@ MAX_IGNORED_LINES = 1_000
 """How many unrecognised lines a link tolerates. Some may be in flight when it becomes a piece link."""
 MAX_QUEUED_REQUESTS, MIN_REQUEST_WINDOW = 64, 16
 """How many requests this peer queues per link, and how many every uploader must accept."""
-CHUNK_MIN, CHUNK_TIME = 2**10, 0.25
-"""With a `pieces_rate` limit: the minimum size of a write in bytes, and its target duration in seconds at that rate.
-
-Short writes share the bandwidth among all links, so that no downloader times out.
-"""
 RESPONSE_TIMEOUT, IDLE_TIMEOUT = 30.0, 60.0
 """Seconds until a link is closed: without a byte of an awaited response; and without a request or write progress."""
 UNUSED_TIMEOUT = 5.0
@@ -132,6 +129,7 @@ class PieceLink:
         rate_limiter: The token bucket that limits the upload rate.
         report_unused: For an uploader: called with True when no piece has been sent for a while, and with False when
             uploads resume.
+        meter: Counts the file data.
     """
 
     def __init__(
@@ -141,20 +139,17 @@ class PieceLink:
         clock: Any,
         find: FindPartFunction | None = None,
         waits_for_ready: bool = False,
-        rate_limiter: OverdraftBucket | None = None,
+        rate_limiter: UploadLimit | None = None,
         report_unused: Callable[[bool], object] | None = None,
+        meter: TrafficMeter | None = None,
     ) -> None:
         self.peer, self.has_ended = peer, False
         self._is_ready = not waits_for_ready
         """Whether requests may be sent."""
         self.proposals: dict[str, int] = {}
         """The piece that the uploader proposes next, by file id."""
-        self._transport, self._clock, self._find, self._rate_limiter = transport, clock, find, rate_limiter
-        self._chunk_size = (
-            CHUNK_SIZE
-            if rate_limiter is None
-            else round(min(CHUNK_SIZE, max(CHUNK_MIN, CHUNK_TIME * rate_limiter.rate)))
-        )
+        self._transport, self._clock, self._find = transport, clock, find
+        self._rate_limiter, self._meter = rate_limiter or UploadLimit(clock), meter or TrafficMeter(clock)
         self._throttle_timer: IDelayedCall | None = None
         """Ends a pause in writing that the `pieces_rate` limit has imposed."""
         self._bulk_write = enable_bulk_mode(transport)
@@ -215,6 +210,7 @@ class PieceLink:
         """Append bytes to the current response."""
         pending = self._pending[0]
         pending.data += chunk
+        self._meter.count(self.peer, len(chunk), is_sent=False)
         self._remaining -= len(chunk)
         self._has_progress = True
         if pending.on_bytes is not None and not pending.done.called:
@@ -250,21 +246,26 @@ class PieceLink:
                 if self._disk_timer is None:
                     self._disk_timer = self._clock.callLater(DISK_TIMEOUT, self._on_disk_timeout, self._write_queue[0])
                 break
-            chunk = self._write_queue.popleft()
+            chunk = self._take_chunk()
             if chunk.line:
                 self._write(chunk.line)
             if chunk.data:
                 self._write(chunk.data)
+                self._meter.count(self.peer, len(chunk.data), is_sent=True)
             if chunk.is_piece:
                 self._mark_used()
-            delay = (
-                0.0
-                if self._rate_limiter is None
-                else self._rate_limiter.spend(len(chunk.data or b""), self._clock.seconds())
-            )
-            if delay and not self.has_ended:
-                self._throttle_timer = self._clock.callLater(delay, self._on_throttle_end)
+            if chunk.data and not self.has_ended:
+                self._throttle_timer = self._rate_limiter.charge(len(chunk.data), self._on_throttle_end)
         self._is_writing = False
+
+    def _take_chunk(self) -> _OutgoingChunk:
+        """Remove the first chunk from the write queue, or as much of it as the rate limit allows in one write."""
+        chunk = self._write_queue.popleft()
+        if chunk.data and (size := self._rate_limiter.fit(len(chunk.data))) < len(chunk.data):
+            rest = _OutgoingChunk(b"", chunk.is_piece)
+            chunk.data, rest.data = chunk.data[:size], chunk.data[size:]
+            self._write_queue.appendleft(rest)
+        return chunk
 
     def _on_disk_timeout(self, chunk: _OutgoingChunk) -> None:
         """Report a part as missing if its first chunk is still being read, to avoid head-of-line blocking."""
@@ -307,7 +308,7 @@ class PieceLink:
                 chunk.data = b""
                 continue
             begin, end, read = self._current_upload
-            size = min(self._chunk_size, end - begin)
+            size = min(CHUNK_SIZE, end - begin)
             self._current_upload = (begin + size, end, read) if begin + size < end else None
             chunk.reading = read(begin, size).addCallback(self._on_chunk_read, chunk)
             chunk.reading.addErrback(lambda failure: failure.trap(CancelledError))
@@ -476,7 +477,7 @@ class PieceLinks:
     """
 
     def __init__(self, run: Callable[[Callable[[PeerCore, float], Any]], None], clock: Any, rate: int = 0) -> None:
-        self._rate_limiter = OverdraftBucket(CHUNK_SIZE, rate) if rate else None
+        self.limit, self.meter = UploadLimit(clock, rate), TrafficMeter(clock)
         self._find: FindPartFunction = lambda file, part: None
         self._run, self._clock = run, clock
         self._waiting: dict[str, Deferred[PieceLink]] = {}
@@ -528,8 +529,10 @@ class PieceLinks:
                 with contextlib.suppress(LogError):
                     self._run(lambda core, now: core.set_unused(action.link, is_unused, now))
 
-            return PieceLink(action.peer, transport, self._clock, self._find, False, self._rate_limiter, report_unused)
-        link = PieceLink(action.peer, transport, self._clock, waits_for_ready=not action.is_ours)
+            return PieceLink(
+                action.peer, transport, self._clock, self._find, False, self.limit, report_unused, self.meter
+            )
+        link = PieceLink(action.peer, transport, self._clock, waits_for_ready=not action.is_ours, meter=self.meter)
         self._clock.callLater(0, _deliver_link, self._waiting.pop(action.peer, None), link)
         return link
 

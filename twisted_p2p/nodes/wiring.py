@@ -32,6 +32,7 @@ from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
+from twisted_p2p.net.file_traffic import UploadLimit
 from twisted_p2p.net.stdlib_logging import use_standard_log
 from twisted_p2p.nodes import positions
 from twisted_p2p.nodes.argument_checks import TopicFilter, read_seconds, read_topic
@@ -95,6 +96,7 @@ class LazyComponents:
         self._puller: Puller | None = None
         self._catching_up: CatchingUp | None = None
         self._sharing: tuple[FileManager, FolderManager] | None = None
+        self._upload_limit: UploadLimit | None = None
         self._early_unshares: list[Any] = []
         self._has_started = self._have_jobs_ended = False
         self._restarted_at = -inf
@@ -147,6 +149,20 @@ class LazyComponents:
     def serving(self) -> FileServer:
         return self.files.serving
 
+    @property
+    def upload_limit(self) -> UploadLimit:
+        """The limit on file data, which the piece links and the replies to direct requests share."""
+        if self._upload_limit is None:
+            links, rate = getattr(self.shell, "pieces", None), self.shell.core.config.pieces_rate
+            self._upload_limit = UploadLimit(self.shell.clock, rate) if links is None else links.limit
+        return self._upload_limit
+
+    def use_upload_limit(self, limit: UploadLimit) -> None:
+        """Charge a group's file data to the limit of its peer. Call it before the group starts."""
+        self._upload_limit = limit
+        if (links := getattr(self.shell, "pieces", None)) is not None:
+            links.limit = limit
+
     def _load_sharing(self) -> tuple[FileManager, FolderManager]:
         if self._sharing is None:
             from twisted_p2p.nodes.files.disk_threads import DiskThreadPool
@@ -156,7 +172,7 @@ class LazyComponents:
 
             # An in-memory node gets a directory for the records of its folders only now.
             self._data_dir = self._data_dir or getattr(self.shell, "create_disk", lambda: None)()
-            serving = FileServer(DiskThreadPool(self.shell.clock, self._call_from_thread))
+            serving = FileServer(DiskThreadPool(self.shell.clock, self._call_from_thread), limit=self.upload_limit)
             files = FileManager(self.shell, self.puller, call, serving)
             self._sharing = files, FolderManager(files, self.date, self._data_dir)
             if self._have_jobs_ended:

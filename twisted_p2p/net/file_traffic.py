@@ -1,0 +1,128 @@
+"""Limits a peer's upload of file data, and measures the file data that it exchanges with each other peer."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_p2p.core.bounded_dict import put_bounded
+
+CHUNK_MIN, CHUNK_TIME = 2**7, 0.25
+"""With a limit: the minimum size of a write in bytes, and its target duration in seconds at that rate."""
+ROUND_TIME = 4.0
+"""Seconds in which every waiting upload gets a turn. Writes shrink to achieve this, so that no downloader times out."""
+BURST_TIME = 0.5
+"""Seconds of unused bandwidth that can be made up for."""
+REPLY_WAIT_MAX, DEBT_MAX = 12.0, 2**21
+"""A reply that has waited so many seconds is sent on credit, while the total debt is below so many bytes.
+
+A reply can't be split, and its requester asks for smaller ones only after it has seen a slow one.
+"""
+RATE_TIME = 3.0
+"""The time constant of the measured rates, in seconds."""
+METERED_PEERS_MAX = 256
+"""The maximum number of peers whose traffic is remembered. The longest idle are dropped first."""
+
+
+@attrs.define(eq=False, repr=False)
+class UploadLimit:
+    """The token bucket for all file data that a peer sends. Waiting uploads take turns.
+
+    Attributes:
+        rate: Bytes per second; 0 means unlimited. Change it with `set_rate`.
+    """
+
+    clock: Any
+    rate: int = 0
+    _paid_at: float = -math.inf
+    """The time at which all bytes that were charged so far are paid for."""
+    _debt: float = 0.0
+    """The bytes that were sent on credit. They are repaid from idle time, and from half of the rate."""
+    _timers: list[IDelayedCall] = attrs.field(factory=list)
+
+    def set_rate(self, rate: int) -> None:
+        """Change the limit, also for the uploads that are waiting."""
+        if rate != self.rate:
+            self.rate, self._paid_at, self._debt = rate, -math.inf, 0.0
+            for timer in self._timers:
+                if timer.active():
+                    timer.reset(0)
+
+    def fit(self, size: int) -> int:
+        """Return how many of `size` bytes an upload may send in one turn."""
+        if not self.rate:
+            return size
+        seconds = min(CHUNK_TIME, ROUND_TIME / (len(self._timers) + 1))
+        return min(size, max(CHUNK_MIN, round(self.rate * seconds)))
+
+    def charge(self, size: int, resume: Callable[[], object]) -> IDelayedCall | None:
+        """Charge `size` bytes. If the upload must now pause, return the timer that calls `resume`."""
+        if not self.rate:
+            return None
+        now = self.clock.seconds()
+        start = max(self._paid_at, now - BURST_TIME)
+        debt = max(0.0, self._debt - (start - self._paid_at) * self.rate)
+        self._paid_at, self._debt = start + (size + min(size, debt)) / self.rate, max(0.0, debt - size)
+        if self._paid_at <= now:
+            return None
+        timer: IDelayedCall = self.clock.callLater(self._paid_at - now, resume)
+        self._timers = [*(each for each in self._timers if each.active()), timer]
+        return timer
+
+    async def admit(self, size: int) -> bool:
+        """Wait until a reply of `size` bytes may be sent. Return False if too much data is waiting."""
+        deadline = self.clock.seconds() + REPLY_WAIT_MAX
+        while size and self.rate:
+            if self.clock.seconds() >= deadline:
+                has_credit = self._debt < DEBT_MAX
+                self._debt += size * has_credit
+                return has_credit
+            part = self.fit(size)
+            size -= part
+            await self._pay(part)
+        return True
+
+    def _pay(self, size: int) -> Deferred[None]:
+        paid: Deferred[None] = Deferred(lambda _: None if timer is None else timer.cancel())
+        timer = self.charge(size, lambda: paid.callback(None))
+        if timer is None:
+            paid.callback(None)
+        return paid
+
+
+@attrs.define
+class MeasuredFlow:
+    """The file data in one direction: its total in bytes, and an exponential moving average of its rate."""
+
+    total: int = 0
+    _rate: float = 0.0
+    _updated_at: float = -math.inf
+
+    def add(self, size: int, now: float) -> None:
+        """Count `size` bytes."""
+        self.total, self._rate, self._updated_at = self.total + size, self.rate(now) + size / RATE_TIME, now
+
+    def rate(self, now: float) -> float:
+        """Return the recent rate in bytes per second."""
+        return self._rate * math.exp(min(0.0, self._updated_at - now) / RATE_TIME)
+
+
+@attrs.define(eq=False, repr=False)
+class TrafficMeter:
+    """Measures the file data that was sent to, and received from, each peer."""
+
+    clock: Any
+    sent: dict[str, MeasuredFlow] = attrs.field(factory=dict)
+    received: dict[str, MeasuredFlow] = attrs.field(factory=dict)
+
+    def count(self, peer: str, size: int, is_sent: bool) -> None:
+        """Count `size` bytes that were sent to `peer`, or received from it."""
+        flows = self.sent if is_sent else self.received
+        flow = flows.get(peer) or MeasuredFlow()
+        flow.add(size, self.clock.seconds())
+        put_bounded(flows, peer, flow, METERED_PEERS_MAX)
