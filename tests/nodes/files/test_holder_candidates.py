@@ -157,7 +157,11 @@ class FilePollsTests(SynchronousTestCase):
             poll.done.callback(None)
         self.assertEqual(
             [poll.request for poll in self.polls],
-            [{"file": "0"}, {"file": "1", MORE: files[2:-1]}, {"file": files[-1]}],
+            [
+                {"file": "0", "growing": True},
+                {"file": "1", "growing": True, MORE: files[2:-1]},
+                {"file": files[-1], "growing": True},
+            ],
         )
         self.assertEqual({*map(self.successResultOf, lookups)}, {False})
 
@@ -180,7 +184,7 @@ class FilePollsTests(SynchronousTestCase):
             self.assertEqual(len(self.polls), 2)
             lookup.cancel()
             self.failureResultOf(lookup, CancelledError)
-        self.assertEqual(self.polls[2].request, {"file": "e"})
+        self.assertEqual(self.polls[2].request, {"file": "e", "growing": True})
         self.assertNoResult(last)
         self.assertFalse(self.successResultOf(first))
 

@@ -26,7 +26,7 @@ class TransferCase(SynchronousTestCase):
         self.clock, self.peer, self.live = Clock(), "own", {"ann", "bob"}
         self.clock.advance(100)
         self.shell = self.puller = self.finder = self.disks = self
-        self.health, self.downloading = SimpleNamespace(clear=lambda job: None), {}
+        self.health, self.served = SimpleNamespace(clear=lambda job: None), []
         self.searches, self.downloads, self.jobs, self.questions, self.reports, self.found = [], [], [], [], [], []
         self.outcomes, self.own_copy = {"ann": Unknown({}), "bob": Unknown({})}, None
         self.disk_task = Deferred()
@@ -69,6 +69,9 @@ class TransferCase(SynchronousTestCase):
     def connect(self, file, peer, size, on_bytes):
         self.on_bytes = on_bytes
         return SimpleNamespace(get=lambda *_: succeed(b""), close=lambda: None)
+
+    def serve_part(self, update, part):
+        self.served.append(part)
 
     def submit_steps(self, queue, steps):
         return self.disk_task
@@ -202,12 +205,12 @@ class LargeFileTests(TransferCase):
         update.result = SimpleNamespace(transferred=0)
         started(self, self.downloads[0].open(None))
         self.wait(10)
-        self.assertEqual((self.questions, self.downloading), ([], {}))
+        self.assertEqual((self.questions, self.served), ([], []))
         self.disk_task.callback(None)
         self.wait(3.75)
-        self.assertEqual(([*self.downloading], running.called), (["0"], False))
+        self.assertEqual((len(self.served), running.called), (1, False))
         self.wait(0.25)
-        self.assertEqual((self.successResultOf(running), self.downloading), ("No data arrived for 4 s", {}))
+        self.assertEqual(self.successResultOf(running), "No data arrived for 4 s")
 
     def test_retry_of_a_stalled_file_does_not_restart_the_timeout(self):
         running = self.start(LARGE, timeout=4)

@@ -64,12 +64,8 @@ class FolderOffersTests(SynchronousTestCase):
         self.offers.remove(versions[0].key)
         self.assertEqual((self.served(*versions), self.offers.offer_of("large")), ([False] * 3, None))
 
-    def test_newest_intact_copy_of_a_large_file_is_served_before_a_partial_download(self):
+    def test_newest_intact_copy_of_a_large_file_is_served(self):
         copies = [LargeFile(name) for name in "abc"]
-        self.offers.downloading["large"] = "partial"
-        self.assertEqual(
-            (self.result(self.offers.is_available("large")), self.offers.offer_of("large")), (True, "partial")
-        )
         self.hold({"a": b"x"}, large_files=copies)
         for copy in reversed(copies):
             self.assertEqual(

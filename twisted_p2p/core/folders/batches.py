@@ -45,9 +45,15 @@ def batch_name(indexes: Iterable[int]) -> str:
 
 def parse_batch(entries: Sequence[FolderEntry], name: str) -> list[FolderEntry] | None:
     """Return the entries that an untrusted part name selects, or None if it is invalid or exceeds a limit."""
+    indexes = parse_batch_indexes(entries, name)
+    return None if indexes is None else [entries[index] for index in indexes]
+
+
+def parse_batch_indexes(entries: Sequence[FolderEntry], name: str) -> list[int] | None:
+    """Like `parse_batch`, but return the indexes of the entries."""
     if not name.startswith(BATCH_PREFIX):
         return None
-    selected = list[FolderEntry]()
+    selected = list[int]()
     for text in name.removeprefix(BATCH_PREFIX).split(",", MAX_BATCH_RANGES - 1):
         match = _RANGE.fullmatch(text)
         if match is None:
@@ -55,5 +61,5 @@ def parse_batch(entries: Sequence[FolderEntry], name: str) -> list[FolderEntry] 
         first, last = int(match[1]), int(match[2])
         if not first <= last < min(len(entries), first + MAX_BATCH_FILES - len(selected)):
             return None
-        selected += entries[first : last + 1]
-    return selected if sum(entry.size for entry in selected) <= MAX_BATCH_BYTES else None
+        selected += range(first, last + 1)
+    return selected if sum(entries[index].size for index in selected) <= MAX_BATCH_BYTES else None
