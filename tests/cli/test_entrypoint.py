@@ -137,6 +137,21 @@ class InviteTests(CommandCase):
         self.assertLessEqual(len(lines), 21)
 
 
+class UploadRateTests(CommandCase):
+    """Tests for `p2p upload-rate`."""
+
+    def test_limit_is_shown_changed_and_lifted(self) -> None:
+        for words, expected in {
+            (): "File uploads are unlimited.",
+            ("2Mbit",): "File uploads are limited to 250 kB/s.",
+            ("--json",): '{"rate":250000}',
+            ("unlimited",): "File uploads are unlimited.",
+        }.items():
+            self.assertEqual(self.run_p2p("upload-rate", *words), EXIT_SUCCESS)
+            self.assertEqual(self.printed().strip().replace(": ", ":"), expected)
+        self.assertIn("Examples", str(self.assertRaises(RequestRejected, self.run_p2p, "upload-rate", "fast")))
+
+
 class ReloadTests(CommandCase):
     """Tests for `p2p reload`."""
 
@@ -642,7 +657,7 @@ class UsageErrorTests(SynchronousTestCase):
 
     def test_command_list_matches_the_registered_subcommands(self) -> None:
         shown = make_parser().format_help()
-        self.assertEqual(re.findall(r"^    (\w+)  ", shown, re.MULTILINE), [*COMMANDS])
+        self.assertEqual(re.findall(r"^    ([\w-]+)(?:  |$)", shown, re.MULTILINE), [*COMMANDS])
 
     def test_invalid_join_address_prints_one_line_and_exits_2(self) -> None:
         err = io.StringIO()

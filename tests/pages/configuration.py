@@ -42,7 +42,7 @@ COMMON = {
     "keep_unsent": "With 0, let a sender drop its own old messages although no other peer has them.",
     "kept_dictionary_bytes": "Store more, or none, of the dictionaries that are not opened on this peer.",
     "message_max": "Send larger messages, of up to 8 MiB.",
-    "pieces_rate": "Limit the upload of files, in bytes per second; 0 means unlimited.",
+    "pieces_rate": "Limit the upload of files (`--upload-rate`), in bytes per second; 0 means unlimited.",
     "relay_rate": "Limit the traffic that a relay forwards (`--relay-rate`), in bytes per second.",
     "max_known": "Know only a sample of the peers (`--max-known`), in a network of many thousands.",
 }

@@ -26,7 +26,7 @@ SUBJECTS = {
     "Messages": ("messages", "events", "receipts"),
     "RPC and workers": ("questions", "services", "workers", "answers"),
     "Dictionaries": ("dictionaries", "replicas"),
-    "Files and folders": ("files", "fetches", "folders", "folder-fetches"),
+    "Files and folders": ("files", "fetches", "folders", "folder-fetches", "upload-rate", "transfers"),
     "Peers and groups": ("peers", "map", "groups", "leave"),
     "Access control": ("members", "invitations", "bans", "reload"),
     "Monitoring": ("status", "doctor", "figures", "metrics", "healthz", "readyz"),

@@ -115,6 +115,13 @@ class ConfigFileTests(ConfigFileCase):
         for key in ("active_drawn", "pieces_rate", "early_max", "facts_interval", "leave_linger"):
             self.assertEqual(getattr(self.read(f"[protocol]\n{key} = 0").protocol, key), 0)
 
+    def test_upload_rate_overrides_pieces_rate(self) -> None:
+        table = "[protocol]\npieces_rate = 5000"
+        self.assertEqual(self.read(table).protocol.pieces_rate, 5_000)
+        self.assertEqual(self.read(f'upload-rate = "1.5M"\n{table}').protocol.pieces_rate, 3 << 19)
+        self.assertEqual(self.read(table, "--upload-rate", "unlimited").protocol.pieces_rate, 0)
+        self.assertIn("upload-rate: 'fast' is neither", self.error('upload-rate = "fast"'))
+
     def test_error_in_an_overriding_option_names_the_option(self) -> None:
         self.assertTrue(self.error("port = 1", "--port", "x").startswith("--port: "))
 

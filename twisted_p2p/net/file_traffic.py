@@ -18,10 +18,11 @@ ROUND_TIME = 4.0
 """Seconds in which every waiting upload gets a turn. Writes shrink to achieve this, so that no downloader times out."""
 BURST_TIME = 0.5
 """Seconds of unused bandwidth that can be made up for."""
-REPLY_WAIT_MAX, DEBT_MAX = 12.0, 2**21
+REPLY_WAIT_MAX, DEBT_MAX = 24.0, 2**21
 """A reply that has waited so many seconds is sent on credit, while the total debt is below so many bytes.
 
-A reply can't be split, and its requester asks for smaller ones only after it has seen a slow one.
+A reply can't be split, and its requester asks for smaller ones only after it has seen a slow one. Requests time
+out after 30 s.
 """
 RATE_TIME = 3.0
 """The time constant of the measured rates, in seconds."""
@@ -43,15 +44,17 @@ class UploadLimit:
     """The time at which all bytes that were charged so far are paid for."""
     _debt: float = 0.0
     """The bytes that were sent on credit. They are repaid from idle time, and from half of the rate."""
-    _timers: list[IDelayedCall] = attrs.field(factory=list)
+    _timers: list[tuple[IDelayedCall, Callable[[], object]]] = attrs.field(factory=list)
+    """The timer of each waiting upload, and the function that it calls."""
 
     def set_rate(self, rate: int) -> None:
         """Change the limit, also for the uploads that are waiting."""
         if rate != self.rate:
             self.rate, self._paid_at, self._debt = rate, -math.inf, 0.0
-            for timer in self._timers:
+            for timer, resume in self._timers:
                 if timer.active():
-                    timer.reset(0)
+                    timer.cancel()
+                    resume()
 
     def fit(self, size: int) -> int:
         """Return how many of `size` bytes an upload may send in one turn."""
@@ -71,7 +74,7 @@ class UploadLimit:
         if self._paid_at <= now:
             return None
         timer: IDelayedCall = self.clock.callLater(self._paid_at - now, resume)
-        self._timers = [*(each for each in self._timers if each.active()), timer]
+        self._timers = [*(each for each in self._timers if each[0].active()), (timer, resume)]
         return timer
 
     async def admit(self, size: int) -> bool:

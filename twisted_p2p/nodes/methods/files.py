@@ -11,6 +11,7 @@ from twisted_p2p.nodes.added_members import AssignableProperty
 from twisted_p2p.nodes.argument_checks import (
     check_progress,
     read_seconds,
+    read_upload_rate,
 )
 from twisted_p2p.nodes.files.result_types import Progress
 from twisted_p2p.nodes.wiring import NodeComponents
@@ -84,6 +85,11 @@ class FileMethods:
         Before the start, it takes a descriptor, an id or a folder name, returns False, and takes effect at the start.
         """
         return self.__parts.unshare(file)
+
+    def set_upload_rate(self, rate: float | str | None) -> None:
+        """Limit the upload of files and folders. See `Network.set_upload_rate`."""
+        self.__parts.check_not_forked()
+        self.__parts.upload_limit.set_rate(read_upload_rate(rate))
 
     @overload
     def fetch(
