@@ -50,7 +50,7 @@ class TransferCase(SynchronousTestCase):
         for peer in self.found:
             on_holder(peer, None)
 
-    async def ask(self, file, peers, on_holder, timeout):
+    async def ask(self, file, peers, on_holder, timeout, min_pieces):
         self.questions.append((*peers, self.now))
         return self.outcomes[peers[0]] if peers else Unknown({})
 
@@ -197,7 +197,9 @@ class LargeFileTests(TransferCase):
         self.assertEqual([(each.done, each.peers) for each in self.reports], [(0, 0), (10, 2), (35, 2), (6, 1)])
 
     def test_file_is_neither_idle_nor_timed_out_while_its_partial_download_is_verified(self):
-        self.patch(content_download, "PartFile", lambda *_, **__: SimpleNamespace(place="", held_bytes=0, close=None))
+        self.patch(
+            content_download, "PartFile", lambda *_, **__: SimpleNamespace(place="", held=0, held_bytes=0, close=None)
+        )
         self.submit = lambda *_: succeed(None)
         running = self.start(LARGE, timeout=4)
         update = self.transfer.update
