@@ -51,6 +51,13 @@ class ReplyTests(ServerCase):
         sizes = [len(self.ask(part=1, length=length)) for length in (1, 0, -1, True, BLOCK_SIZE + 1)]
         self.assertEqual(sizes, [1, *[min(BLOCK_SIZE, MIN_PIECE_SIZE)] * 4])
 
+    def test_read_from_an_ended_fetch_continues_only_in_a_fetch_that_has_the_piece(self):
+        self.server.offer(SimpleNamespace(manifest=OFFER.manifest, held=7, place="", read=lambda *_: None))
+        parts, other = [self.server.find(self.file, number) for number in (1, 2)], MemoryTarget(OFFER.manifest)
+        other.write(2, b"the end")
+        self.server.offer(other)
+        self.assertEqual([self.successResultOf(part.read(0, 7)) for part in parts], [None, b"the end"])
+
     def test_request_outside_the_file_is_denied(self):
         for part, offset in (-1, 0), (3, 0), ("other", 0), (1.5, 0), (2, 8), (2, -1), (2, "0"):
             self.assertEqual(self.ask(part=part, **{"from": offset}), FILE_NOT_HELD)
