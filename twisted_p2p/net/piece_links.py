@@ -17,8 +17,10 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import HandOver
+from twisted_p2p.core.files.ledger import FirstCopy, UploadLedger
 from twisted_p2p.core.files.manifest import MAX_PIECE_COUNT
 from twisted_p2p.core.files.piece_link_frame import Pieces
+from twisted_p2p.core.files.pipeline import Pipeline
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import encode
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
@@ -45,6 +47,9 @@ MAX_QUEUED_REQUESTS, MIN_REQUEST_WINDOW = 64, 16
 """How many requests this peer queues per link, and how many every uploader must accept."""
 RESPONSE_TIMEOUT, IDLE_TIMEOUT = 30.0, 60.0
 """Seconds until a link is closed: without a byte of an awaited response; and without a request or write progress."""
+ACK_INTERVAL, BYTES_PER_ACK = 1.0, 1_024
+"""A downloader acknowledges arriving data after this many seconds. An uploader accepts one such line per so many bytes.
+"""
 UNUSED_TIMEOUT = 5.0
 """Seconds without an uploaded piece after which a link counts as unused, and may be evicted."""
 
@@ -68,11 +73,25 @@ FindPartFunction = Callable[[str, int | str], ServedPart | None]
 """Looks up a part by file id and piece number or part name. Returns None if this peer does not have it."""
 
 
-class PieceLinkRequest(msgspec.Struct, frozen=True, tag_field="title", tag="#PIECE"):
-    """Requests a part of a file: a piece by its number, or "list" or "held"."""
+class Declined(Exception):
+    """The uploader has just given this part to another downloader."""
+
+
+class PieceLinkRequest(msgspec.Struct, frozen=True, tag_field="title", tag="#PIECE", omit_defaults=True):
+    """Requests a part of a file: a piece by its number, or "list" or "held".
+
+    `patient` is whether the uploader may decline. It is absent if the downloader sends no acknowledgements.
+    """
 
     file: str
     part: int | str
+    patient: Any = None
+
+
+class PieceAck(msgspec.Struct, frozen=True, tag_field="title", tag="#GOT"):
+    """Reports that data is arriving, and how many `responses` are complete so far."""
+
+    responses: int
 
 
 class PieceResponseHeader(msgspec.Struct, frozen=True, tag_field="title", tag="#GIVEN", omit_defaults=True):
@@ -84,11 +103,15 @@ class PieceResponseHeader(msgspec.Struct, frozen=True, tag_field="title", tag="#
         bytes: The number of bytes that follow.
         next: The piece that the uploader proposes.
         room: How many requests may be queued at the uploader; 0 means the minimum that every uploader accepts.
+        later: The request is declined, although the uploader has the part.
+        ack: The uploader wants acknowledgements during this response, and at its end.
     """
 
     bytes: int
     next: Any = None
     room: Any = 0
+    later: Any = False
+    ack: Any = False
 
 
 def read_hint(hint: Any) -> int | None:
@@ -96,18 +119,19 @@ def read_hint(hint: Any) -> int | None:
     return hint if type(hint) is int and 0 <= hint < MAX_PIECE_COUNT else None
 
 
-_decode_request = msgspec.json.Decoder(PieceLinkRequest).decode
+_decode_request = msgspec.json.Decoder(PieceLinkRequest | PieceAck).decode
 _decode_header = msgspec.json.Decoder(PieceResponseHeader).decode
 
 
 class _PendingPart:
     """A request of ours, with the response bytes received so far."""
 
-    def __init__(self, request: PieceLinkRequest, size: int, on_bytes: Callable[[], object] | None) -> None:
+    def __init__(self, request: PieceLinkRequest, size: int, on_bytes: Callable[[int], object] | None) -> None:
         self.done: Deferred[Bytes] = Deferred(lambda _: None)
         self.request, self.size, self.on_bytes = request, size, on_bytes
         # A single buffer instead of a list of chunks, because the uploader could send each byte as a separate chunk.
         self.data = bytearray()
+        self.needs_ack = self.is_declined = False
 
 
 class _OutgoingChunk:
@@ -130,6 +154,7 @@ class PieceLink:
         report_unused: For an uploader: called with True when no piece has been sent for a while, and with False when
             uploads resume.
         meter: Counts the file data.
+        ledger: For an uploader: the first copies on all of its links.
     """
 
     def __init__(
@@ -142,12 +167,21 @@ class PieceLink:
         rate_limiter: UploadLimit | None = None,
         report_unused: Callable[[bool], object] | None = None,
         meter: TrafficMeter | None = None,
+        ledger: UploadLedger | None = None,
     ) -> None:
         self.peer, self.has_ended = peer, False
         self._is_ready = not waits_for_ready
         """Whether requests may be sent."""
         self.proposals: dict[str, int] = {}
         """The piece that the uploader proposes next, by file id."""
+        self.pipeline, self._ledger = Pipeline(), ledger or UploadLedger()
+        self._responses = self._acks_allowed = 0
+        """The responses that the uploader has begun or the downloader has completed, and the acknowledgements due."""
+        self._first_copies: deque[tuple[int, FirstCopy]] = deque()
+        """The first copies that are not acknowledged yet, each with the number of its response."""
+        self._heard_at = self._reported_at = clock.seconds()
+        self._is_doubted = False
+        """Whether the uploader may have moved since the last byte."""
         self._transport, self._clock, self._find = transport, clock, find
         self._rate_limiter, self._meter = rate_limiter or UploadLimit(clock), meter or TrafficMeter(clock)
         self._throttle_timer: IDelayedCall | None = None
@@ -170,7 +204,7 @@ class PieceLink:
         self._is_writing = self._is_uploading_piece = False
         self._disk_timer: IDelayedCall | None = None
         """Fires when the disk has taken too long for the next chunk."""
-        self._paused = self._has_progress = False
+        self._paused = False
         self._idle_timer: IDelayedCall | None = clock.callLater(IDLE_TIMEOUT, self._on_idle_timeout)
         self._report_unused = report_unused
         self._unused_timer = None if report_unused is None else clock.callLater(UNUSED_TIMEOUT, self._on_unused_timeout)
@@ -178,22 +212,41 @@ class PieceLink:
     # --- downloading
 
     def get(
-        self, file: str, part: int | str, size: int, on_bytes: Callable[[], object] | None = None
+        self,
+        file: str,
+        part: int | str,
+        size: int,
+        on_bytes: Callable[[int], object] | None = None,
+        is_patient: bool | None = None,
     ) -> Deferred[Bytes]:
-        """Request a part of `size` bytes. The Deferred fails with AskError or PeerLost.
+        """Request a part of `size` bytes. The Deferred fails with AskError, PeerLost or Declined.
 
         Args:
-            on_bytes: Called whenever some of the part's bytes arrive.
+            on_bytes: Called with the number of the part's bytes that have arrived, and about once per second with 0
+                while the responses ahead of it arrive.
+            is_patient: For file data, whether the uploader may decline.
         """
-        pending = _PendingPart(PieceLinkRequest(file, part), size, on_bytes)
+        pending = _PendingPart(PieceLinkRequest(file, part, is_patient), size, on_bytes)
         if self.has_ended:
             pending.done.errback(PeerLost())
             return pending.done
         self._pending.append(pending)
         if len(self._pending) == 1:
-            self._reset_timeout(RESPONSE_TIMEOUT)
+            self._heard_at = self._clock.seconds()
+            self._reset_timeout(self._time_left())
         self._send_requests()
         return pending.done
+
+    def doubt(self) -> None:
+        """Close the link soon if it is silent, because the uploader has a new address or has reconnected."""
+        self._is_doubted = True
+        if self._pending:
+            self._reset_timeout(max(0.0, self._time_left()))
+
+    def _time_left(self) -> float:
+        """Return the seconds for which an awaited response may still be silent."""
+        timeout = min(RESPONSE_TIMEOUT, self.pipeline.silence_timeout) if self._is_doubted else RESPONSE_TIMEOUT
+        return float(self._heard_at + timeout - self._clock.seconds())
 
     def _send_requests(self) -> None:
         """Send as many pending requests as the uploader's window allows."""
@@ -212,21 +265,31 @@ class PieceLink:
         pending.data += chunk
         self._meter.count(self.peer, len(chunk), is_sent=False)
         self._remaining -= len(chunk)
-        self._has_progress = True
-        if pending.on_bytes is not None and not pending.done.called:
-            pending.on_bytes()
-        if not self._remaining:
+        self._heard_at, self._is_doubted = self._clock.seconds(), False
+        if is_due := self._heard_at >= self._reported_at + ACK_INTERVAL:
+            self._reported_at = self._heard_at
+        if pending.needs_ack and (is_due or not self._remaining):
+            self._transport.write(_encode(PieceAck(self._responses + (not self._remaining))) + b"\n")
+        # Responses arrive in order, so file data is progress for the requests behind it too.
+        for each in [*self._pending] if is_due and pending.on_bytes is not None else [pending]:
+            if each.on_bytes is not None and not each.done.called:
+                each.on_bytes(len(chunk) if each is pending else 0)
+        if not (self._remaining or self.has_ended):
             self._complete_request()
 
     def _complete_request(self) -> None:
         """Complete the oldest request. A short or empty response means that the uploader lacks the part."""
         pending = self._pending.popleft()
         self._sent -= 1
+        self._responses += 1
+        self._heard_at, self._is_doubted = self._clock.seconds(), False
         self._reset_timeout(RESPONSE_TIMEOUT if self._pending else IDLE_TIMEOUT)
         self._send_requests()
         if pending.done.called:
             return
-        if len(pending.data) == pending.size:
+        if pending.is_declined:
+            pending.done.errback(Declined())
+        elif len(pending.data) == pending.size:
             pending.done.callback(pending.data)
         else:
             pending.done.errback(AskError("The peer does not have that part of the file."))
@@ -292,16 +355,10 @@ class PieceLink:
                     return
                 request = self._incoming_requests.popleft()
                 found = self._find(request.file, request.part)
-                line = (
-                    _encode(
-                        PieceResponseHeader(0, room=MAX_QUEUED_REQUESTS)
-                        if found is None
-                        else PieceResponseHeader(found.size, found.next, MAX_QUEUED_REQUESTS)
-                    )
-                    + b"\n"
-                )
-                self._current_upload = None if found is None or not found.size else (0, found.size, found.read)
-                self._is_uploading_piece = found is not None and request.part not in ("list", "held")
+                header = self._begin_response(request, found)
+                line = _encode(header) + b"\n"
+                self._current_upload = None if found is None or not header.bytes else (0, found.size, found.read)
+                self._is_uploading_piece = found is not None and request.part not in ("list", "held", "entries")
             chunk = _OutgoingChunk(line, self._is_uploading_piece)
             self._write_queue.append(chunk)
             if self._current_upload is None:
@@ -312,6 +369,33 @@ class PieceLink:
             self._current_upload = (begin + size, end, read) if begin + size < end else None
             chunk.reading = read(begin, size).addCallback(self._on_chunk_read, chunk)
             chunk.reading.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def _begin_response(self, request: PieceLinkRequest, found: ServedPart | None) -> PieceResponseHeader:
+        """Decide whether to serve a request, and record the upload. Releases up to 1.5 are always served."""
+        self._responses += 1
+        if found is None:
+            return PieceResponseHeader(0, room=MAX_QUEUED_REQUESTS)
+        part, now = (request.file, request.part), self._clock.seconds()
+        if request.patient is True and self._ledger.is_reserved(part, self.peer, now):
+            return PieceResponseHeader(0, found.next, MAX_QUEUED_REQUESTS, later=True)
+        if wants_ack := request.patient is not None and found.size > 0:
+            self._acks_allowed += 1 + found.size // BYTES_PER_ACK
+            if copy := self._ledger.on_started(part, self.peer, now):
+                self._first_copies.append((self._responses, copy))
+            if len(self._first_copies) > 2 * MAX_QUEUED_REQUESTS:
+                self._ledger.on_lost(self._first_copies.popleft()[1])
+        return PieceResponseHeader(found.size, found.next, MAX_QUEUED_REQUESTS, ack=wants_ack)
+
+    def _on_ack(self, ack: PieceAck) -> None:
+        """Handle an acknowledgement. It shows progress while the buffers of a slow line take minutes to drain."""
+        if not self._acks_allowed:
+            self._ignore()
+            return
+        self._acks_allowed -= 1
+        while self._first_copies and self._first_copies[0][0] <= ack.responses:
+            self._ledger.on_delivered(self._first_copies.popleft()[1], self._clock.seconds())
+        self._reset_timeout(IDLE_TIMEOUT)
+        self._mark_used()
 
     def _on_chunk_read(self, data: bytes | None, chunk: _OutgoingChunk) -> None:
         """Store a chunk that has been read from its file, and continue writing."""
@@ -395,7 +479,7 @@ class PieceLink:
             self._is_ready = True
             self._send_requests()
             return
-        frame: PieceResponseHeader | PieceLinkRequest | None = None
+        frame: PieceResponseHeader | PieceLinkRequest | PieceAck | None = None
         if self._is_ready:
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 frame = _decode_header(line) if self._find is None else _decode_request(line)
@@ -403,6 +487,8 @@ class PieceLink:
             self._ignore()
         elif isinstance(frame, PieceResponseHeader):
             self._on_response_header(frame)
+        elif isinstance(frame, PieceAck):
+            self._on_ack(frame)
         else:
             self._incoming_requests.append(frame)
             self._reset_timeout(IDLE_TIMEOUT)
@@ -421,8 +507,11 @@ class PieceLink:
             self.end()
             return
         self._window = max(MIN_REQUEST_WINDOW, min(read_hint(header.room) or 0, MAX_QUEUED_REQUESTS))
+        pending = self._pending[0]
+        pending.needs_ack = header.ack is True
+        pending.is_declined = header.later is True and pending.request.patient is True and not size
         if (proposal := read_hint(header.next)) is not None:
-            self.proposals[self._pending[0].request.file] = proposal
+            self.proposals[pending.request.file] = proposal
         if size:
             self._remaining = size
         else:
@@ -431,9 +520,8 @@ class PieceLink:
     def _on_idle_timeout(self) -> None:
         """Close the link after a timeout, unless part of a long response has arrived in the meantime."""
         self._idle_timer = None
-        if self._has_progress:
-            self._has_progress = False
-            self._idle_timer = self._clock.callLater(RESPONSE_TIMEOUT, self._on_idle_timeout)
+        if self._pending and (time_left := self._time_left()) > 0.001:
+            self._idle_timer = self._clock.callLater(time_left, self._on_idle_timeout)
         else:
             self.end()
 
@@ -462,6 +550,8 @@ class PieceLink:
             if chunk.reading is not None:
                 chunk.reading.cancel()
         self._write_queue.clear()
+        while self._first_copies:
+            self._ledger.on_lost(self._first_copies.pop()[1])
         pending, self._pending = self._pending, deque()
         for each in pending:
             if not each.done.called:
@@ -481,6 +571,7 @@ class PieceLinks:
         self._find: FindPartFunction = lambda file, part: None
         self._run, self._clock = run, clock
         self._waiting: dict[str, Deferred[PieceLink]] = {}
+        self._ledger = UploadLedger()
 
     def serve(self, find: FindPartFunction) -> None:
         """Set the function that looks up the file parts that other peers request."""
@@ -530,7 +621,15 @@ class PieceLinks:
                     self._run(lambda core, now: core.set_unused(action.link, is_unused, now))
 
             return PieceLink(
-                action.peer, transport, self._clock, self._find, False, self.limit, report_unused, self.meter
+                action.peer,
+                transport,
+                self._clock,
+                self._find,
+                False,
+                self.limit,
+                report_unused,
+                self.meter,
+                self._ledger,
             )
         link = PieceLink(action.peer, transport, self._clock, waits_for_ready=not action.is_ours, meter=self.meter)
         self._clock.callLater(0, _deliver_link, self._waiting.pop(action.peer, None), link)

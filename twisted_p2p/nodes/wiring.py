@@ -174,6 +174,7 @@ class LazyComponents:
             self._data_dir = self._data_dir or getattr(self.shell, "create_disk", lambda: None)()
             serving = FileServer(DiskThreadPool(self.shell.clock, self._call_from_thread), limit=self.upload_limit)
             files = FileManager(self.shell, self.puller, call, serving)
+            self.directory.subscribe(files.on_change)
             self._sharing = files, FolderManager(files, self.date, self._data_dir)
             if self._have_jobs_ended:
                 self._end_sharing()

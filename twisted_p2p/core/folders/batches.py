@@ -17,12 +17,14 @@ MAX_BATCH_RANGES = 50
 _RANGE = re.compile(r"([0-9]{1,7})-([0-9]{1,7})")
 
 
-def split_into_batches(entries: Sequence[FolderEntry], indexes: Iterable[int]) -> Iterator[list[int]]:
-    """Split the ascending indexes of small files into batches."""
+def split_into_batches(
+    entries: Sequence[FolderEntry], indexes: Iterable[int], limit: int = MAX_BATCH_BYTES
+) -> Iterator[list[int]]:
+    """Split the ascending indexes of small files into batches of at most `limit` bytes, or of one file."""
     batch, size, ranges = list[int](), 0, 0
     for index in indexes:
         is_full = len(batch) == MAX_BATCH_FILES or ranges == MAX_BATCH_RANGES
-        if batch and (is_full or size + entries[index].size > MAX_BATCH_BYTES):
+        if batch and (is_full or size + entries[index].size > limit):
             yield batch
             batch, size, ranges = [], 0, 0
         ranges += not batch or batch[-1] != index - 1
