@@ -7,6 +7,7 @@ buffers of Twisted and the kernel. Its reader receives whole TLS records.
 from __future__ import annotations
 
 from collections import defaultdict, deque
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -90,8 +91,8 @@ class PieceSocket:
     bufferSize = 2**16
     handler: PieceLink | None = None
 
-    def __init__(self, host: PieceHost, link: int) -> None:
-        self._host, self._link = host, link
+    def __init__(self, host: PieceHost, link: int, is_upload: bool) -> None:
+        self._host, self._link, self._is_upload = host, link, is_upload
         self._pipe = host.connections[link].out_of(link)
         self._records: deque[Record] = deque()
         self._buffered = 0
@@ -99,6 +100,8 @@ class PieceSocket:
 
     def write(self, data: bytes) -> None:
         """See `ITransport.write`."""
+        if self._is_upload and self._host.tamper is not None:
+            data = self._host.tamper(data)
         self._records += (Record(data[at : at + RECORD_SIZE]) for at in range(0, len(data), RECORD_SIZE))
         self._buffered += len(data)
         self._fill_send_buffer()
@@ -136,10 +139,17 @@ class PieceSocket:
 
 
 class PieceHost(SimPeer):
-    """A peer that runs a `Node` with piece links."""
+    """A peer that runs a `Node` with piece links.
+
+    Attributes:
+        tamper: Alters each write on the piece links on which this peer uploads.
+        relayed: The bytes that this peer has forwarded as a relay.
+    """
 
     node: Node
     process: SimProcess
+    tamper: Callable[[bytes], bytes] | None = None
+    relayed = 0
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -155,9 +165,20 @@ class PieceHost(SimPeer):
         self.node = Node(process.clock, config=self.config, shell=lambda clock, settings: process, **settings)
         self.node.startService()
 
+    @property
+    def parts(self) -> Any:
+        """The components of the node."""
+        return vars(self.node)["_Node__parts"]
+
     def kill(self) -> None:
         self.process.clock.is_killed, self.sockets = True, {}
         super().kill()
+
+    def crash(self) -> None:
+        """Kill the process. Its fetches are cancelled, because they would otherwise keep their files locked."""
+        self.kill()
+        self.parts.folders.end()
+        self.parts.files.end()
 
     def restart(self) -> None:
         if not self.running:
@@ -169,7 +190,7 @@ class PieceHost(SimPeer):
         if action.is_trunk:
             super()._hand_over(action)
         elif action.link in self.connections:
-            socket = self.sockets[action.link] = PieceSocket(self, action.link)
+            socket = self.sockets[action.link] = PieceSocket(self, action.link, action.give)
             socket.handler = self.process.pieces.on_handover(action, socket)
         else:
             self.process.pieces.on_handover(action, None)
@@ -186,6 +207,7 @@ class PieceHost(SimPeer):
 
     def receive(self, link: int, lines: list[bytes]) -> None:
         if (socket := self.sockets.get(link)) is None:
+            self.relayed += sum(map(len, lines)) if link in self.circuits else 0
             super().receive(link, lines)
         elif socket.handler is not None:
             socket.handler.on_data(b"".join(line if type(line) is Record else line + b"\n" for line in lines))

@@ -16,7 +16,7 @@ KBIT = 125
 BLOCK_SIZE = 2**18
 """The piece size of the files in these cases."""
 MODIFIED = 1_500_000_000
-"""The modification time of all files. A folder's id depends on it."""
+"""The modification time of new files. It is fixed, because a folder's id depends on it."""
 
 
 @attrs.frozen
@@ -109,13 +109,13 @@ CASES = {
 }
 
 
-def write_files(folder: Path, contents: Mapping[str, bytes]) -> None:
+def write_files(folder: Path, contents: Mapping[str, bytes], modified: int = MODIFIED) -> None:
     """Create a folder with files."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, data in contents.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(data)
-        os.utime(folder / name, (MODIFIED, MODIFIED))
+        os.utime(folder / name, (modified, modified))
 
 
 def random_contents(files: Mapping[str, int], seed: object = "") -> dict[str, bytes]:

@@ -1,0 +1,60 @@
+"""Files and folders on simulated lines. `tests.sim.swarm_fuzz` runs more plans, and `tests.sim.swarms` more cases."""
+
+from __future__ import annotations
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.sim import swarms
+from tests.sim.swarm_cases import CASES, KBIT, Case, Line, film
+from tests.sim.swarm_fuzz import Swarm, generate_plan, play
+from twisted_p2p.core.files.manifest import Manifest
+from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
+
+
+def plan_with(*faults: str) -> FaultPlan:
+    """Return a plan in which one peer fetches a file of 5 MB from two equal holders."""
+    return attrs.evolve(generate_plan(48), peers=3, steps=tuple(FaultStep(0.0, what, 0) for what in faults))
+
+
+class LineModelTests(SynchronousTestCase):
+    def test_single_transfer_takes_the_time_of_its_slowest_line_with_headers(self) -> None:
+        for holder, receiver in ((Line(2000), Line(20_000)), (Line(20_000), Line(2000))):
+            outcome = swarms.play(Case(film(5_000_000), [holder], [receiver]))
+            self.assertEqual(outcome.errors, [])
+            self.assertApproximates(outcome.times[0] * 2000 * KBIT / 5_000_000, 1.08, 0.03)
+            self.assertApproximates(outcome.copies, 1.0, 0.02)
+
+    def test_same_seed_gives_the_same_outcome(self) -> None:
+        case = CASES["folder"].scaled(0.05)
+        self.assertEqual(swarms.play(case, seed=1), swarms.play(case, seed=1))
+
+
+class SwarmFuzzTests(SynchronousTestCase):
+    def test_first_seeds_keep_the_invariants(self) -> None:
+        self.assertEqual({seed: found for seed in range(6) if (found := play(generate_plan(seed)).violations)}, {})
+
+    def checks_that_fail(self, plan: FaultPlan, swarm_class: type[Swarm] = Swarm) -> set[str]:
+        return {violation.partition(":")[0] for violation in play(plan, swarm_class).violations}
+
+    def test_checker_reports_wrong_bytes_if_pieces_are_not_verified(self) -> None:
+        self.assertNotIn("wrong bytes", self.checks_that_fail(plan_with("corrupts")))
+        self.patch(Manifest, "is_piece", lambda manifest, number, data: True)
+        self.assertIn("wrong bytes", self.checks_that_fail(plan_with("corrupts")))
+
+    def test_checker_reports_a_fetch_whose_holders_have_vanished(self) -> None:
+        class Abandoned(Swarm):
+            def run(self) -> None:
+                for host in self.holders:
+                    self.world.callLater(1, self.world.unplug, host)
+                super().run()
+
+        self.assertEqual(self.checks_that_fail(plan_with(), Abandoned), {"incomplete"})
+
+    def test_checker_reports_content_that_is_downloaded_twice(self) -> None:
+        class Repeating(Swarm):
+            def run(self) -> None:
+                swarms.wait_for(self.world, self.receivers[0].node.fetch(self.descriptor))
+                super().run()
+
+        self.assertEqual(self.checks_that_fail(plan_with(), Repeating), {"duplicates"})

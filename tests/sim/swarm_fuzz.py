@@ -1,0 +1,332 @@
+"""Distribute a file, a folder or an update of a folder, while holders are slow, leave, restart or lie.
+
+A peer leaves or starts to lie only once the honest peers that stay have all content between them, so every fetch must
+succeed. In an update, the receivers start with different older versions.
+"""
+
+from __future__ import annotations
+
+import gc
+import random
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.logger import LogEvent, formatEvent, globalLogPublisher
+from twisted.python.failure import Failure
+
+from tests.sim.piece_hosts import PieceHost, PieceWorld
+from tests.sim.seed_runner import run_seeds
+from tests.sim.swarm_cases import BLOCK_SIZE, MODIFIED, Line, differing_files, random_contents, write_files
+from tests.sim.swarms import JOIN_TIME, shape, stop_all, wait_for
+from twisted_p2p.core.config import LAN
+from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
+from twisted_p2p.sim.fuzz import FuzzResult
+from twisted_p2p.sim.world import GARBAGE_THRESHOLD
+
+KINDS = ("file", "folder", "update")
+LINES = (Line(1000, 5000), Line(2000, 10_000), Line(4000), Line(4000), Line(20_000))
+SLOW_LINES = (Line(64), Line(64, 1000), Line(256, 2000))
+SPELLS = ("slow spell", "restart", "new address")
+"""The faults after which a peer serves its content again."""
+DEPARTURES = ("leaves", "vanishes", "corrupts", "corrupts some", "withholds", "garbles", "stalls")
+"""The faults after which a peer's content no longer counts."""
+ALL_LEAVE = "all holders vanish"
+STEP, TIME_LIMIT = 0.5, 900.0
+"""The seconds between two checks of the pending faults, and the seconds that all fetches may take."""
+SURPLUS_SHARE, SURPLUS_BLOCKS, BLOCKS_PER_FAULT, IDLE_RATE = 0.1, 1, 2, 1_000
+"""What the average receiver may download beyond its need: a share of that need, some blocks, further blocks for each
+fault, and bytes per second for the network's other traffic.
+"""
+_MARK_SIZE = 16
+
+Contents = dict[str, bytes]
+
+
+def has_fast_publisher(seed: int) -> bool:
+    """Return whether the publisher is so fast that it can vanish long before any receiver has everything."""
+    return seed % 4 == 1
+
+
+def generate_plan(seed: int) -> FaultPlan:
+    rng = random.Random(f"swarm {seed}")
+    names = rng.choices([*SPELLS, *SPELLS, *DEPARTURES], k=rng.choice((0, 1, 2, 2, 3, 4)))
+    steps = [FaultStep(round(rng.uniform(0, 6), 2), what, rng.getrandbits(32)) for what in names]
+    steps += [FaultStep(0.0, ALL_LEAVE, 0)] * (has_fast_publisher(seed) or rng.random() < 0.15)
+    latency, at_home = rng.choice(((0.002, 0.003), (0.02, 0.021), (0.06, 0.065))), rng.choice((0.0, 0.0, 0.0, 0.4))
+    timed = tuple(sorted(steps, key=lambda step: step.at))
+    return FaultPlan(seed, rng.randint(5 if has_fast_publisher(seed) else 3, 7), LAN, latency, 0.0, 0.0, timed, at_home)
+
+
+def draw_versions(kind: str, rng: random.Random) -> list[Contents]:
+    """Return the contents of each version, oldest first."""
+    if kind == "file":
+        return [random_contents({"film.bin": rng.choice((300_000, 2**21, 3_000_001, 5_000_000))})]
+    sizes = [rng.choice((0, 1, rng.randrange(20_000), rng.randrange(20_000))) for _ in range(rng.choice((3, 20, 50)))]
+    sizes += [rng.randrange(100_000, 500_000) for _ in range(rng.randint(1, 4))]
+    sizes += [rng.randrange(1_100_000, 1_800_000) for _ in range(rng.randint(0, 2))]
+    rng.shuffle(sizes)
+    versions = [random_contents({f"d{number % 3}/f{number}": size for number, size in enumerate(sizes)})]
+    versions[0]["twin"] = rng.choice([*versions[0].values()])
+    for number in range(2 * (kind == "update")):
+        edited = {name: _edit(data, rng) for name, data in versions[-1].items() if rng.random() > 0.05}
+        versions.append({**edited, f"new{number}": rng.randbytes(rng.randrange(400_000))})
+    return versions
+
+
+def _edit(data: bytes, rng: random.Random) -> bytes:
+    blocks = [data[at : at + BLOCK_SIZE] for at in range(0, len(data), BLOCK_SIZE)]
+    return b"".join(rng.randbytes(len(block)) if rng.random() < 0.4 else block for block in blocks)
+
+
+def marks_in(files: Iterable[bytes]) -> dict[bytes, int]:
+    """Return the size of each block of some files, by its first bytes."""
+    blocks = (memoryview(data)[at : at + BLOCK_SIZE] for data in files for at in range(0, len(data), BLOCK_SIZE))
+    return {bytes(block[:_MARK_SIZE]): len(block) for block in blocks}
+
+
+def marks_on_disk(folder: Path) -> set[bytes]:
+    """Return the first bytes of each block of all files below a folder, including partial downloads."""
+    marks = set[bytes]()
+    for path in filter(Path.is_file, folder.rglob("*")):
+        with path.open("rb", buffering=0) as file:
+            for at in range(0, path.stat().st_size, BLOCK_SIZE):
+                file.seek(at)
+                marks.add(file.read(_MARK_SIZE))
+    return marks
+
+
+def flip_a_byte(data: bytes, rng: random.Random) -> bytes:
+    at = rng.randrange(len(data))
+    return data[:at] + bytes([data[at] ^ 0x55]) + data[at + 1 :]
+
+
+class Swarm:
+    """The state of a running plan.
+
+    Attributes:
+        reliable: The peers that have not left, and do not lie.
+        results: The result of each receiver's fetch, once it has ended.
+        active: The receivers whose current fetch has reported progress, and therefore has the hashes of the content.
+    """
+
+    def __init__(self, plan: FaultPlan, world: PieceWorld, root: Path) -> None:
+        self.plan, self.world, self.root = plan, world, root
+        rng = self.rng = random.Random(f"swarm hosts {plan.seed}")
+        self.kind = KINDS[plan.seed % len(KINDS)]
+        self.versions = draw_versions(self.kind, rng)
+        self.hosts = [world.launch() for _ in range(plan.peers)]
+        count = min(plan.peers - 1, rng.choice((1, 1, 2, 3)))
+        self.holders, self.receivers = self.hosts[:count], self.hosts[count:]
+        self.lines = {host: rng.choice(LINES + SLOW_LINES * (host in self.holders[1:])) for host in self.hosts}
+        if has_fast_publisher(plan.seed):
+            self.lines |= {self.hosts[0]: Line(20_000), **dict.fromkeys(self.receivers, Line(2000))}
+        self.older = {host: rng.randrange(len(self.versions)) - 1 for host in self.receivers}
+        """The index of the version with which each receiver starts, or -1."""
+        self.reliable, self.active = [*self.hosts], set[PieceHost]()
+        self.results: dict[PieceHost, Any] = {}
+        self.happened = Counter([self.kind])
+        self.descriptor: Any = None
+        self.began = 0.0
+
+    def folder(self, host: PieceHost) -> Path:
+        return self.root / host.name / "share"
+
+    def path(self, host: PieceHost) -> Path:
+        return self.folder(host) / ("film.bin" if self.kind == "file" else "")
+
+    def fetch(self, host: PieceHost) -> Deferred[Any]:
+        options: Any = {} if self.kind == "file" else {"delete": True, "max_delete": 100}
+        return host.node.fetch(self.descriptor, self.path(host), progress=lambda _: self.active.add(host), **options)
+
+    def prepare(self) -> None:
+        """Give the holders the last version and the receivers their older ones, and then limit the lines."""
+        publisher, world = self.hosts[0], self.world
+        for host in self.hosts:
+            self.folder(host).mkdir(parents=True)
+        world.run(JOIN_TIME)
+        for number, (before, contents) in enumerate(zip([{}, *self.versions], self.versions, strict=False)):
+            for name in before.keys() - contents.keys():
+                (self.folder(publisher) / name).unlink()
+            changed = {name: data for name, data in contents.items() if before.get(name) != data}
+            write_files(self.folder(publisher), changed, MODIFIED + number)
+            self.descriptor = wait_for(world, publisher.node.share(self.path(publisher)))
+            for host in self.hosts[1:]:
+                if self.older.get(host, len(self.versions) - 1) == number:
+                    wait_for(world, self.fetch(host))
+        world.run(JOIN_TIME)
+        self.active.clear()
+        for host, line in self.lines.items():
+            shape(world, host, line)
+            world.lines[host].down.payload = host.relayed = 0
+
+    def run(self) -> None:
+        """Start the fetches, and inject each fault as soon as it is due and leaves the content available."""
+        world, pending = self.world, [*self.plan.steps]
+        self.began = world.now
+        for host in self.receivers:
+            world.callLater(self.rng.choice((0, 0, 0, 2, 6)), self.start_fetch, host, host.lives)
+        while len(self.results) < len(self.receivers) and world.now < self.began + TIME_LIMIT:
+            pending = [step for step in pending if world.now < self.began + step.at or not self.inject(step)]
+            world.run(STEP)
+
+    def start_fetch(self, host: PieceHost, life: int) -> None:
+        def on_end(result: Any) -> None:
+            if host.running:
+                self.results[host] = result
+
+        if host.running and host.lives == life and host in self.receivers and host not in self.results:
+            self.fetch(host).addBoth(on_end)
+
+    # --- faults
+
+    def inject(self, step: FaultStep) -> bool:
+        """Inject a fault, or return False if it must wait."""
+        rng = random.Random(step.chance)
+        if not all(host.running for host in self.reliable):
+            return False
+        if step.what in SPELLS:
+            return self._begin_spell(step.what, rng)
+        # A receiver must finish its fetch, so it lies only on its piece links.
+        pool = self.hosts if step.what in ("garbles", "stalls") else self.holders
+        candidates = [host for host in pool if host in self.reliable]
+        victims = candidates if step.what == ALL_LEAVE else rng.sample(candidates, min(1, len(candidates)))
+        staying = [host for host in self.reliable if host not in victims]
+        if not self._have_everything(staying):
+            return False
+        self.reliable = staying
+        for host in victims:
+            self._depart(step.what, host, rng)
+            self.happened[step.what] += 1
+        self.happened["no complete holder stays"] += not any(map(self._is_complete, staying))
+        return True
+
+    def _is_complete(self, host: PieceHost) -> bool:
+        return host in self.holders or not isinstance(self.results.get(host, Failure(KeyError())), Failure)
+
+    def _have_everything(self, hosts: list[PieceHost]) -> bool:
+        """Return whether some peers together have the content, and can be reached without the others."""
+        if all(host in self.world.routers.public_ips for host in hosts):
+            return False
+        if any(map(self._is_complete, hosts)):
+            return True
+        held = {mark for host in hosts if host in self.active for mark in marks_on_disk(self.root / host.name)}
+        return held >= marks_in(self.versions[-1].values()).keys()
+
+    def _begin_spell(self, what: str, rng: random.Random) -> bool:
+        world, host = self.world, rng.choice(self.reliable)
+        if what == "slow spell":
+            shape(world, host, rng.choice(SLOW_LINES))
+            world.callLater(rng.choice((10, 40, 120)), shape, world, host, self.lines[host])
+        elif what == "new address":
+            if host in world.routers.public_ips or self.plan.at_home:
+                return True
+            host.move((f"10.200.{self.happened[what]}.1", 5050))
+        elif self._is_complete(host) or any(self._has_hashes(other) for other in self.reliable if other is not host):
+            self.active.discard(host)
+            host.crash()
+            world.callLater(rng.choice((0.2, 3, 15)), self._restart, host)
+        else:
+            return False
+        self.happened[what] += 1
+        return True
+
+    def _has_hashes(self, host: PieceHost) -> bool:
+        return host in self.active or self._is_complete(host)
+
+    def _restart(self, host: PieceHost) -> None:
+        host.restart()
+        life = host.lives
+        host.node.when_ready().addCallbacks(lambda _: self.start_fetch(host, life), lambda _: None)
+
+    def _depart(self, what: str, host: PieceHost, rng: random.Random) -> None:
+        if what == "leaves":
+            host.node.stopService()
+        elif what in ("vanishes", ALL_LEAVE):
+            self.world.unplug(host)
+        elif what == "garbles":
+            host.tamper = lambda data: flip_a_byte(data, rng) if rng.random() < 0.3 else data
+        elif what == "stalls":
+            host.tamper = lambda data: b""
+        elif what == "withholds":
+            _alter_reads(host, lambda data: Deferred())
+        else:
+            share = 1.0 if what == "corrupts" else 0.2
+            _alter_reads(host, lambda data: flip_a_byte(data, rng) if rng.random() < share else data)
+
+    # --- invariants
+
+    def wrong_bytes(self) -> list[str]:
+        """Check that a fetch that has succeeded has every byte right, and that no other has stored a wrong file."""
+        found, contents = list[str](), self.versions[-1]
+        for host in self.receivers:
+            folder = self.folder(host)
+            wrong = differing_files(folder, contents)
+            if not self._is_complete(host):
+                older = self.versions[self.older[host]]
+                wrong = [name for name in wrong if (folder / name).is_file()]
+                wrong = [name for name in wrong if (folder / name).read_bytes() != older.get(name)]
+            found += [f"wrong bytes: {host.name} has wrong or missing files: {wrong[:3]}"] * bool(wrong)
+        return found
+
+    def incomplete(self) -> list[str]:
+        """Check that every fetch has succeeded."""
+        results = {host: self.results.get(host) for host in self.receivers if not self._is_complete(host)}
+        return [
+            f"incomplete: the fetch of {host.name} " + ("has not ended" if end is None else f"failed: {end.value!r}")
+            for host, end in results.items()
+        ]
+
+    def duplicates(self) -> list[str]:
+        """Check that the receivers have not downloaded much more than they lacked."""
+        wanted, needed = marks_in(self.versions[-1].values()), 0
+        for host in self.receivers:
+            had = marks_in(self.versions[self.older[host]].values() if self.older[host] >= 0 else ())
+            needed += sum(size for mark, size in wanted.items() if mark not in had)
+        got = sum(self.world.lines[host].down.payload - host.relayed for host in self.receivers)
+        faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))
+        each = BLOCK_SIZE * (SURPLUS_BLOCKS + BLOCKS_PER_FAULT * faults) + IDLE_RATE * (self.world.now - self.began)
+        allowed = round((1 + SURPLUS_SHARE) * needed + each * len(self.receivers))
+        return [f"duplicates: the receivers lacked {needed:,} bytes, and got {got:,} of {allowed:,} allowed"] * (
+            got > allowed
+        )
+
+
+def _alter_reads(host: PieceHost, alter: Callable[[bytes], object]) -> None:
+    """Alter the file data that a holder reads, whether it serves that on a piece link or in a response."""
+    disks = host.parts.serving.disks
+    submit = disks.submit
+
+    def on_result(result: object) -> object:
+        return alter(result) if isinstance(result, bytes) and result else result
+
+    disks.submit = lambda *task: submit(*task).addCallback(on_result)
+
+
+def play(plan: FaultPlan, swarm_class: type[Swarm] = Swarm) -> FuzzResult:
+    world, logged = PieceWorld(plan.seed, latency=plan.latency, at_home=plan.at_home), list[str]()
+
+    def observe(event: LogEvent) -> None:
+        if "log_failure" in event:
+            logged.append(f"exception: {formatEvent(event)} {event['log_failure'].getTraceback()}")
+
+    globalLogPublisher.addObserver(observe)
+    with tempfile.TemporaryDirectory(prefix="p2p-swarm-") as root:
+        try:
+            swarm = swarm_class(plan, world, Path(root))
+            swarm.prepare()
+            swarm.run()
+            found = swarm.wrong_bytes() + swarm.incomplete() + swarm.duplicates()
+        finally:
+            stop_all(world)
+            globalLogPublisher.removeObserver(observe)
+    return FuzzResult(plan, found + logged, swarm.happened, world.events)
+
+
+if __name__ == "__main__":
+    gc.set_threshold(GARBAGE_THRESHOLD)
+    sys.exit(run_seeds("tests.sim.swarm_fuzz", __doc__, generate_plan, play))
