@@ -23,6 +23,7 @@ import os
 import random
 import selectors
 import signal
+import socket
 import struct
 import subprocess
 import threading
@@ -67,22 +68,34 @@ class Line:
     Attributes:
         rate: Bytes per second, or 0 for no limit.
         carried: The bytes of all frames that the line has accepted, including their headers.
+        payload: The bytes that those frames carry for TCP or uTP.
+        queue: The size of the queue, in seconds at that rate.
     """
 
     rate: float = 0.0
     carried: int = 0
+    payload: int = 0
+    queue: float = QUEUE_SECONDS
     _free_at: float = 0.0
 
-    def transmit(self, now: float, size: int) -> float | None:
-        """Queue a frame of `size` bytes. Return when it has crossed the line, or None if the queue is full."""
-        if not self.rate:
-            self.carried += size
-            return now
-        if self._free_at - now > max(QUEUE_SECONDS, MIN_QUEUE_BYTES / self.rate):
+    def transmit(self, now: float, frame: bytes) -> float | None:
+        """Queue a frame. Return when it has crossed the line, or None if the queue is full."""
+        if self.rate and self._free_at - now > max(self.queue, MIN_QUEUE_BYTES / self.rate):
             return None
-        self.carried += size
-        self._free_at = max(self._free_at, now) + size / self.rate
+        self.carried += len(frame)
+        self.payload += _payload_size(frame)
+        if not self.rate:
+            return now
+        self._free_at = max(self._free_at, now) + len(frame) / self.rate
         return self._free_at
+
+
+def _payload_size(frame: bytes) -> int:
+    """Return the size of a frame without its headers. It assumes IPv4 without options, and that UDP carries uTP."""
+    if frame[12:14] != b"\x08\x00":
+        return 0
+    transport_header = (frame[46] >> 4) * 4 if frame[23] == socket.IPPROTO_TCP else 8 + 20
+    return max(0, len(frame) - 14 - 20 - transport_header)
 
 
 class Lab:
@@ -106,6 +119,8 @@ class Lab:
         self.hosts = [_host(name, number) for number, name in enumerate(names, 1)]
         self.frame_max = _FRAME_MAX
         """Larger frames are dropped silently, as in a tunnel with a misconfigured MTU."""
+        self.delivered, self.lateness = 0, 0.0
+        """The number of delivered frames, and the sum of the seconds by which the switch was late with them."""
         self.uplinks = {host: Line() for host in self.hosts}
         self.downlinks = {host: Line() for host in self.hosts}
         self._names = dict(zip(self.hosts, names, strict=True))
@@ -189,7 +204,7 @@ class Lab:
             except BlockingIOError:
                 return
             self._where[frame[6:12]] = source
-            sent = self.uplinks[source].transmit(time.monotonic(), len(frame))
+            sent = self.uplinks[source].transmit(time.monotonic(), frame)
             if sent is None:
                 continue
             known = self._where.get(frame[:6])
@@ -209,10 +224,11 @@ class Lab:
         while self._queue and self._queue[0][0] <= now:
             due, order, target, frame, has_arrived = heapq.heappop(self._queue)
             if has_arrived:
+                self.delivered, self.lateness = self.delivered + 1, self.lateness + now - due
                 # Drop the frame if the host's queue is full, as a real network does.
                 with contextlib.suppress(BlockingIOError):
                     os.write(self._taps[target], frame)
-            elif (arrival := self.downlinks[target].transmit(due, len(frame))) is not None:
+            elif (arrival := self.downlinks[target].transmit(due, frame)) is not None:
                 heapq.heappush(self._queue, (arrival, order, target, frame, True))
 
     def _remove(self) -> None:

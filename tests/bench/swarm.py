@@ -1,0 +1,214 @@
+"""Distribute files and folders to several receivers on emulated lines, beside BitTorrent.
+
+    python -m tests.bench.swarm [CASE ...] [--tools ours bt bt-tcp] [--before VERSION] [--rounds 3] [--parallel]
+
+`bt` is libtorrent, which prefers uTP, and `bt-tcp` is the same without uTP. Figures are medians of the rounds, and each
+run is also printed to stderr as JSON. Exits with 1 if a copy is wrong, or a fetch of `ours` fails. Needs Linux, root
+and `pip install libtorrent`. docs/internals/benchmarks.md describes the cases.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from importlib.metadata import version
+from importlib.util import find_spec
+from pathlib import Path
+from statistics import mean
+from typing import Any
+
+from tests.bench.lines import median_of, table
+from tests.bench.meters import commit, enter_network_namespace, machine
+from tests.bench.peers.workers import Worker
+from tests.bench.results.report import Row, in_order, write
+from tests.bench.versions import checkout
+from tests.live import netlab
+from tests.sim.swarm_cases import CASES, KBIT, Case, differing_files, have_every_block, random_contents, write_files
+
+ROOT = Path(__file__).resolve().parents[2]
+SCRIPT = str(ROOT / "tests/bench/peers/swarm_peer.py")
+OURS, BEFORE, TORRENTS = "ours", "before", ("bt", "bt-tcp")
+DEFAULT_CASES = ("folder", "photos", "thin", "home", "flash")
+POLL_INTERVAL, SETTLING_SECONDS, READY_TIMEOUT = 0.25, 3.0, 120.0
+
+
+def call(worker: Worker, method: str, **arguments: object) -> Any:
+    """Call a method of a worker's peer, and return its result."""
+    return worker.ask(do=method, **arguments)[method]
+
+
+class SwarmRun:
+    """One tool's peers in a lab of their own, with their folders below `root`."""
+
+    def __init__(self, case: Case, tool: str, lab: netlab.Lab, root: Path) -> None:
+        self.case, self.tool, self.lab = case, tool, lab
+        self.contents = random_contents(case.files)
+        self.folders = [root / host.address / "share" for host in lab.hosts]
+        self.receivers = range(len(case.holders), len(lab.hosts))
+        self.workers: list[Worker] = []
+
+    def shape_lines(self) -> None:
+        """Give each host its line."""
+        lab = self.lab
+        for host, line in zip(lab.hosts, self.case.holders + self.case.receivers, strict=True):
+            lab.shape(host, line.up * KBIT)
+            lab.downlinks[host].rate = line.down * KBIT
+            lab.uplinks[host].queue = lab.downlinks[host].queue = line.queue
+        if self.case.is_last_isolated:
+            lab.partition(lab.hosts[-1:], lab.hosts[1:-1])
+
+    def start_peers(self, tree: str, stack: ExitStack) -> Any:
+        """Start the peers, let the holders share, and return the publisher's descriptor."""
+        for number, (host, folder) in enumerate(zip(self.lab.hosts, self.folders, strict=True)):
+            write_files(folder, {} if number in self.receivers else self.contents)
+            # The peers are killed, so their temporary files must be below the root too.
+            places = (f"{name}={folder.parent}" for name in ("HOME", "XDG_STATE_HOME", "TMPDIR"))
+            prefix = [*host.command, "env", *places]
+            self.workers.append(Worker(SCRIPT, self.tool, host.address, folder, tree, prefix=prefix))
+            stack.callback(self.workers[-1].kill)
+        for worker in self.workers:
+            call(worker, "open", publisher=self.lab.hosts[0].address, file=self.case.single_file)
+        deadline = time.monotonic() + READY_TIMEOUT
+        while not all(call(worker, "is_ready", hosts=len(self.workers)) for worker in self.workers):
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"The peers of {self.tool} were not ready after {READY_TIMEOUT:.0f} s.")
+            time.sleep(POLL_INTERVAL)
+        descriptors = [call(worker, "share") for worker in self.workers[: self.receivers.start]]
+        time.sleep(SETTLING_SECONDS)
+        return descriptors[0]
+
+    def receivers_have_every_piece(self) -> bool:
+        """Return whether the receivers together have the only file."""
+        if self.tool in TORRENTS:
+            return all(map(any, zip(*(call(self.workers[each], "pieces") for each in self.receivers), strict=True)))
+        name = self.case.single_file
+        return have_every_block(self.contents[name], (self.folders[each] / name for each in self.receivers))
+
+    def distribute(self, content: Any) -> Row:
+        """Start all downloads, and measure until they have ended or far too much time has passed."""
+        lab, case, outcomes = self.lab, self.case, dict[int, dict[str, Any]]()
+        for line in (*lab.uplinks.values(), *lab.downlinks.values()):
+            line.payload = 0
+        lab.delivered, lab.lateness = 0, 0.0
+        began, must_leave = time.monotonic(), case.publisher_leaves
+        for each in self.receivers:
+            call(self.workers[each], "start", content=content, earlier=[host.address for host in lab.hosts[:each]])
+        while len(outcomes) < len(self.receivers) and time.monotonic() < began + 120 + 4 * case.bound:
+            time.sleep(POLL_INTERVAL)
+            waiting = [each for each in self.receivers if each not in outcomes]
+            outcomes |= {each: outcome for each in waiting if (outcome := call(self.workers[each], "outcome"))}
+            if must_leave and self.receivers_have_every_piece():
+                lab.partition(lab.hosts[:1], lab.hosts[1:])
+                must_leave = False
+        times = {each: outcomes.get(each, {}).get("ended", math.inf) - began for each in self.receivers}
+        return {
+            "first": min(times.values()),
+            "last": max(times.values()),
+            "copies": lab.uplinks[lab.hosts[0]].payload / case.size,
+            "surplus": 100 * (mean(lab.downlinks[lab.hosts[each]].payload for each in times) / case.size - 1),
+            "late_ms": 1000 * lab.lateness / max(1, lab.delivered),
+            "errors": [outcome["error"] for outcome in outcomes.values() if "error" in outcome],
+            "wrong": sum(
+                bool(differing_files(self.folders[each], self.contents)) for each in times if times[each] < math.inf
+            ),
+        }
+
+
+def measure(name: str, scale: float, tool: str, tree: str) -> Row:
+    """Run one case with one tool. A process can have only one lab at a time."""
+    case = CASES[name].scaled(scale)
+    with ExitStack() as stack:
+        root = stack.enter_context(tempfile.TemporaryDirectory(prefix="p2p-swarm-"))
+        lab = stack.enter_context(netlab.Lab(len(case.holders + case.receivers), case.rtt / 2, loss=case.loss))
+        run = SwarmRun(case, tool, lab, Path(root))
+        run.shape_lines()
+        return {"case": name, "tool": tool, "bound": case.bound, **run.distribute(run.start_peers(tree, stack))}
+
+
+def measure_all(options: argparse.Namespace, trees: dict[str, str]) -> Iterator[Row]:
+    """Run each case with each tool in every round, and yield the rows. `trees` has the checkout for each tool."""
+    with ProcessPoolExecutor(len(trees) if options.parallel else 1) as pool:
+        for name in options.cases * options.rounds:
+            for future in [pool.submit(measure, name, options.scale, tool, tree) for tool, tree in trees.items()]:
+                yield future.result()
+
+
+def report(rows: Sequence[Row], labels: dict[str, str]) -> str:
+    """Return a table of the times until the last receiver has finished, and a table of the details."""
+    cases, tools = in_order(rows, "case"), in_order(rows, "tool")
+    others = [tool for tool in tools if tool != OURS] if OURS in tools else []
+    head = ["case", "bound, s", *(f"{labels[tool]}, s" for tool in tools)]
+    times: list[Sequence[str | float]] = [[*head, *(f"ratio to {labels[tool]}" for tool in others)]]
+    details: list[Sequence[str | float]] = [
+        ["case", "tool", "first receiver, s", "last / bound", "copies", "surplus, %", "late, ms"]
+    ]
+    for case in cases:
+        bound = median_of(rows, "bound", case=case)
+        last = {tool: median_of(rows, "last", case=case, tool=tool) for tool in tools}
+        times.append([f"`{case}`", bound, *last.values(), *(last[OURS] / last[tool] for tool in others)])
+        for tool in tools:
+            first, *costs = (
+                median_of(rows, name, case=case, tool=tool) for name in ("first", "copies", "surplus", "late_ms")
+            )
+            details.append([f"`{case}`", labels[tool], first, last[tool] / bound, *costs])
+    return f"{table(*times)}\n\n{table(*details)}"
+
+
+def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    """Parse the command line, and check that the benchmark can run."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.bench.swarm", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    cases_help = f"{', '.join(CASES)} [default: {' '.join(DEFAULT_CASES)}]"
+    parser.add_argument("cases", nargs="*", metavar="CASE", default=[*DEFAULT_CASES], help=cases_help)
+    parser.add_argument("--tools", nargs="+", choices=(OURS, *TORRENTS), default=[OURS, "bt"], help="default: ours bt")
+    parser.add_argument("--before", metavar="VERSION", help="also measure this release, checkout or commit")
+    parser.add_argument("--rounds", type=int, default=1, help="figures are medians of the rounds [default: 1]")
+    parser.add_argument("--scale", type=float, default=1.0, help="factor for the size of each file [default: 1]")
+    parser.add_argument("--parallel", action="store_true", help="run the tools of a case side by side")
+    parser.add_argument("--write", metavar="PATH", help="write the tables between the markers `swarm` in a page")
+    options = parser.parse_args(arguments)
+    if unknown := [name for name in options.cases if name not in CASES]:
+        parser.error(f"Unknown cases: {', '.join(unknown)}.")
+    if min(options.rounds, options.scale) <= 0:
+        parser.error("The rounds and the scale must be positive.")
+    if set(options.tools) != {OURS} and not find_spec("libtorrent"):
+        parser.error("libtorrent is not installed. Run `pip install libtorrent`, or pass `--tools ours`.")
+    if obstacle := netlab.available():
+        parser.error(f"Cannot emulate hosts: {obstacle}.")
+    return options
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run the benchmark, print the tables, and return the exit code."""
+    options, rows = parse(arguments), list[Row]()
+    enter_network_namespace()
+    with tempfile.TemporaryDirectory() as folder:
+        trees = dict.fromkeys(options.tools, str(ROOT))
+        trees |= {BEFORE: checkout(options.before, Path(folder, "tree"))} if options.before else {}
+        for row in measure_all(options, trees):
+            print(json.dumps(row), file=sys.stderr, flush=True)
+            rows.append(row)
+    if any(row["wrong"] for row in rows):
+        print("A copy differs from the original, so the figures are invalid.", file=sys.stderr)
+        return 1
+    labels = {OURS: "twisted_p2p", BEFORE: options.before, "bt": "libtorrent", "bt-tcp": "libtorrent over TCP"}
+    rounds = f"{options.rounds} rounds" if options.rounds > 1 else "1 round"
+    footer = f"{rounds}, scale {options.scale:g}, commit {commit(ROOT)}, {machine()}"
+    footer += f", libtorrent {version('libtorrent')}" if set(options.tools) != {OURS} else ""
+    text = f"{report(rows, labels)}\n\n{footer}."
+    print(text)
+    if options.write:
+        write(f"{options.write}:swarm", text)
+    return int(any(math.isinf(row["last"]) for row in rows if row["tool"] == OURS))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
