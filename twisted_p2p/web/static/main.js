@@ -3,6 +3,7 @@
 import { events, get, EventsBuffered, GROUP, now, ApiError, useToken } from "./api.js";
 import { Charts } from "./charts.js";
 import { Composer } from "./composer.js";
+import { FilePanel } from "./files.js";
 import { MessageFilter } from "./filter.js";
 import { GraphInput } from "./input.js";
 import { Network } from "./network.js";
@@ -28,6 +29,7 @@ const composer = new Composer(find("say"), network);
 const messagePanel = new MessagePanel(find("talk"), network, graph, filter, composer);
 find("to").addEventListener("click", () => setRecipient(null));
 const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
+const filePanel = new FilePanel(find("files"), network);
 const memberPanel = new MemberPanel(find("members"), find("tab-members"));
 const groupPanel = new GroupPanel(find("groups"), find("tab-groups"), find("back"));
 const charts = new Charts(find("curves"));
@@ -200,6 +202,14 @@ async function pollMembers(signal) {
 const reloadServices = () => pollServices(find("services"), network, controller.signal).catch(() => {});
 setInterval(reloadServices, 10_000); // the signal is aborted while the page is hidden
 
+const reloadFiles = () => filePanel.poll(controller.signal).catch(() => {});
+filePanel.search.addEventListener("input", reloadFiles);
+
+/** The next request waits for the response, so that a slow peer gets fewer of them. */
+async function pollFiles(signal) {
+  while (!signal.aborted) await reloadFiles().then(() => sleep(1));
+}
+
 let isStale = false;
 
 /** Reload the peer list after a membership change. Changes in quick succession share one request. */
@@ -259,6 +269,7 @@ function restartPolling() {
   controller = new AbortController();
   for (const task of [pollStatus, follow, pollMap, signal => dictionaryPanel.poll(signal)]) repeat(task);
   pollMembers(controller.signal);
+  pollFiles(controller.signal);
   repeat(async signal => {
     await sleep(60);
     return signal.aborted ? 0 : pollPeers(signal).then(() => 0);
@@ -277,6 +288,7 @@ function open(tab) {
   }
   peerList.show();
   reloadServices();
+  reloadFiles();
 }
 
 for (const tab of tabs) {

@@ -45,7 +45,8 @@ export const plural = (count, one, many = `${one}s`) => `${formatInteger(count)}
 /** Format a number of bytes: 12 bytes, 48.2 kB, 1.0 MB. */
 export function formatSize(bytes) {
   if (bytes < 1000) return plural(bytes, "byte");
-  return bytes < 999_950 ? `${(bytes / 1e3).toFixed(1)} kB` : `${(bytes / 1e6).toFixed(1)} MB`;
+  const power = [1, 2, 3].find(each => bytes < 999.95 * 1000 ** each) ?? 4;
+  return `${(bytes / 1000 ** power).toFixed(1)} ${"kMGT"[power - 1]}B`;
 }
 
 /** Format a latency given in seconds: under 1 ms, 84 ms, 1.2 s. */
