@@ -132,6 +132,7 @@ class _PendingPart:
         # A single buffer instead of a list of chunks, because the uploader could send each byte as a separate chunk.
         self.data = bytearray()
         self.needs_ack = self.is_declined = False
+        self.acked = 0
 
 
 class _OutgoingChunk:
@@ -268,7 +269,9 @@ class PieceLink:
         self._heard_at, self._is_doubted = self._clock.seconds(), False
         if is_due := self._heard_at >= self._reported_at + ACK_INTERVAL:
             self._reported_at = self._heard_at
-        if pending.needs_ack and (is_due or not self._remaining):
+        is_ack_due = is_due and len(pending.data) >= pending.acked + BYTES_PER_ACK
+        if pending.needs_ack and (is_ack_due or not self._remaining):
+            pending.acked = len(pending.data)
             self._transport.write(_encode(PieceAck(self._responses + (not self._remaining))) + b"\n")
         # Responses arrive in order, so file data is progress for the requests behind it too.
         for each in [*self._pending] if is_due and pending.on_bytes is not None else [pending]:
