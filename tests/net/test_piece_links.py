@@ -14,9 +14,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRANSFERS
+from twisted_p2p.core.files.ledger import UploadLedger
+from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
 from twisted_p2p.net.file_traffic import UploadLimit
 from twisted_p2p.net.piece_links import (
+    BYTES_PER_ACK,
     CHUNK_SIZE,
     DISK_TIMEOUT,
     IDLE_TIMEOUT,
@@ -28,6 +31,7 @@ from twisted_p2p.net.piece_links import (
     READY,
     RESPONSE_TIMEOUT,
     UNUSED_TIMEOUT,
+    Declined,
     PieceLink,
     PieceLinks,
     ServedPart,
@@ -178,7 +182,7 @@ class PieceLinkTests(SynchronousTestCase):
         parts = {number: b"%02d" % number for number in range(50)}
         pair, progress = Pair(dict(parts)), list[int]()
         asked = [
-            pair.downloader.get(FILE, number, 2, lambda number=number: progress.append(number)) for number in parts
+            pair.downloader.get(FILE, number, 2, lambda _, number=number: progress.append(number)) for number in parts
         ]
         self.assertEqual(pair.up.written.count(b"#PIECE"), MIN_REQUEST_WINDOW)
         for number in (3, 30):
@@ -317,6 +321,126 @@ class PieceLinkTests(SynchronousTestCase):
         clock.advance(0)
         pair.exchange()
         self.assertTrue(self.successResultOf(asked) == piece)
+
+
+class SlowLinkTests(SynchronousTestCase):
+    """The response has been written at once, and drains slowly from the buffers of the line."""
+
+    def setUp(self) -> None:
+        self.pair = Pair({0: bytes(CHUNK_SIZE), 1: b"abc"})
+        self.asked = self.pair.downloader.get(FILE, 0, CHUNK_SIZE, lambda _: None, is_patient=False)
+
+    def trickle(self, seconds: int, rate: int = 2_000) -> None:
+        pair = self.pair
+        for _ in range(seconds):
+            sent, pair.up.written = pair.up.written, b""
+            pair.uploader.on_data(sent)
+            pair.clock.advance(1)
+            arrived, pair.down.written = pair.down.written[:rate], pair.down.written[rate:]
+            pair.downloader.on_data(arrived)
+
+    def test_acknowledgements_keep_the_uploader_from_timing_out(self) -> None:
+        self.trickle(132)
+        self.assertEqual((len(self.successResultOf(self.asked)), self.pair.down.is_aborted), (CHUNK_SIZE, False))
+
+    def test_downloader_on_a_very_slow_line_stays_within_its_acknowledgements(self) -> None:
+        self.trickle(2_050, rate=128)
+        self.assertEqual((len(self.successResultOf(self.asked)), self.pair.down.is_aborted), (CHUNK_SIZE, False))
+
+    def test_acknowledgements_beyond_the_data_neither_keep_the_link_alive_nor_are_unlimited(self) -> None:
+        ack = b'{"title":"#GOT","responses":0}\n'
+        for excess, seconds in (1, 1), (MAX_IGNORED_LINES + 1, 0):
+            self.setUp()
+            pair = self.pair
+            pair.uploader.on_data(pair.up.written)
+            pair.uploader.on_data(ack * (1 + CHUNK_SIZE // BYTES_PER_ACK))
+            pair.clock.advance(IDLE_TIMEOUT - 1)
+            self.assertFalse(pair.down.is_aborted)
+            pair.uploader.on_data(ack * excess)
+            pair.clock.advance(seconds)
+            self.assertTrue(pair.down.is_aborted)
+            self.failureResultOf(self.asked, PeerLost)
+
+    def test_request_behind_arriving_data_reports_progress_and_does_not_time_out(self) -> None:
+        reports = list[int]()
+        behind = self.pair.downloader.get(FILE, 1, 3, reports.append)
+        self.trickle(100)
+        self.assertEqual(reports, [0] * 100)
+        self.pair.exchange()
+        self.assertEqual((self.successResultOf(behind), reports[-1]), (b"abc", 3))
+
+    def test_doubted_link_is_closed_after_a_short_silence(self) -> None:
+        self.trickle(3)
+        self.pair.clock.advance(SILENCE_TIMEOUT - 1)
+        self.pair.downloader.doubt()
+        self.pair.clock.advance(0)
+        self.assertNoResult(self.asked)
+        self.pair.clock.advance(1)
+        self.failureResultOf(self.asked, PeerLost)
+
+    def test_data_ends_the_doubt(self) -> None:
+        self.pair.downloader.doubt()
+        self.trickle(1)
+        self.pair.clock.pump([1.0] * int(RESPONSE_TIMEOUT - 1))
+        self.assertNoResult(self.asked)
+
+    def test_idle_link_that_is_doubted_stays_open_until_a_request_meets_silence(self) -> None:
+        self.pair.exchange()
+        self.pair.downloader.doubt()
+        self.pair.clock.advance(2 * SILENCE_TIMEOUT)
+        asked = self.pair.downloader.get(FILE, 1, 3)
+        self.assertNoResult(asked)
+        self.pair.clock.advance(SILENCE_TIMEOUT)
+        self.failureResultOf(asked, PeerLost)
+
+
+class DeclineTests(SynchronousTestCase):
+    """Two downloaders of one uploader, which has just sent piece 0 to the first."""
+
+    def setUp(self) -> None:
+        self.clock, ledger = Clock(), UploadLedger()
+        self.first, self.second = pairs = [Pair({0: b"abc"}, clock=self.clock) for _ in range(2)]
+        for peer, pair in zip("ab", pairs, strict=True):
+            pair.uploader = PieceLink(peer, pair.down, self.clock, pair.find, ledger=ledger)
+        self.first.downloader.get(FILE, 0, 3, is_patient=True)
+        self.first.uploader.on_data(self.first.up.written)
+        self.first.up.written = b""
+
+    def ask(self, is_patient: bool | None) -> Any:
+        asked = self.second.downloader.get(FILE, 0, 3, is_patient=is_patient)
+        self.second.exchange()
+        return asked
+
+    def test_only_a_patient_request_is_declined_and_gets_a_proposal(self) -> None:
+        self.failureResultOf(self.ask(True), Declined)
+        self.assertEqual(self.second.downloader.proposals, {FILE: 5})
+        self.assertEqual([self.successResultOf(self.ask(each)) for each in (False, None)], [b"abc"] * 2)
+
+    def test_piece_is_served_soon_after_the_first_copy_was_acknowledged(self) -> None:
+        self.clock.advance(1)
+        self.first.exchange()
+        self.failureResultOf(self.ask(True), Declined)
+        self.clock.advance(2)
+        self.assertEqual(self.successResultOf(self.ask(True)), b"abc")
+
+    def test_piece_is_served_at_once_if_the_first_copy_is_lost(self) -> None:
+        self.first.uploader.on_connection_lost()
+        self.assertEqual(self.successResultOf(self.ask(True)), b"abc")
+
+    def test_decline_of_a_demanded_piece_counts_as_a_missing_part(self) -> None:
+        asked = self.second.downloader.get(FILE, 0, 3, is_patient=False)
+        self.second.downloader.on_data(b'{"title":"#GIVEN","bytes":0,"later":true}\n')
+        self.failureResultOf(asked, AskError)
+
+    def test_downloader_of_release_1_5_gets_the_piece_and_no_new_fields(self) -> None:
+        self.second.uploader.on_data(b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode())
+        self.assertEqual(self.second.down.written, b'{"title":"#GIVEN","bytes":3,"next":5,"room":64}\nabc')
+
+    def test_uploader_of_release_1_5_gets_no_acknowledgements(self) -> None:
+        asked = self.second.downloader.get(FILE, 0, 3, is_patient=True)
+        self.clock.advance(2)
+        self.second.downloader.on_data(b'{"title":"#GIVEN","bytes":3}\nabc')
+        self.assertEqual((self.successResultOf(asked), self.second.up.written.count(b"\n")), (b"abc", 1))
 
 
 class PieceLinkOpeningTests(SynchronousTestCase):

@@ -6,6 +6,7 @@ import random
 
 from tests.core.files.test_piece_selector import PieceSelectorCase
 from twisted_p2p.core.files.piece_selector import PieceProposer, PieceSelector
+from twisted_p2p.core.files.pipeline import Pipeline
 
 
 def steps_until_all_have(peers: int, pieces: int, seed: int, announce_interval: int = 20) -> int:
@@ -27,17 +28,17 @@ def steps_until_all_have(peers: int, pieces: int, seed: int, announce_interval: 
             for name, swarm in swarms.items():
                 for other, holder in swarms.items():
                     if other != name:
-                        swarm.set_holder(other, holder.held)
+                        swarm.set_holder(other, holder.held, is_downloader=True)
         for uploader in ["origin", *swarms]:
             downloaders = [name for name, swarm in swarms.items() if name != uploader and not swarm.is_done]
             rng.shuffle(downloaders)
             for downloader in downloaders:
                 is_origin = uploader == "origin"
-                number = swarms[downloader].choose(uploader, step, proposed.get(downloader) if is_origin else None)
-                if number is not None:
-                    swarms[downloader].on_piece(uploader, number, is_good=True)
+                proposal = proposed.get(downloader) if is_origin else None
+                if request := swarms[downloader].choose(uploader, Pipeline(), step, proposal):
+                    swarms[downloader].on_piece(request, is_good=True)
                     if is_origin:
-                        proposed[downloader] = proposals.next()
+                        proposed[downloader] = proposals.next(request.number)
                     break
     return step
 

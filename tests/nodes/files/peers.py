@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from tests.nodes.pull.misbehaviours import Dialect
 from twisted_p2p import Direct, Node
 from twisted_p2p.core.files.manifest import FILE_MAX, MAX_PIECE_COUNT
+from twisted_p2p.core.files.pipeline import Pipeline
 from twisted_p2p.nodes.files.file_manager import FileManager
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE, FILE, WHOLE
 
@@ -23,6 +25,12 @@ def files_of(node: Node) -> FileManager:
     """Return the component that fetches a node's files."""
     files: FileManager = node._Node__parts.files  # type: ignore[attr-defined]  # private
     return files
+
+
+def fake_reader(get: Callable[..., Any], **others: Any) -> Any:
+    """Return a `PartReader` that needs no connection, and reads with `get`."""
+    idle = {"open": lambda: succeed(None), "close": lambda: None, "on_bytes": lambda: None}
+    return SimpleNamespace(**{"get": get, "proposal": None, "pipeline": Pipeline(), **idle, **others})
 
 
 def honest_reply(node: Node, request: Any) -> Deferred[Any]:

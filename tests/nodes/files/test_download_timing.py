@@ -10,10 +10,12 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.coroutines import started
+from tests.nodes.files.peers import fake_reader
 from twisted_p2p import FileAbsent, NoAnswer
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
+from twisted_p2p.net.piece_links import Declined
 from twisted_p2p.nodes.files import fetching
-from twisted_p2p.nodes.files.fetching import CONFIRMATION_LEAD_TIME, FileDownload
+from twisted_p2p.nodes.files.fetching import CONFIRMATION_LEAD_TIME, PARTIAL_PROGRESS_DELAY, FileDownload
 from twisted_p2p.nodes.files.file_manager import MemoryTarget
 from twisted_p2p.nodes.files.holder_hints import encode_index
 from twisted_p2p.nodes.files.holder_lookup import MAX_LIKELY_HOLDERS, POLL_RATE_LIMIT, HolderFinder
@@ -156,9 +158,10 @@ class DownloadTests(ScriptedCase):
 
     def connect(self, peer, size, on_bytes):
         self.on_bytes = on_bytes
-        return SimpleNamespace(get=self.get, proposal=None, close=lambda: None)
+        return fake_reader(self.get)
 
-    def get(self, part, size):
+    def get(self, part, size, on_bytes=None, is_patient=False):
+        self.on_piece_bytes = on_bytes
         return succeed(MANIFEST.hashes) if part == LIST else self.pieces.setdefault(part, Deferred())
 
     def start(self, timeout):
@@ -223,3 +226,17 @@ class DownloadTests(ScriptedCase):
         self.assertEqual(
             [(each.done, each.peers) for each in self.reports], [(7, 1), (MIN_PIECE_SIZE + 7, 1), (MANIFEST.size, 1)]
         )
+
+    def test_bytes_of_a_slow_piece_count_as_progress_that_neither_decreases_nor_reaches_the_size(self):
+        self.is_held, target = True, MemoryTarget(MANIFEST)
+        target.held, self.opening = 0b1110, succeed(target)
+        self.start(None)
+        for pause, size in (1, 10), (PARTIAL_PROGRESS_DELAY - 1, 20), (PARTIAL_PROGRESS_DELAY, MIN_PIECE_SIZE - 30):
+            self.wait(pause)
+            self.on_piece_bytes(size)
+            self.on_bytes()
+        self.pieces.pop(0).errback(Declined())
+        self.wait(PARTIAL_PROGRESS_DELAY)
+        self.on_bytes()
+        missing = [MANIFEST.size - each.done for each in self.reports]
+        self.assertEqual(missing, [MIN_PIECE_SIZE, MIN_PIECE_SIZE - 30, 1, 1])

@@ -10,89 +10,164 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.coroutines import started
-from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, Manifest, bits_to_bytes
+from tests.nodes.files.peers import fake_reader
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, bits_to_bytes
 from twisted_p2p.core.files.piece_selector import MAX_BAD_PIECES, PieceSelector
 from twisted_p2p.errors import AskError, PeerLost
-from twisted_p2p.nodes.files import piece_requests
+from twisted_p2p.net.piece_links import Declined
+from twisted_p2p.nodes.files.fetching import _HolderPieces
 from twisted_p2p.nodes.files.part_readers import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piece_requests import BITMAP_REFRESH_INTERVAL, MIN_LANES, PieceRequester
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE, HELD
 from twisted_p2p.nodes.pull.jobs import BadReply, NotHeld, Unavailable
+from twisted_p2p.nodes.waiters import pause
 
 COUNT = 41
-MANIFEST = Manifest(COUNT * MIN_PIECE_SIZE, bytes(32 * COUNT))
+ALL = 2**COUNT - 1
+
+
+def requester_for(clock, reader, count, is_whole=True, store=lambda *_: succeed(True), on_piece=bool, **options):
+    """Return the requester for the only holder of a file of `count` pieces."""
+    selector = PieceSelector(count, random.Random(1))
+    if is_whole:
+        selector.set_holder("a", selector.all)
+    return PieceRequester(
+        clock, "a", reader, selector, _HolderPieces("a", reader, selector, store, on_piece), **options
+    )
 
 
 class LaneTests(SynchronousTestCase):
     """The test case is the holder. It sends its bitmap at once, and each piece when the test says so."""
 
-    proposal = None
-
     def setUp(self):
-        self.clock, self.open, self.bitmaps, self.pieces, self.is_valid = Clock(), [], [], [], True
+        self.clock, self.open, self.bitmaps, self.pieces, self.is_valid = Clock(), {}, [], [], True
         self.clock.advance(100)
+        self.reader, self.patience = fake_reader(self.get), []
 
-    def start(self, held=MANIFEST.all):
+    def start(self, held=ALL, count=COUNT, **options):
         self.held = held
-        selector, target = PieceSelector(COUNT, random.Random(1)), SimpleNamespace(manifest=MANIFEST)
-        requester = PieceRequester(
-            self.clock, "a", self, selector, target, lambda *_: succeed(self.is_valid), self.pieces.append
-        )
-        return started(self, requester.run())
+        options = {"store": lambda *_: succeed(self.is_valid), "on_piece": self.pieces.append} | options
+        return started(self, requester_for(self.clock, self.reader, count, held == ALL, **options).run())
 
-    def get(self, part, size):
+    def get(self, part, size, on_bytes=None, is_patient=False):
         if part == HELD:
             self.bitmaps.append(size)
             return succeed(bits_to_bytes(self.held, COUNT))
-        self.open.append(Deferred(self.open.remove))
-        return self.open[-1]
+        self.patience.append(is_patient)
+        self.open[piece := Deferred(self.open.pop)] = on_bytes
+        return piece
 
-    def deliver(self, count):
-        """Send `count` pieces, and return the number of open requests after each."""
-        return [self.open.pop(0).callback(b"") or len(self.open) for _ in range(count)]
+    def deliver(self, count, piece_time=0):
+        """Send `count` pieces, and return the number of requests that are then open."""
+        for _ in range(count):
+            self.clock.advance(piece_time)
+            self.open.pop(piece := next(iter(self.open)))(MIN_PIECE_SIZE)
+            piece.callback(b"")
+        return len(self.open)
 
-    def test_fast_pieces_add_lanes_up_to_the_memory_limit_and_slow_ones_remove_them(self):
-        self.patch(piece_requests, "MAX_BYTES_IN_FLIGHT", 5 * MIN_PIECE_SIZE + 1)
-        running = self.start()
-        self.assertEqual((len(self.open), self.deliver(1)), (MIN_LANES, [3]))
-        self.clock.advance(0.5)
-        self.assertEqual(self.deliver(6), [3, 3, 3, 4, 5, 5])
-        self.clock.advance(1.1)
-        self.assertEqual((self.deliver(5), self.bitmaps), ([4, 3, 2, 2, 2], [6]))
-        self.deliver(COUNT - 12)
+    def assert_nothing_is_left(self):
+        pipeline = self.reader.pipeline
+        self.assertEqual((self.open, self.clock.getDelayedCalls()), ({}, []))
+        self.assertEqual((pipeline.waiting, pipeline.has_room), ({}, True))
+
+    def test_fast_pieces_add_requests_up_to_the_memory_limit_and_slow_ones_remove_them(self):
+        running = self.start(max_bytes=5 * MIN_PIECE_SIZE)
+        self.assertEqual([len(self.open), self.deliver(6, 0.01), self.deliver(10, 2)], [1, 5, 1])
+        self.deliver(COUNT - 16)
         self.assertEqual((self.successResultOf(running), sorted(self.pieces)), (None, [*range(COUNT)]))
+        self.assert_nothing_is_left()
 
-    def test_pieces_are_slow_compared_with_the_round_trip_of_the_bitmap(self):
-        self.start()
-        self.clock.advance(0.5)
-        self.assertEqual(self.deliver(1), [MIN_LANES])
+    def test_pieces_that_wait_for_the_disk_count_towards_the_memory_limit(self):
+        self.start(store=lambda *_: Deferred(), max_bytes=1)
+        self.assertEqual(self.deliver(MIN_LANES), 0)
 
-    def test_incomplete_holder_is_polled_by_one_lane_until_it_has_more(self):
+    def test_incomplete_holder_is_polled_until_it_has_more(self):
         self.start(held=0b111)
         self.deliver(3)
-        self.clock.pump([0.1] * 25)
-        self.assertApproximates(len(self.bitmaps), 2.5 / BITMAP_REFRESH_INTERVAL, 0)
-        self.assertEqual((self.open, len(self.clock.getDelayedCalls())), ([], 1))
-        self.held = MANIFEST.all
-        self.clock.pump([0.1] * 6)
-        self.assertEqual(len(self.open), MIN_LANES)
+        self.clock.pump([0.125] * 19)
+        self.assertEqual(len(self.bitmaps), 2 / BITMAP_REFRESH_INTERVAL)
+        self.assertEqual((self.open, len(self.clock.getDelayedCalls())), ({}, 1))
+        self.held = ALL
+        self.clock.pump([0.125] * 6)
+        self.assertGreater(len(self.open), 0)
+
+    def test_declined_piece_is_requested_again_and_finally_demanded(self):
+        running = self.start(count=1)
+        while self.patience[-1]:
+            self.open.popitem()[0].errback(Declined())
+            self.assertEqual(self.open, {})
+            self.clock.advance(0.25)
+        self.deliver(1)
+        self.assertEqual((self.successResultOf(running), self.patience), (None, [True] * 4 + [False]))
+
+    def test_download_that_waits_for_its_turn_reports_progress_only_while_data_arrives(self):
+        self.start()
+        reports = []
+        self.reader = fake_reader(self.get, pipeline=self.reader.pipeline, on_bytes=lambda: reports.append(1))
+        self.start()
+        [on_bytes] = self.open.values()
+        on_bytes(1)
+        self.clock.pump([0.25] * 8)
+        self.assertEqual((reports, len(self.open)), ([1], 1))
+
+    def test_cancelled_download_leaves_its_room_to_the_next(self):
+        first, _ = self.start(), self.start(count=1)
+        first.cancel()
+        self.deliver(1)
+        self.assertEqual(self.pieces, [0])
+
+    def test_many_downloads_that_wait_on_one_link_poll_less_often(self):
+        polls = []
+        self.reader.open = lambda: succeed(polls.append(1))
+        for _ in range(200):
+            self.start()
+        self.clock.advance(1)
+        polls.clear()
+        self.clock.pump([0.125] * 8)
+        self.assertLess(len(polls), 2 * 200)
 
     def test_failure_of_one_request_cancels_the_others(self):
         running = self.start()
-        self.open.pop().errback(Unavailable("lost"))
+        self.assertGreater(self.deliver(2), 1)
+        self.open.popitem()[0].errback(Unavailable("lost"))
         self.failureResultOf(running, Unavailable)
-        self.assertEqual(self.open, [])
+        self.assert_nothing_is_left()
 
     def test_cancelled_download_cancels_its_requests(self):
         running = self.start()
         running.cancel()
         self.failureResultOf(running, CancelledError)
-        self.assertEqual(self.open, [])
+        self.assert_nothing_is_left()
 
     def test_holder_is_given_up_at_the_limit_of_corrupt_pieces(self):
         running, self.is_valid = self.start(), False
         self.deliver(MAX_BAD_PIECES)
         self.failureResultOf(running, BadReply)
+        self.assertEqual(self.pieces, [])
+
+    def test_reader_that_returns_corrupt_pieces_synchronously_is_given_up_too(self):
+        reads, self.is_valid = [], False
+        self.reader.get = lambda *_: Deferred() if reads.append(1) or len(reads) > 99 else succeed(b"")
+        self.failureResultOf(self.start(), BadReply)
+        self.assertEqual(len(reads), MAX_BAD_PIECES)
+
+    def test_download_that_ends_during_a_poll_leaves_no_timer(self):
+        running = self.start(held=0)
+        self.reader.get = lambda *_: fail(Unavailable("lost"))
+        self.clock.advance(1)
+        self.failureResultOf(running, Unavailable)
+        self.assert_nothing_is_left()
+
+    def test_piece_is_not_stored_if_its_progress_report_has_cancelled_the_download(self):
+        async def get(*_):
+            await pause(self.clock, 1)
+            running.cancel()
+            return b""
+
+        self.reader.get = get
+        running = self.start()
+        self.clock.advance(1)
+        self.failureResultOf(running, CancelledError)
         self.assertEqual(self.pieces, [])
 
 
@@ -137,6 +212,12 @@ class PartReaderTests(SynchronousTestCase):
             self.failureResultOf(self.get(reader, 0, 5), raised)
             reader.close()
             self.assertEqual((reader.proposal, self.calls[-2:]), (3, ["a", ("a", "f", link)]))
+
+    def test_decline_is_passed_on_and_postpones_the_timeout(self):
+        self.failureResultOf(
+            self.get(self.reader(link=SimpleNamespace(get=lambda *_: fail(Declined()))), 0, 5), Declined
+        )
+        self.assertEqual(self.arrivals, [1])
 
     def test_local_copy_that_is_gone_or_has_another_size_is_not_held(self):
         for part in None, *(SimpleNamespace(read=lambda *_, d=data: succeed(d)) for data in (None, b"a", b"abc")):

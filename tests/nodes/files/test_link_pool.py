@@ -25,8 +25,11 @@ class FakePieceLink:
     """A fake piece link."""
 
     def __init__(self) -> None:
-        self.has_ended = False
+        self.has_ended = self.is_doubted = False
         self.proposals = dict[str, int]()
+
+    def doubt(self) -> None:
+        self.is_doubted = True
 
     def end(self) -> None:
         self.has_ended = True
@@ -59,6 +62,17 @@ class PieceLinkPoolTests(SynchronousTestCase):
             self.connections.release(PEER, file, None)
         self.connections.stop()
         self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_all_open_links_of_a_peer_that_may_have_moved_are_doubted(self) -> None:
+        links = [FakePieceLink(), FakePieceLink()]
+        for link, size in zip(links, (2 * SMALL_FILE_SIZE, None), strict=True):
+            self.fetch(f"{size}", size)
+            self.opening.pop().callback(link)
+        self.fetch("still opening", None)
+        for peer in "stranger", PEER:
+            self.connections.doubt(peer)
+            self.assertEqual([link.is_doubted for link in links], [peer == PEER] * 2)
+        self.opening.pop().errback(PeerAway())
 
     def test_medium_files_share_one_link_that_closes_after_the_linger_time(self) -> None:
         for self.can_dial in (True, False):

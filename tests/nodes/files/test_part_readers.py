@@ -16,7 +16,7 @@ class FakePieceLink:
 
     proposals: dict[str, int] = {}  # noqa: RUF012  # never modified
 
-    def get(self, file: str, part: int | str, size: int, on_bytes: Any) -> Deferred[bytes]:
+    def get(self, file: str, part: int | str, size: int, on_bytes: Any, is_patient: bool | None) -> Deferred[bytes]:
         return succeed(b"l" * size)
 
 

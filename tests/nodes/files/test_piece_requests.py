@@ -2,63 +2,31 @@
 
 from __future__ import annotations
 
-import random
-from typing import Any
-
-from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, bits_to_bytes
-from twisted_p2p.core.files.piece_selector import PieceSelector
-from twisted_p2p.nodes.files.file_manager import MemoryTarget
-from twisted_p2p.nodes.files.piece_requests import MAX_LANES, PieceRequester
-from twisted_p2p.nodes.files.serving import HELD
-from twisted_p2p.store.shared_files import BytesInMemory
-
-
-class DistantHolder:
-    """A holder with high bandwidth and a long RTT. `max_open` is the peak number of concurrent requests."""
-
-    proposal = None
-
-    def __init__(self, clock: Clock, rtt: float, file: BytesInMemory) -> None:
-        self.clock, self.rtt, self.file = clock, rtt, file
-        self.open = self.max_open = 0
-
-    async def get(self, part: int | str, size: int) -> bytes:
-        """Return a part after one RTT."""
-        self.open += 1
-        self.max_open = max(self.max_open, self.open)
-        waiter: Deferred[None] = Deferred()
-        self.clock.callLater(self.rtt, waiter.callback, None)
-        await waiter
-        self.open -= 1
-        manifest = self.file.manifest
-        return bits_to_bytes(manifest.all, manifest.count) if part == HELD else self.file.data[:size]
-
-    def close(self) -> None:
-        """Do nothing: there is no connection."""
+from tests.nodes.coroutines import started
+from tests.nodes.files.peers import fake_reader
+from tests.nodes.files.test_lanes import requester_for
+from twisted_p2p.nodes.files.piece_requests import MAX_LANES
+from twisted_p2p.nodes.waiters import pause
 
 
 class PieceRequesterTests(SynchronousTestCase):
-    """Downloads a file of 300 pieces."""
+    """Downloads a file of 300 pieces from a holder with high bandwidth and a long RTT."""
 
-    def test_long_rtt_fills_the_pipeline_instead_of_reducing_concurrency(self) -> None:
-        clock, file = Clock(), BytesInMemory.of(bytes(300 * MIN_PIECE_SIZE))
-        swarm, target, far = (
-            PieceSelector(300, random.Random(1)),
-            MemoryTarget(file.manifest),
-            DistantHolder(clock, 0.3, file),
-        )
+    def test_long_rtt_fills_the_pipeline_instead_of_reducing_concurrency(self):
+        clock, outstanding, counts = Clock(), set(), []
 
-        def keep(_: Any, number: int, data: Any) -> Deferred[bool]:
-            return succeed(True)
+        async def get(part, size, on_bytes, is_patient):
+            outstanding.add(part)
+            counts.append(len(outstanding))
+            await pause(clock, 0.3)
+            outstanding.remove(part)
+            on_bytes(size)
+            return b""
 
-        requester = PieceRequester(clock, "a", far, swarm, target, keep, lambda peer: None)
-        running = Deferred.fromCoroutine(requester.run())
-        while not running.called:
-            clock.advance(0.1)
+        running = started(self, requester_for(clock, fake_reader(get), 300).run())
+        clock.pump([0.1] * 50)
         self.successResultOf(running)
-        self.assertEqual(far.max_open, MAX_LANES)
-        self.assertLess(clock.seconds(), 5)
+        self.assertEqual((max(counts), len(counts)), (MAX_LANES, 300))

@@ -63,7 +63,7 @@ class ReplyTests(ServerCase):
             self.assertEqual(self.ask(part=part, **{"from": offset}), FILE_NOT_HELD)
 
     def test_partial_file_serves_and_claims_only_its_pieces_and_proposes_none(self):
-        self.assertEqual(sorted(self.server.find(self.file, 0).next for _ in range(3)), [0, 1, 2])
+        self.assertEqual(sorted(self.server.find(self.file, 0).next for _ in range(2)), [1, 2])
         target = MemoryTarget(OFFER.manifest)
         target.write(2, b"the end")
         self.server.offer(target)

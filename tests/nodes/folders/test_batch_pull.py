@@ -2,37 +2,45 @@
 
 from __future__ import annotations
 
+import random
 from types import SimpleNamespace
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.coroutines import started
 from twisted_p2p.core.files.piece_selector import SLOW_PIECE_TIMEOUT
+from twisted_p2p.core.files.pipeline import Pipeline
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES, batch_name
 from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.nodes.files.link_pool import MAX_SHARED_LINK_FILE_SIZE
-from twisted_p2p.nodes.folders.batch_pull import LANES, BatchPull
+from twisted_p2p.nodes.files.serving import ENTRIES
+from twisted_p2p.nodes.folders.batch_pull import MAX_BUFFERED_BYTES, MIN_BATCH_BYTES, BatchPull
 from twisted_p2p.nodes.pull.jobs import NotHeld, Unavailable
 
-HALF = MAX_BATCH_BYTES // 2
+HALF = MIN_BATCH_BYTES // 2
 
 
 class Holder:
     """A source and its reader. A reply is the list of the indexes whose content is wrong."""
 
-    is_cancelled = is_closed = False
+    is_closed, proposal = False, None
 
-    def __init__(self, peer):
-        self.peer, self.open, self.credited = peer, {}, 0
+    def __init__(self, peer, bitmap):
+        self.peer, self.bitmap, self.asked, self.credited, self.pipeline = peer, bitmap, {}, 0, Pipeline()
 
-    def get(self, name, size):
-        self.open[name] = Deferred()
-        return self.open[name]
+    async def open(self):
+        pass
+
+    def get(self, name, size, on_bytes=None, is_patient=False):
+        if name == ENTRIES:
+            return fail(NotHeld()) if self.bitmap is None else succeed(self.bitmap)
+        self.asked[name] = Deferred(lambda _: self.asked.pop(name))
+        return self.asked[name].addCallback(lambda wrong: on_bytes(size) or wrong)
 
     def reply(self, indexes, wrong=()):
-        self.open.pop(batch_name(indexes)).callback([*wrong])
+        self.asked.pop(batch_name(indexes)).callback([*wrong])
 
     def progress(self, size):
         self.credited += size
@@ -42,16 +50,17 @@ class Holder:
 
 
 class BatchPullTests(SynchronousTestCase):
-    def begin(self, count):
-        """Queue `count` files, two of which fill a batch."""
+    def begin(self, count, size=HALF):
+        """Queue `count` files, by default so that two of them fill a batch."""
         self.clock, self.holders, self.stored, self.cleared = Clock(), {}, [], []
         puller = SimpleNamespace(
             first=lambda job, work, holders, _: Deferred.fromCoroutine(work(self.holders[holders()[0]])),
             health=SimpleNamespace(clear=self.cleared.append),
         )
-        entries = [FolderEntry(f"{index}", "f" * 64, HALF) for index in range(count)]
+        entries = [FolderEntry(f"{index}", "f" * 64, size) for index in range(count)]
         self.pull = BatchPull(
             self.clock,
+            random.Random(1),
             puller,
             "f",
             entries,
@@ -65,27 +74,45 @@ class BatchPullTests(SynchronousTestCase):
         self.holders[peer].size = size
         return self.holders[peer]
 
-    def start(self, peer):
-        holder = self.holders[peer] = Holder(peer)
+    def start(self, peer, bitmap=None):
+        holder = self.holders[peer] = Holder(peer, bitmap)
         holder.running = started(self, self.pull.run(lambda: [peer]))
         return holder
 
-    def test_first_batch_opens_the_link_and_then_all_lanes_run_until_the_source_is_cancelled(self):
-        self.begin(100)
+    def test_fast_holder_gets_requests_up_to_the_memory_limit_until_the_download_is_cancelled(self):
+        self.begin(200, MAX_BATCH_BYTES // 2)
         holder = self.start("a")
-        self.assertEqual((len(holder.open), holder.size), (1, MAX_SHARED_LINK_FILE_SIZE))
-        for indexes in [0, 1], [2, 3]:
-            holder.reply(indexes)
-            self.assertEqual(len(holder.open), LANES)
-        holder.is_cancelled = True
-        holder.reply([4, 5])
-        self.assertEqual((len(holder.open), holder.credited), (LANES - 1, 6 * HALF))
+        self.assertEqual((len(holder.asked), holder.size), (1, MAX_SHARED_LINK_FILE_SIZE))
+        for _ in range(10):
+            holder.asked.pop(next(iter(holder.asked))).callback([])
+        self.assertEqual(
+            (len(holder.asked) * MAX_BATCH_BYTES, holder.credited), (MAX_BUFFERED_BYTES, 10 * MAX_BATCH_BYTES)
+        )
+        holder.running.cancel()
+        self.assertEqual((holder.asked, holder.is_closed, self.clock.getDelayedCalls()), ({}, True, []))
+
+    def test_batch_that_no_holder_has_whole_is_split(self):
+        self.begin(2)
+        first, second = self.start("a", b"\x01"), self.start("b", b"\x02")
+        first.reply([0])
+        second.reply([1])
+        self.assertEqual((self.stored, self.pull.is_done), ([(HALF, "a"), (HALF, "b")], True))
+
+    def test_batch_is_split_only_after_its_complete_holder_has_gone(self):
+        self.begin(4)
+        whole, partial = self.start("a"), self.start("b", b"\x05")
+        self.clock.pump([0.25] * 4)
+        self.assertEqual((len(self.pull.batches), partial.asked), (2, {}))
+        whole.running.cancel()
+        self.clock.pump([0.25] * 4)
+        self.assertEqual(sorted(batch.indexes for batch in self.pull.batches.values()), [[0], [1], [2], [3]])
+        self.assertIn([*partial.asked], ([batch_name([0])], [batch_name([2])]))
 
     def test_overdue_batch_is_requested_from_another_holder_and_counts_once(self):
         self.begin(2)
         slow, other = self.start("slow"), self.start("other")
         self.clock.advance(SLOW_PIECE_TIMEOUT - 0.5)
-        self.assertEqual((other.open, other.size), ({}, 2 * HALF))
+        self.assertEqual((other.asked, other.size), ({}, 2 * HALF))
         self.clock.advance(0.5)
         for holder in other, slow:
             holder.reply([0, 1])
@@ -95,15 +122,16 @@ class BatchPullTests(SynchronousTestCase):
     def test_batch_of_a_failed_holder_is_available_at_once(self):
         self.begin(2)
         failing = self.start("a")
-        failing.open.popitem()[1].errback(Unavailable("lost"))
+        failing.asked.popitem()[1].errback(Unavailable("lost"))
         self.failureResultOf(failing.running, Unavailable)
-        self.assertEqual(len(self.start("b").open), 1)
+        self.assertEqual(len(self.start("b").asked), 1)
 
     def test_wrong_file_is_requested_only_from_holders_that_have_not_sent_it_wrong(self):
         self.begin(2)
         for peer, indexes in ("a", [0, 1]), ("b", [1]):
             holder = self.start(peer)
             holder.reply(indexes, wrong=[1])
+            self.clock.advance(0.25)
             self.failureResultOf(holder.running, NotHeld)
         self.failureResultOf(self.start("a").running, NotHeld)
         self.assertEqual((self.stored, self.pull.is_done), ([(HALF, "a"), (0, "b")], False))

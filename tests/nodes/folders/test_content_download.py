@@ -2,19 +2,28 @@
 
 from __future__ import annotations
 
+import random
 from types import SimpleNamespace
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.coroutines import started
+from tests.nodes.files.peers import fake_reader
 from twisted_p2p import FileAbsent, NoAnswer, Progress
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
 from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.nodes.files.serving import ENTRIES
 from twisted_p2p.nodes.folders import content_download
-from twisted_p2p.nodes.folders.content_download import CHANGED, LARGE_FILE_LANES, LARGE_FILE_TIMEOUT, FolderTransfer
-from twisted_p2p.nodes.pull.jobs import Absent, Obtained, Unknown
+from twisted_p2p.nodes.folders.content_download import (
+    CHANGED,
+    LARGE_FILE_LANES,
+    LARGE_FILE_TIMEOUT,
+    SWARM_LANES,
+    FolderTransfer,
+)
+from twisted_p2p.nodes.pull.jobs import Absent, NotHeld, Obtained, Unknown
 
 LARGE = MAX_BATCH_BYTES + 1
 
@@ -25,7 +34,8 @@ class TransferCase(SynchronousTestCase):
     def setUp(self):
         self.clock, self.peer, self.live = Clock(), "own", {"ann", "bob"}
         self.clock.advance(100)
-        self.shell = self.puller = self.finder = self.disks = self
+        self.shell = self.puller = self.finder = self.disks = self.serving = self
+        self.rng = random.Random(1)
         self.health, self.served = SimpleNamespace(clear=lambda job: None), []
         self.searches, self.downloads, self.jobs, self.questions, self.reports, self.found = [], [], [], [], [], []
         self.outcomes, self.own_copy = {"ann": Unknown({}), "bob": Unknown({})}, None
@@ -48,7 +58,7 @@ class TransferCase(SynchronousTestCase):
     async def find_all(self, file, on_holder):
         self.searches.append(self.now)
         for peer in self.found:
-            on_holder(peer, None)
+            on_holder(peer, SimpleNamespace(is_whole=peer != "cat"))
 
     async def ask(self, file, peers, on_holder, timeout, min_pieces):
         self.questions.append((*peers, self.now))
@@ -57,7 +67,7 @@ class TransferCase(SynchronousTestCase):
     async def find_own(self, file):
         return self.own_copy
 
-    def download(self, wanted, timeout, open_target, progress, on_data):
+    def download(self, wanted, timeout, open_target, progress, on_data, downloaders):
         done = Deferred()
         self.downloads.append(
             SimpleNamespace(
@@ -68,7 +78,7 @@ class TransferCase(SynchronousTestCase):
 
     def connect(self, file, peer, size, on_bytes):
         self.on_bytes = on_bytes
-        return SimpleNamespace(get=lambda *_: succeed(b""), close=lambda: None)
+        return fake_reader(lambda part, *_: fail(NotHeld()) if part == ENTRIES else succeed(b""))
 
     def serve_part(self, update, part):
         self.served.append(part)
@@ -98,8 +108,8 @@ class TransferCase(SynchronousTestCase):
 class SmallFileTests(TransferCase):
     def test_further_holders_are_sought_with_backoff_during_the_download(self):
         self.start(1)
-        self.wait(91)
-        self.assertEqual(self.searches, [2, 6, 14, 30, 60, 90])
+        self.wait(92)
+        self.assertEqual(self.searches, [0.5, 1.5, 3.5, 7.5, 15.5, 31.5, 61.5, 91.5])
 
     def test_download_ends_if_all_holders_are_live_and_lack_the_files(self):
         running = self.start(MAX_BATCH_BYTES)
@@ -112,10 +122,10 @@ class SmallFileTests(TransferCase):
     def test_holder_that_has_gone_is_awaited_with_backoff(self):
         self.start(1)
         self.live.clear()
-        for seconds in 2, 4, 8, 16, 30, 30:
+        for seconds in 0.5, 1, 2, 4, 8, 16, 30, 30:
             self.jobs[-1].done.callback(None)
             self.wait(seconds)
-        self.assertEqual([job.began for job in self.jobs], [0, 2, 6, 14, 30, 60, 90])
+        self.assertEqual([job.began for job in self.jobs], [0, 0.5, 1.5, 3.5, 7.5, 15.5, 31.5, 61.5, 91.5])
 
     def test_timeout_is_suspended_during_a_disk_operation_and_restarts_with_each_byte(self):
         running = self.start(1, LARGE, timeout=4)
@@ -186,7 +196,7 @@ class LargeFileTests(TransferCase):
             self.wait(0.25)
             self.assertEqual((self.questions, len(self.downloads)), ([("ann", 0.25), ("bob", 0.25)], count))
 
-    def test_progress_is_throttled_and_takes_back_the_bytes_of_a_stalled_file(self):
+    def test_progress_is_throttled_and_neither_decreases_nor_counts_a_stalled_file_twice(self):
         self.start(LARGE, LARGE)
         for pause, index, done in (0.25, 0, 10), (0, 1, 5), (0.25, 0, 30):
             self.wait(pause)
@@ -194,7 +204,16 @@ class LargeFileTests(TransferCase):
         self.downloads[0].done.errback(NoAnswer("stalled"))
         self.wait(0.25)
         self.downloads[1].progress(Progress(6, LARGE, 1))
-        self.assertEqual([(each.done, each.peers) for each in self.reports], [(0, 0), (10, 2), (35, 2), (6, 1)])
+        self.wait(0.25)
+        self.downloads[2].progress(Progress(31, LARGE, 1))
+        reports = [(each.done, each.peers) for each in self.reports]
+        self.assertEqual(reports, [(0, 0), (10, 2), (35, 2), (35, 1), (37, 1)])
+
+    def test_more_files_are_downloaded_at_a_time_once_another_downloader_is_known(self):
+        self.start(*[LARGE] * (SWARM_LANES + 1))
+        for self.found, lanes in (["bob"], LARGE_FILE_LANES), (["cat"], SWARM_LANES):
+            self.wait(1)
+            self.assertEqual([each.file for each in self.downloads], [*map(str, range(lanes))])
 
     def test_file_is_neither_idle_nor_timed_out_while_its_partial_download_is_verified(self):
         self.patch(
