@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
+import attrs
 from twisted.internet.defer import Deferred
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
@@ -307,14 +308,8 @@ def _alter_reads(host: PieceHost, alter: Callable[[bytes], object]) -> None:
     disks.submit = lambda *task: submit(*task).addCallback(on_result)
 
 
-def play(plan: FaultPlan, swarm_class: type[Swarm] = Swarm) -> FuzzResult:
-    world, logged = PieceWorld(plan.seed, latency=plan.latency, at_home=plan.at_home), list[str]()
-
-    def observe(event: LogEvent) -> None:
-        if "log_failure" in event:
-            logged.append(f"exception: {formatEvent(event)} {event['log_failure'].getTraceback()}")
-
-    globalLogPublisher.addObserver(observe)
+def _play_and_check(plan: FaultPlan, swarm_class: type[Swarm]) -> FuzzResult:
+    world = PieceWorld(plan.seed, latency=plan.latency, at_home=plan.at_home)
     with tempfile.TemporaryDirectory(prefix="p2p-swarm-") as root:
         try:
             swarm = swarm_class(plan, world, Path(root))
@@ -323,8 +318,23 @@ def play(plan: FaultPlan, swarm_class: type[Swarm] = Swarm) -> FuzzResult:
             found = swarm.wrong_bytes() + swarm.incomplete() + swarm.duplicates()
         finally:
             stop_all(world)
-            globalLogPublisher.removeObserver(observe)
-    return FuzzResult(plan, found + logged, swarm.happened, world.events)
+    return FuzzResult(plan, found, swarm.happened, world.events)
+
+
+def play(plan: FaultPlan, swarm_class: type[Swarm] = Swarm) -> FuzzResult:
+    logged = list[str]()
+
+    def observe(event: LogEvent) -> None:
+        if "log_failure" in event:
+            logged.append(f"exception: {formatEvent(event)} {event['log_failure'].getTraceback()}")
+
+    globalLogPublisher.addObserver(observe)
+    try:
+        result = _play_and_check(plan, swarm_class)
+        gc.collect()  # A Deferred logs its unhandled failure only when it is collected.
+    finally:
+        globalLogPublisher.removeObserver(observe)
+    return attrs.evolve(result, violations=[*result.violations, *logged])
 
 
 if __name__ == "__main__":
