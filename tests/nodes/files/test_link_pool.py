@@ -63,6 +63,16 @@ class PieceLinkPoolTests(SynchronousTestCase):
         self.connections.stop()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
+    def test_stop_cancels_a_shared_link_that_is_still_opening(self) -> None:
+        waiting = self.fetch("f", 2 * SMALL_FILE_SIZE)
+        waiting.cancel()
+        self.failureResultOf(waiting, CancelledError)
+        self.connections.release(PEER, "f", None)
+        self.clock.advance(LINGER_TIME)
+        self.assertFalse(self.opening[0].called)
+        self.connections.stop()
+        self.assertTrue(self.opening[0].called)
+
     def test_all_open_links_of_a_peer_that_may_have_moved_are_doubted(self) -> None:
         links = [FakePieceLink(), FakePieceLink()]
         for link, size in zip(links, (2 * SMALL_FILE_SIZE, None), strict=True):
