@@ -1,0 +1,76 @@
+"""Switches off each tuning rule of the file scheduler, and prints the case that gets worse without it.
+
+The times are virtual seconds until the receivers have everything, for each seed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from math import inf
+from typing import Any, NamedTuple
+from unittest.mock import patch
+
+from tests.sim.swarm_cases import CASES
+from tests.sim.swarms import play
+from twisted_p2p.core.files import piece_selector, pipeline
+from twisted_p2p.core.files.ledger import UploadLedger
+from twisted_p2p.core.files.piece_selector import PieceSelector
+from twisted_p2p.nodes.files.part_readers import RemotePartReader
+from twisted_p2p.nodes.folders import batch_pull, content_download
+
+
+class Rule(NamedTuple):
+    """A rule is switched off by giving the attribute `name` of `owner` this `value`."""
+
+    case: str
+    owner: Any
+    name: str
+    value: Any
+    scale: float = 1.0
+    finish: Any = max
+    """Selects the receiver whose time counts."""
+
+
+def _give_turn(self: Any, request: Any, only_fresh: bool, original: Any = pipeline.Pipeline._give_turn) -> bool:
+    return original(self, request, False)
+
+
+RULES = {
+    "declines": Rule("thin", UploadLedger, "is_reserved", lambda *_: False),
+    "proposals": Rule("thin", RemotePartReader, "proposal", None),
+    "scarce-seeder": Rule("thin", PieceSelector, "_is_scarce", lambda *_: False),
+    "short-pipeline": Rule("home", pipeline, "_RECORD_BYTES", 2**18, 0.5),
+    "fresh-first": Rule("photos", pipeline.Pipeline, "_give_turn", _give_turn),
+    "more-files": Rule("photos", content_download, "SWARM_LANES", 5),
+    "small-batches": Rule("folder", batch_pull, "MIN_BATCH_BYTES", 2**20),
+    "far-slower": Rule("slow-holder", piece_selector, "_SLOWER_SECONDS", 1e6),
+    "patience": Rule("slow-receiver", PieceSelector, "_is_patient", lambda *_: True, finish=min),
+}
+
+
+def seconds(rule: Rule, seed: int) -> float:
+    outcome = play(CASES[rule.case].scaled(rule.scale), seed)
+    return inf if outcome.errors else rule.finish(outcome.times)
+
+
+def compare(rule: Rule, seeds: range) -> tuple[list[float], list[float]]:
+    """Return the times with the rule, and without it."""
+    with_rule = [seconds(rule, seed) for seed in seeds]
+    with patch.object(rule.owner, rule.name, rule.value):
+        return with_rule, [seconds(rule, seed) for seed in seeds]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.sim.swarm_rules", description=__doc__)
+    parser.add_argument("rules", nargs="*", metavar="RULE", help=f"{', '.join(RULES)} (default: all)")
+    parser.add_argument("--seeds", type=int, default=3, help="number of runs per rule (default: 3)")
+    options = parser.parse_args()
+    for name in options.rules or RULES:
+        on, off = (" ".join(f"{each:5.1f}" for each in times) for times in compare(RULES[name], range(options.seeds)))
+        print(f"{name:15} {RULES[name].case:14} with: {on}   without: {off}", flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
