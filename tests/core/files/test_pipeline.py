@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -84,3 +85,15 @@ class PipelineTests(SynchronousTestCase):
             self.pipeline.offer_room()
         names = [each.peer for each in requests]
         self.assertEqual((names[:4], sorted(names[4:]), self.pipeline.waiting), ([*"bcbc"], [*"aac"], {}))
+
+    def test_long_queue_without_fresh_pieces_is_not_searched_for_each_request(self):
+        turns = []
+
+        def request(only_fresh):
+            turns.append(only_fresh)
+            return not only_fresh and bool(self.window())
+
+        self.pipeline.waiting = dict.fromkeys(partial(request) for _ in range(1_000))
+        self.pipeline.offer_room()
+        self.assertEqual((turns[-1], len(self.pipeline.waiting)), (False, 1_000))
+        self.assertLess(len(turns), 50)

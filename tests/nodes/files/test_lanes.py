@@ -197,6 +197,13 @@ class PartReaderTests(SynchronousTestCase):
         self.assertEqual(len(self.successResultOf(self.get(self.reader(4_000), 0, 7_000))), 7_000)
         self.assertEqual((self.requests, len(self.arrivals)), ([(0, 3_000), (3_000, 3_000), (6_000, None)], 3))
 
+    def test_direct_requests_keep_two_pieces_outstanding(self):
+        pipeline, has_room = self.reader().pipeline, []
+        for number in range(2):
+            pipeline.add("a", number, MIN_PIECE_SIZE, 0)
+            has_room.append(pipeline.has_room)
+        self.assertEqual(has_room, [True, False])
+
     def test_bitmap_is_no_progress(self):
         self.successResultOf(self.get(self.reader(), HELD, 5))
         self.assertEqual(self.arrivals, [])

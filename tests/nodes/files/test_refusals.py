@@ -1,4 +1,4 @@
-"""Tests for what `share` and `fetch` refuse, and for when a holder dials."""
+"""Tests for what `share` and `fetch` refuse, and for when piece links are dialled or doubted."""
 
 from __future__ import annotations
 
@@ -50,6 +50,16 @@ class RefusalTests(SynchronousTestCase):
         path.touch()
         self.error_of(self.bob.fetch(self.descriptor, path))
         self.assertEqual(requests, [])
+
+    def test_links_to_a_holder_are_doubted_when_it_reconnects(self):
+        doubted = []
+        self.patch(files_of(self.bob), "_connections", SimpleNamespace(doubt=doubted.append, stop=lambda: None))
+        self.network.kill(self.ann)
+        self.network.advance(1)
+        self.assertEqual(doubted, [])
+        self.network.restart(self.ann)
+        self.network.settle()
+        self.assertEqual({*doubted}, {self.ann.id})
 
     def test_request_to_dial_reaches_the_holder_and_returns_its_decision(self):
         for will_dial in True, False:

@@ -19,6 +19,8 @@ _RECORD_BYTES = 16_384
 """Data arrives in TLS records of this size."""
 _RATE_MEMORY = 4.0
 """The time constant of the rate's moving average, in seconds during which data was awaited."""
+_MAX_PASSED = 32
+"""The search for a fresh piece ends after this many downloads without one, so that a long queue costs linear time."""
 
 RequestFunction = Callable[[bool], bool]
 """Makes one request, and returns whether there was any to make. The argument restricts it to a piece that no other
@@ -51,11 +53,13 @@ class Pipeline:
     """The outstanding requests on one connection, whose responses arrive in order.
 
     Attributes:
+        min_window: The bytes that are kept requested at any rate.
         waiting: The downloads that wait for room, in the order of their turns.
         declined_at: When the holder last declined a request.
         heard_at: When data last arrived.
     """
 
+    min_window: int = 2 * _RECORD_BYTES
     waiting: dict[RequestFunction, None] = attrs.field(factory=dict)
     declined_at: float = -inf
     heard_at: float = -inf
@@ -83,7 +87,7 @@ class Pipeline:
     def has_room(self) -> bool:
         """Whether the connection would soon run dry. A first burst says little, so the pipeline grows step by step."""
         window = min(self.rate * (_LEAD_TIME + 2 * self._round_trip), 2 * self._bytes) if self._bytes else 0.0
-        return self._requested - self._settled < max(window, 2 * _RECORD_BYTES)
+        return self._requested - self._settled < max(window, self.min_window)
 
     def time_for(self, size: int) -> float | None:
         """Return the seconds that a request of `size` bytes takes on the idle connection, or None if unknown."""
@@ -127,7 +131,7 @@ class Pipeline:
         self._is_offering = True
         try:
             passed = list[RequestFunction]()
-            while self.waiting and self.has_room:
+            while self.waiting and self.has_room and len(passed) < _MAX_PASSED:
                 if not self._give_turn(request := next(iter(self.waiting)), only_fresh=True):
                     passed.append(request)
             self.waiting.update(dict.fromkeys(passed))
