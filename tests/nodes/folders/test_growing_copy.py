@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import os
 import random
+from pathlib import Path
 from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -218,6 +219,34 @@ class LargeFileTests(GrowingCase):
         for running in fetches:
             error = self.assertRaises(FolderIncomplete, self.network.result, running, 600)
             self.assertEqual(sorted(error.result.failed), ["a.txt", "late"])
+
+
+class WithdrawnVersionTests(GrowingCase):
+    """Two receivers still lack the same small files when the publisher stops serving their version."""
+
+    def start_both(self, folder: Any) -> list[Deferred[Any]]:
+        self.delay_batches()
+        nodes = {"copy": self.bob, "third": self.join()}
+        fetches = [node.fetch(folder, self.root / name, timeout=None) for name, node in nodes.items()]
+        self.network.advance(3)
+        return fetches
+
+    def test_receivers_go_on_to_the_newest_version(self) -> None:
+        fetches = self.start_both("project/")
+        for content in b"second", b"the third":
+            write_tree(self.source, {"a.txt": content})
+            self.share(exclude=["secret"])
+        self.release()
+        for running in fetches:
+            self.assertEqual(Path(self.network.result(running, 5).path, "a.txt").read_bytes(), b"the third")
+
+    def test_receivers_report_the_missing_files_of_an_unshared_folder(self) -> None:
+        fetches = self.start_both(self.folder)
+        self.ann.unshare(self.folder)
+        self.release()
+        for running in fetches:
+            error = self.assertRaises(FolderIncomplete, self.network.result, running, 60)
+            self.assertIn("a.txt", error.result.failed)
 
 
 class LifetimeTests(GrowingCase):
