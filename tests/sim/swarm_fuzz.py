@@ -292,6 +292,8 @@ class Swarm:
         faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))
         each = BLOCK_SIZE * (SURPLUS_BLOCKS + BLOCKS_PER_FAULT * faults) + IDLE_RATE * (self.world.now - self.began)
         allowed = round((1 + SURPLUS_SHARE) * needed + each * len(self.receivers))
+        # Each file and each batch is verified by itself, so a corrupting holder can spoil each of them once.
+        allowed += needed * bool(self.happened["corrupts"] or self.happened["corrupts some"])
         return [f"duplicates: the receivers lacked {needed:,} bytes, and got {got:,} of {allowed:,} allowed"] * (
             got > allowed
         )

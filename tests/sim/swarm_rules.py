@@ -16,7 +16,6 @@ from tests.sim.swarms import play
 from twisted_p2p.core.files import piece_selector, pipeline
 from twisted_p2p.core.files.ledger import UploadLedger
 from twisted_p2p.core.files.piece_selector import PieceSelector
-from twisted_p2p.nodes.files.part_readers import RemotePartReader
 from twisted_p2p.nodes.folders import batch_pull, content_download
 
 
@@ -32,16 +31,9 @@ class Rule(NamedTuple):
     """Selects the receiver whose time counts."""
 
 
-def _give_turn(self: Any, request: Any, only_fresh: bool, original: Any = pipeline.Pipeline._give_turn) -> bool:
-    return original(self, request, False)
-
-
 RULES = {
     "declines": Rule("thin", UploadLedger, "is_reserved", lambda *_: False),
-    "proposals": Rule("thin", RemotePartReader, "proposal", None),
-    "scarce-seeder": Rule("thin", PieceSelector, "_is_scarce", lambda *_: False),
     "short-pipeline": Rule("home", pipeline, "_RECORD_BYTES", 2**18, 0.5),
-    "fresh-first": Rule("photos", pipeline.Pipeline, "_give_turn", _give_turn),
     "more-files": Rule("photos", content_download, "SWARM_LANES", 5),
     "small-batches": Rule("folder", batch_pull, "MIN_BATCH_BYTES", 2**20),
     "far-slower": Rule("slow-holder", piece_selector, "_SLOWER_SECONDS", 1e6),

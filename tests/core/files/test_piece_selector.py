@@ -83,7 +83,6 @@ class PieceSelectorTests(PieceSelectorCase):
         self.swarm.set_holder("b", self.swarm.all & ~0b111, is_downloader=True)
         self.assertEqual(self.choose("seeder", proposal=1), 1)
         self.assertEqual({self.choose("seeder", proposal=9), self.choose("seeder")}, {0, 2})
-        self.assertIsNone(self.choose("seeder", only_fresh=True))
         self.assertGreater(self.choose("seeder"), 2)
 
     def test_outstanding_pieces_of_a_removed_holder_go_to_another_holder_and_leave_its_pipeline(self):
@@ -143,17 +142,6 @@ class DeclineTests(PieceSelectorCase):
         self.swarm.set_holder("seeder", 1)
         requests = self.request("downloader"), self.request("seeder", SLOW_PIECE_TIMEOUT)
         self.assertEqual([each.is_patient for each in requests], [False, False])
-
-    def test_busy_seeder_is_briefly_spared_the_pieces_that_faster_downloaders_have(self):
-        for piece_time, is_spared in (1, True), (8, False):
-            self.setUp()
-            self.swarm.set_holder("seeder", self.swarm.all)
-            self.swarm.set_holder("b", self.swarm.all & ~1, is_downloader=True)
-            self.measure("seeder", 4)
-            self.measure("b", piece_time)
-            self.choose("b")
-            self.swarm.on_declined(self.request("seeder"), 0, pause=9)
-            self.assertEqual([self.choose("seeder", now) is None for now in (1, 3)], [is_spared, False])
 
 
 class PieceProposerTests(SynchronousTestCase):

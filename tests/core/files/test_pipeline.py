@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from math import inf
 
 from twisted.trial.unittest import SynchronousTestCase
@@ -64,36 +63,24 @@ class PipelineTests(SynchronousTestCase):
         self.pipeline.on_bytes(request, 1_000_000, 1)
         self.assertEqual(self.window(), 40_000)
 
-    def test_downloads_take_turns_and_fresh_pieces_go_first(self):
+    def test_downloads_take_turns_until_none_has_a_request(self):
         requests = []
 
-        def download(name, fresh, common):
-            def request(only_fresh):
+        def download(name, pieces):
+            def request():
                 count = sum(each.peer == name for each in requests)
-                if has_piece := count < fresh + (0 if only_fresh else common):
+                if has_piece := count < pieces:
                     requests.append(self.pipeline.add(name, count, 100_000, 0))
                     self.pipeline.offer_room()
                 return has_piece
 
             return request
 
-        self.pipeline.waiting = dict.fromkeys([download("a", 0, 2), download("b", 2, 0), download("c", 2, 1)])
+        self.pipeline.waiting = dict.fromkeys([download("a", 1), download("b", 2), download("c", 3)])
         self.pipeline.offer_room()
         for count, request in enumerate(requests, 1):
             self.assertEqual(len(requests), count)
             self.pipeline.remove(request)
             self.pipeline.offer_room()
         names = [each.peer for each in requests]
-        self.assertEqual((names[:4], sorted(names[4:]), self.pipeline.waiting), ([*"bcbc"], [*"aac"], {}))
-
-    def test_long_queue_without_fresh_pieces_is_not_searched_for_each_request(self):
-        turns = []
-
-        def request(only_fresh):
-            turns.append(only_fresh)
-            return not only_fresh and bool(self.window())
-
-        self.pipeline.waiting = dict.fromkeys(partial(request) for _ in range(1_000))
-        self.pipeline.offer_room()
-        self.assertEqual((turns[-1], len(self.pipeline.waiting)), (False, 1_000))
-        self.assertLess(len(turns), 50)
+        self.assertEqual((names, self.pipeline.waiting), ([*"abcbcc"], {}))

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.nodes.files.link_pool import SMALL_FILE_SIZE
 from twisted_p2p.nodes.files.part_readers import LINK_RETRY_DELAY, RemotePartReader
 
 
@@ -38,11 +39,20 @@ class RemotePartReaderTests(SynchronousTestCase):
 
     async def open(self, peer: str, file: str, size: int | None) -> Any:
         """Stand in for `PieceLinkPool.open`."""
-        self.tries += 1
+        self.tries, self.size = self.tries + 1, size
         return FakePieceLink() if self.is_there else None
 
     def get(self) -> bytes:
         return self.successResultOf(Deferred.fromCoroutine(self.holder.get(0, 1)))
+
+    def test_small_file_gets_a_link_once_direct_requests_prove_slow(self) -> None:
+        for seconds, size in (0.001, 500_000), (0.1, SMALL_FILE_SIZE + 1):
+            self.setUp()
+            self.holder.size, pipeline = 500_000, self.holder.pipeline
+            self.get()
+            pipeline.on_bytes(pipeline.add("a", 0, 10_000, 0), 10_000, seconds)
+            self.get()
+            self.assertEqual(self.size, size)
 
     def test_reader_uses_direct_requests_and_retries_the_link_with_backoff(self) -> None:
         self.assertEqual([self.get(), self.get(), self.tries], [b"q", b"q", 1])

@@ -19,13 +19,9 @@ _RECORD_BYTES = 16_384
 """Data arrives in TLS records of this size."""
 _RATE_MEMORY = 4.0
 """The time constant of the rate's moving average, in seconds during which data was awaited."""
-_MAX_PASSED = 32
-"""The search for a fresh piece ends after this many downloads without one, so that a long queue costs linear time."""
 
-RequestFunction = Callable[[bool], bool]
-"""Makes one request, and returns whether there was any to make. The argument restricts it to a piece that no other
-downloader has.
-"""
+RequestFunction = Callable[[], bool]
+"""Makes one request, and returns whether there was any to make."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -55,13 +51,11 @@ class Pipeline:
     Attributes:
         min_window: The bytes that are kept requested at any rate.
         waiting: The downloads that wait for room, in the order of their turns.
-        declined_at: When the holder last declined a request.
         heard_at: When data last arrived.
     """
 
     min_window: int = 2 * _RECORD_BYTES
     waiting: dict[RequestFunction, None] = attrs.field(factory=dict)
-    declined_at: float = -inf
     heard_at: float = -inf
     _requested: int = 0
     _settled: int = 0
@@ -125,24 +119,15 @@ class Pipeline:
         request.missing = 0
 
     def offer_room(self) -> None:
-        """Let the waiting downloads take turns until the pipeline is full. Pieces that no downloader has go first."""
+        """Let the waiting downloads take turns until the pipeline is full, or none has anything to request."""
         if self._is_offering:
             return
         self._is_offering = True
         try:
-            passed = list[RequestFunction]()
-            while self.waiting and self.has_room and len(passed) < _MAX_PASSED:
-                if not self._give_turn(request := next(iter(self.waiting)), only_fresh=True):
-                    passed.append(request)
-            self.waiting.update(dict.fromkeys(passed))
             while self.waiting and self.has_room:
-                self._give_turn(next(iter(self.waiting)), only_fresh=False)
+                has_requested = (request := next(iter(self.waiting)))()
+                self.waiting.pop(request, None)
+                if has_requested:
+                    self.waiting[request] = None
         finally:
             self._is_offering = False
-
-    def _give_turn(self, request: RequestFunction, only_fresh: bool) -> bool:
-        has_requested = request(only_fresh)
-        self.waiting.pop(request, None)
-        if has_requested:
-            self.waiting[request] = None
-        return has_requested
