@@ -72,6 +72,12 @@ class TransfersTests(SynchronousTestCase):
         self.assertIn(str(self.folder), owned["fetches"][0]["error"])
         self.assertEqual(owned["shared"][0]["path"], str(self.folder))
 
+    def test_file_that_is_named_after_its_id_reveals_it_neither_in_the_list_nor_to_a_search(self) -> None:
+        file = self.finish(self.bob.share(b"data"))["file"]
+        self.finish(self.ann.fetch({"file": file, "name": f"{file}.bin"}, self.folder))
+        self.assertNotIn(file[:13], str(self.get()))
+        self.assertEqual([self.get(f"?search={file[:digits]}")["matches"] for digits in (12, 13)], [1, 0])
+
     def test_lists_are_bounded_and_successes_do_not_displace_an_error(self) -> None:
         self.finish(self.ann.fetch("0" * 64, timeout=1))
         for number in range(SHARED_MAX + 5):

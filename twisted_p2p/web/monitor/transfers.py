@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 
 from twisted_p2p.core.folders.signed_versions import FOLDER_PREFIX
@@ -16,6 +17,7 @@ SHARED_MAX = 100
 """The maximum number of shared files and folders in a response."""
 ID_DIGITS = 12
 """Only a prefix of each id is shown, because the whole id grants access to the content."""
+_WHOLE_ID = re.compile("[0-9a-fA-F]{64,}")
 _FOLDER_ERROR = "This folder has a problem. For the details, run p2p doctor on the peer's machine."
 _ABSENT_ERROR = "The file is missing. It is offered again when it returns."
 
@@ -36,8 +38,14 @@ def describe_transfers(node: Node, search: str, is_owner: bool) -> dict[str, Any
     }
 
 
+def _without_ids(text: str) -> str:
+    """Shorten the ids in a text. Programs often name a fetched file after its id."""
+    return _WHOLE_ID.sub(lambda found: found[0][:ID_DIGITS] + "…", text)
+
+
 def _entry(kind: str, file: str, name: str, path: str, error: str, is_owner: bool) -> dict[str, Any]:
-    texts = {"name": name, "error": error} | ({"path": path} if is_owner else {})
+    texts = {"name": _without_ids(name), "error": _without_ids(error)}
+    texts |= {"path": path, "error": error} if is_owner else {}
     # A path may contain undecodable bytes, which JSON cannot represent.
     sendable = {field: text.encode(errors="replace").decode() for field, text in texts.items()}
     return {"kind": kind, "id": file.removeprefix(FOLDER_PREFIX)[:ID_DIGITS], **sendable}
@@ -54,13 +62,15 @@ def _describe_fetch(record: FetchRecord, is_owner: bool) -> dict[str, Any]:
 
 def _find_shared(parts: NodeComponents, search: str, is_owner: bool) -> tuple[int, list[dict[str, Any]]]:
     """Return the number of matches, and the first ones: folders, missing files, and then the newest files."""
+
+    def matches(name: str) -> bool:
+        # Searching the whole name would reveal an id digit by digit.
+        return not search or search in _without_ids(name).casefold()
+
     folders = [each for each in parts.folders.shared if each.get("served", True)]
-    folders = [each for each in folders if search in each.get("name", "").casefold()]
-    absent = [each for each in parts.serving.absent() if search in each.name.casefold()]
-    files = [
-        *absent,
-        *(each for each in parts.serving.cached_complete_offers()[::-1] if search in each.name.casefold()),
-    ]
+    folders = [each for each in folders if matches(each.get("name", ""))]
+    absent = [each for each in parts.serving.absent() if matches(each.name)]
+    files = [*absent, *(each for each in parts.serving.cached_complete_offers()[::-1] if matches(each.name))]
     entries = []
     for folder in folders[:SHARED_MAX]:
         error = folder["status"]["error"]
