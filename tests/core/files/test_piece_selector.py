@@ -143,6 +143,11 @@ class DeclineTests(PieceSelectorCase):
         requests = self.request("downloader"), self.request("seeder", SLOW_PIECE_TIMEOUT)
         self.assertEqual([each.is_patient for each in requests], [False, False])
 
+    def test_tiny_piece_may_not_be_declined(self):
+        self.swarm.size_of = lambda number: 500
+        self.swarm.set_holder("seeder", 1)
+        self.assertFalse(self.request("seeder").is_patient)
+
 
 class PieceProposerTests(SynchronousTestCase):
     def test_unsent_pieces_are_proposed_in_turn_and_then_all_pieces_again(self):
