@@ -102,6 +102,7 @@ CASES = {
     "slow-holder": Case(film(16 * MIB), [Line(64, 1000), *[Line(4000)] * 3], [Line(20_000)]),
     "slow-holder-photos": Case(photos(24), [Line(64, 1000), *[Line(20_000)] * 2], [Line(40_000)]),
     "bloat": Case(film(6 * MIB), [Line(2000, 10_000, queue=1.0)], [Line(20_000)]),
+    "distant-photos": Case({f"p{n:02}.jpg": 1_100_000 for n in range(16)}, [Line(8000)], [Line(8000)] * 5, rtt=0.3),
     "server": Case(photos(12), [Line(100_000)], [Line(2000, 20_000)] * 4),
     "slow-receiver": Case(film(2 * MIB), [Line(2000, 10_000)], [Line(10_000), Line(64)]),
     "isolated": Case(film(6 * MIB), [Line(2000, 10_000)], [Line(10_000)] * 4, is_last_isolated=True),
