@@ -228,7 +228,7 @@ class StayingNeighbourTests(SynchronousTestCase):
 
     def test_bundles_of_a_leaving_origin_are_passed_on(self) -> None:
         self.stage.leave(is_volatile=True)
-        self.assertEqual(self.outcome_after(8), (False, 0))
+        self.assertEqual(self.outcome_after(15), (False, 0))
         self.assertEqual(self.stage.unsent, [UnsentAtLeave(3)])
         self.server.send(wire.Positions([(*self.stream, 4)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
