@@ -24,7 +24,9 @@ from tests.sim.piece_hosts import PieceHost, PieceWorld
 from tests.sim.seed_runner import run_seeds
 from tests.sim.swarm_cases import BLOCK_SIZE, MODIFIED, Line, differing_files, random_contents, write_files
 from tests.sim.swarms import JOIN_TIME, shape, stop_all, wait_for
+from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
+from twisted_p2p.net.raw_chunks import pack
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
@@ -169,6 +171,7 @@ class Swarm:
         """Start the fetches, and inject each fault as soon as it is due and leaves the content available."""
         world, pending = self.world, [*self.plan.steps]
         self.began = world.now
+        self.packed, self.world.on_write = 0, self._count_packed
         for host in self.receivers:
             world.callLater(self.rng.choice((0, 0, 0, 2, 6)), self.start_fetch, host, host.lives)
         while len(self.results) < len(self.receivers) and world.now < self.began + TIME_LIMIT:
@@ -282,13 +285,18 @@ class Swarm:
             for host, end in results.items()
         ]
 
+    def _count_packed(self, action: WriteLines) -> None:
+        """Count what sockets save by sending Base64 as raw chunks. The simulator sends it as text."""
+        responses = (line for line in action.lines if line.startswith((b'{"title":"#ANSWER"', b'{"title":"#LETTER"')))
+        self.packed += sum(len(line) - len(pack(line)) for line in responses)
+
     def duplicates(self) -> list[str]:
         """Check that the receivers have not downloaded much more than they lacked."""
         wanted, needed = marks_in(self.versions[-1].values()), 0
         for host in self.receivers:
             had = marks_in(self.versions[self.older[host]].values() if self.older[host] >= 0 else ())
             needed += sum(size for mark, size in wanted.items() if mark not in had)
-        got = sum(self.world.lines[host].down.payload - host.relayed for host in self.receivers)
+        got = sum(self.world.lines[host].down.payload - host.relayed for host in self.receivers) - self.packed
         faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))
         each = BLOCK_SIZE * (SURPLUS_BLOCKS + BLOCKS_PER_FAULT * faults) + IDLE_RATE * (self.world.now - self.began)
         allowed = round((1 + SURPLUS_SHARE) * needed + each * len(self.receivers))

@@ -91,7 +91,7 @@ class Pipeline:
         """Return the seconds until a request is expected to be complete: infinite if the connection is silent."""
         if request.missing and now >= max(self.heard_at, request.sent_at) + self.silence_timeout:
             return inf
-        if not (request.missing and self._bytes):
+        if not request.missing or self._bytes < _RECORD_BYTES / 4:  # A tiny response shows only the round trip.
             return 0.0
         return max(request.missing, request.end - self._settled) / self.rate
 
