@@ -26,6 +26,7 @@ from tests.sim.swarm_cases import BLOCK_SIZE, MODIFIED, Line, differing_files, r
 from tests.sim.swarms import JOIN_TIME, shape, stop_all, wait_for
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
 from twisted_p2p.net.raw_chunks import pack
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
@@ -294,7 +295,10 @@ class Swarm:
         """Check that the receivers have not downloaded much more than they lacked."""
         wanted, needed = marks_in(self.versions[-1].values()), 0
         for host in self.receivers:
-            had = marks_in(self.versions[self.older[host]].values() if self.older[host] >= 0 else ())
+            older, newest = self.versions[self.older[host]].values(), self.versions[-1].values()
+            # A small file that has changed is transferred whole.
+            reused = [data for data in older if len(data) > MAX_BATCH_BYTES or data in newest]
+            had = marks_in(reused if self.older[host] >= 0 else ())
             needed += sum(size for mark, size in wanted.items() if mark not in had)
         got = sum(self.world.lines[host].down.payload - host.relayed for host in self.receivers) - self.packed
         faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))

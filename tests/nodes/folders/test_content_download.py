@@ -74,7 +74,10 @@ class TransferCase(SynchronousTestCase):
                 file=wanted.file, timeout=timeout, open=open_target, progress=progress, on_data=on_data, done=done
             )
         )
-        return SimpleNamespace(run=lambda: done)
+        download = self.downloads[-1]
+        download.run, download.inherited = lambda: done, []
+        download.inherit_holders = download.inherited.append
+        return download
 
     def connect(self, file, peer, size, on_bytes):
         self.on_bytes = on_bytes
@@ -148,6 +151,11 @@ class LargeFileTests(TransferCase):
             self.downloads[index].done.errback(NoAnswer("stalled"))
         begun = [(each.file, each.timeout / LARGE_FILE_TIMEOUT) for each in self.downloads]
         self.assertEqual(begun, [("0", 1), ("1", 1), ("2", 1), ("3", 1), ("4", 1), ("0", 2), ("4", 2), ("0", 4)])
+
+    def test_retry_of_a_stalled_file_starts_with_the_holders_of_the_last_attempt(self):
+        self.start(LARGE)
+        self.downloads[0].done.errback(NoAnswer("stalled"))
+        self.assertEqual([each.inherited for each in self.downloads], [[], self.downloads[:1]])
 
     def test_timeout_counts_from_the_last_data_once_every_file_has_had_a_lane(self):
         running = self.start(*[LARGE] * (LARGE_FILE_LANES + 1), timeout=4)
