@@ -205,6 +205,14 @@ class DownloadTests(ScriptedCase):
         self.wait(0.25)
         self.assertIn("sent no missing data", str(self.failureResultOf(running, NoAnswer).value))
 
+    def test_no_poll_is_sent_while_every_member_is_in_use_as_a_holder(self):
+        self.is_held, self.live = True, ["a"]
+        self.start(None)
+        self.wait(5)
+        self.live = ["a", "b"]
+        self.wait(5)
+        self.assertEqual(self.searches, [("nearby", 0), ("poll", 7.5)])
+
     def test_timeout_is_suspended_while_stored_pieces_are_verified(self):
         self.is_held, self.opening = True, Deferred()
         running = self.start(2)
