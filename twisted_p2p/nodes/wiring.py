@@ -83,6 +83,7 @@ class LazyComponents:
     """
 
     shell: IPeerShell
+    directory: PeerDirectory
     directs: DirectMessaging
     inquiries: PendingQueries
     expulsion: ExpulsionGuard
