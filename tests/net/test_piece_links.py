@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from typing import Any
 from unittest.mock import Mock
@@ -321,6 +322,31 @@ class PieceLinkTests(SynchronousTestCase):
         clock.advance(0)
         pair.exchange()
         self.assertTrue(self.successResultOf(asked) == piece)
+
+
+class FastLinkTests(SynchronousTestCase):
+    """Four responses have been written, and the first three have arrived at once."""
+
+    def setUp(self) -> None:
+        self.pair = pair = Pair({number: bytes(100) for number in range(4)})
+        for number in range(4):
+            pair.downloader.get(FILE, number, 100, is_patient=False)
+        pair.uploader.on_data(pair.up.written)
+        pair.up.written = b""
+        pair.downloader.on_data(pair.down.written[:-100])
+
+    def acknowledged(self) -> list[int]:
+        return [json.loads(line)["responses"] for line in self.pair.up.written.splitlines()]
+
+    def test_responses_share_an_acknowledgement_but_the_last_is_not_delayed(self) -> None:
+        self.pair.downloader.on_data(bytes(100))
+        self.assertEqual(self.acknowledged(), [1, 4])
+
+    def test_delayed_acknowledgement_does_not_wait_for_the_end_of_a_slow_response(self) -> None:
+        for _ in range(2):
+            self.pair.clock.advance(0.05)
+            self.pair.downloader.on_data(bytes(1))
+            self.assertEqual(self.acknowledged(), [1, 3])
 
 
 class SlowLinkTests(SynchronousTestCase):

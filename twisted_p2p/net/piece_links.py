@@ -50,6 +50,8 @@ RESPONSE_TIMEOUT, IDLE_TIMEOUT = 30.0, 60.0
 ACK_INTERVAL, BYTES_PER_ACK = 1.0, 1_024
 """A downloader acknowledges arriving data after this many seconds. An uploader accepts one such line per so many bytes.
 """
+_ACK_DELAY = 0.02
+"""Responses that end within these seconds share an acknowledgement, which saves CPU time on a fast link."""
 UNUSED_TIMEOUT = 5.0
 """Seconds without an uploaded piece after which a link counts as unused, and may be evicted."""
 
@@ -181,6 +183,8 @@ class PieceLink:
         self._first_copies: deque[tuple[int, FirstCopy]] = deque()
         """The first copies that are not acknowledged yet, each with the number of its response."""
         self._heard_at = self._reported_at = clock.seconds()
+        self._owes_ack, self._next_ack_at = False, 0.0
+        """Whether the end of a response is not acknowledged yet, and from when it may be."""
         self._is_doubted = False
         """Whether the uploader may have moved since the last byte."""
         self._transport, self._clock, self._find = transport, clock, find
@@ -269,10 +273,11 @@ class PieceLink:
         self._heard_at, self._is_doubted = self._clock.seconds(), False
         if is_due := self._heard_at >= self._reported_at + ACK_INTERVAL:
             self._reported_at = self._heard_at
-        is_ack_due = is_due and len(pending.data) >= pending.acked + BYTES_PER_ACK
-        if pending.needs_ack and (is_ack_due or not self._remaining):
-            pending.acked = len(pending.data)
-            self._transport.write(_encode(PieceAck(self._responses + (not self._remaining))) + b"\n")
+        if self._remaining:
+            is_ack_due = is_due and pending.needs_ack and len(pending.data) >= pending.acked + BYTES_PER_ACK
+            if is_ack_due or (self._owes_ack and self._heard_at >= self._next_ack_at):
+                pending.acked = len(pending.data)
+                self._acknowledge()
         # Responses arrive in order, so file data is progress for the requests behind it too.
         for each in [*self._pending] if is_due and pending.on_bytes is not None else [pending]:
             if each.on_bytes is not None and not each.done.called:
@@ -280,12 +285,19 @@ class PieceLink:
         if not (self._remaining or self.has_ended):
             self._complete_request()
 
+    def _acknowledge(self) -> None:
+        self._owes_ack, self._next_ack_at = False, self._heard_at + _ACK_DELAY
+        self._transport.write(_encode(PieceAck(self._responses)) + b"\n")
+
     def _complete_request(self) -> None:
         """Complete the oldest request. A short or empty response means that the uploader lacks the part."""
         pending = self._pending.popleft()
         self._sent -= 1
         self._responses += 1
         self._heard_at, self._is_doubted = self._clock.seconds(), False
+        self._owes_ack |= pending.needs_ack and bool(pending.data)
+        if self._owes_ack and (not self._sent or self._heard_at >= self._next_ack_at):
+            self._acknowledge()
         self._reset_timeout(RESPONSE_TIMEOUT if self._pending else IDLE_TIMEOUT)
         self._send_requests()
         if pending.done.called:
