@@ -257,6 +257,17 @@ class LargeFileTests(TransferCase):
         own_copy.callback(None)
         self.assertEqual(len(self.downloads), 1)
 
+    def test_file_is_not_given_up_if_a_holder_returns_while_the_others_deny_it(self):
+        self.live, self.found, own_copy = {"bob"}, ["bob"], Deferred()
+        self.outcomes["bob"], self.find_own = Absent(("bob",)), lambda file: own_copy
+        running = self.start(LARGE)
+        self.wait(1)
+        self.live.add("ann")
+        own_copy.callback(None)
+        self.assertNoResult(running)
+        self.wait(1)
+        self.assertEqual(self.questions[-1], ("ann", "bob", 2))
+
     def test_file_is_given_up_if_the_local_peer_is_the_only_holder_and_lacks_it(self):
         running = self.start(LARGE)
         self.transfer.holders = {self.peer: None}
