@@ -48,7 +48,7 @@ class AdviceTests(CommandCase):
         lines = [
             *("status", "peers", "send", "send x --to nobody", "ask a b", "share", "unshare x", "fetch x", "fetch x/"),
             *("get d", "set d k", "unset d k", "forget d", "id", "bans --lift x", "reload", "invite", "members"),
-            *("members --accept", "expel x", "doctor", "follow", "watch d", "leave"),
+            *("members --accept", "expel x", "doctor", "follow", "watch d", "upload-rate", "leave"),
         ]
         self.assertEqual({*COMMANDS} - {line.split()[0] for line in lines}, {"run", "archive", "group"})
         output = "".join(self.run_main(f"{line} --group staff") for line in lines)

@@ -42,7 +42,7 @@ LOCAL_FIELDS = {"path", "exclude_from", "gitignore"}
 OTHER_FIELDS = {
     *("topic", "file", "timeout", "overwrite", "name", "exclude", "watch", "dry_run", "folder", "delete"),
     *("newer_than", "only", "max_delete", "adopt", "list_only", "days", "multi_use"),
-    *("private", "ephemeral", "invitation", "accept"),
+    *("private", "ephemeral", "invitation", "accept", "rate"),
 }
 """The other fields of the owner's routes. A new field must be classified before it gets generated input."""
 OWNER_BODIES = [route for route in ROUTES if route.is_owner_only and route.body is not None]
