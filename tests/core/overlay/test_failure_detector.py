@@ -10,6 +10,7 @@ from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Kind, Reason
 from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.links.link_state import LinkPurpose
 from twisted_p2p.core.overlay.failure_detector import _HARMLESS_ENDS
 
 CONFIG = attrs.evolve(LAN, active_target=0)
@@ -217,6 +218,14 @@ class SuspicionTests(DetectionCase):
         line = self.stage.connect(CAROL, self.probe(CAROL))
         line.shake_hands()
         self.stage.pass_time(LAN.probe_timeout)
+        self.assertEqual(self.stage.counts["suspicions"], 0)
+
+    def test_timeout_of_a_finished_probe_does_not_apply_to_a_later_dial(self) -> None:
+        self.stage.connect(CAROL, self.probe(CAROL)).shake_hands()
+        self.stage.pass_time(LAN.probe_timeout / 2)
+        self.stage.core.links.dial_peer(LinkPurpose.PROBE, CAROL.record())
+        self.stage.pass_time(LAN.probe_timeout * 0.75)
+        self.assertTrue(self.stage.core.links.dials.is_dialling(CAROL.record()))
         self.assertEqual(self.stage.counts["suspicions"], 0)
 
     def test_own_failed_dials_are_insufficient_while_witnesses_are_silent(self) -> None:
