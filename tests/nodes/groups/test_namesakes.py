@@ -42,9 +42,7 @@ class PublicNamesakeTests(NamesakeCase):
             self.assertIn("must not mix", str(self.assertRaises(JoinError, member.join_network, line)))
         self.assertEqual((member.info.private, member.info.members), (False, 2))
 
-    def test_dictionary_of_the_namesake_blocks_an_invitation_even_without_its_log(self) -> None:
-        member = self.join(self.bob)
-        member.dictionary("pay")
+    def assert_outsiders_write_blocks_an_invitation(self, member) -> None:
         self.outsider.dictionary("pay")["account"] = "the outsider's"
         self.network.advance(3)
         self.leave(member)
@@ -52,14 +50,13 @@ class PublicNamesakeTests(NamesakeCase):
         disk.log = MemoryLog(disk.config)
         self.assertRaises(JoinError, self.open(self.bob).join_network, self.join(self.ann).invite(name="bob"))
 
-    def test_never_opened_dictionary_of_the_namesake_blocks_an_invitation_too(self) -> None:
+    def test_dictionary_of_the_namesake_blocks_an_invitation_even_without_its_log(self) -> None:
         member = self.join(self.bob)
-        self.outsider.dictionary("pay")["account"] = "the outsider's"
-        self.network.advance(3)
-        self.leave(member)
-        disk = self.disk_of(self.bob)
-        disk.log = MemoryLog(disk.config)
-        self.assertRaises(JoinError, self.open(self.bob).join_network, self.join(self.ann).invite(name="bob"))
+        member.dictionary("pay")
+        self.assert_outsiders_write_blocks_an_invitation(member)
+
+    def test_never_opened_dictionary_of_the_namesake_blocks_an_invitation_too(self) -> None:
+        self.assert_outsiders_write_blocks_an_invitation(self.join(self.bob))
 
     def test_outsider_receives_neither_metadata_nor_member_names(self) -> None:
         written, write = list[bytes](), Channel.write
