@@ -3,12 +3,13 @@
     python -m tests.bench.versions --before VERSION [--after .] [--rounds 5] [--cases catch-up start bulk ...]
 
 A version is a release in tests/released, a checkout or a commit. Each round runs both versions, in alternating order.
-Figures are medians, and ratios are the median and the range of the rounds' ratios.
+Figures are medians, and ratios are the median and the range of the measurements' ratios.
 
 catch-up: a peer returns and lacks `--behind` single messages, while another peer broadcasts 20 messages per second.
 Times start when the peer is ready. start: the CPU time of a `Network` until it has joined, also as a multiple of that
 of a Twisted program with one TLS connection. bulk, single, turns, idle and big: the scenarios `one`, `latency`,
-`turns`, `idle` and `big` of `python -m tests.bench`. Linux only.
+`turns`, `idle` and `big` of `python -m tests.bench`. For these, a round starts a network of each version, and the two
+take `--repeats` turns, because a shared machine can change its speed within seconds. Linux only.
 """
 
 from __future__ import annotations
@@ -19,7 +20,8 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
@@ -29,6 +31,7 @@ from tests.bench.network import Network
 from tests.bench.results.report import figure
 from tests.bench.scenarios import Load
 from tests.bench.systems import System
+from tests.live import netlab
 from tests.released import HERE as RELEASES
 from tests.released import unpack
 
@@ -38,6 +41,8 @@ STARTS = 3
 """The starts of each program per round, of which the median counts."""
 
 Figures = dict[str, float]
+Case = Callable[[Sequence[str], argparse.Namespace], Iterator[list[Figures]]]
+"""One round, which yields pairs of measurements in the order of the given versions."""
 
 
 def checkout(version: str, folder: Path) -> str:
@@ -93,23 +98,36 @@ def start(tree: str, options: argparse.Namespace) -> Figures:
     return {"start-up CPU, s": ours, "start-up CPU, times bare Twisted with TLS": ours / bare}
 
 
-def scenario(name: str, labels: dict[str, str]) -> Callable[[str, argparse.Namespace], Figures]:
-    """Return a case that runs a scenario on a new network, and reports the measurements that have a label."""
+def in_turn(measure: Callable[[str, argparse.Namespace], Figures]) -> Case:
+    """Return a case that measures one version after the other."""
+    return lambda trees, options: iter([[measure(tree, options) for tree in trees]])
 
-    def measure(tree: str, options: argparse.Namespace) -> Figures:
-        with Network(System("ours", tree), options.peers) as network:
-            network.join()
-            found = scenarios.SCENARIOS[name](network, Load(options.messages, idle=options.idle))
+
+def scenario(name: str, labels: dict[str, str]) -> Case:
+    """Return a case that runs a scenario on new networks, and reports the measurements that have a label."""
+
+    def measure(network: Network, options: argparse.Namespace) -> Figures:
+        found = scenarios.SCENARIOS[name](network, Load(options.messages, idle=options.idle))
         if found.get("lost") or found.get("wrong"):
-            sys.exit(f"The scenario {name} lost or reordered messages with {tree}: {found}")
+            sys.exit(f"The scenario {name} lost or reordered messages with {network.system.tree}: {found}")
         return {label: found[key] for key, label in labels.items()}
 
-    return measure
+    def play(trees: Sequence[str], options: argparse.Namespace) -> Iterator[list[Figures]]:
+        peers, networks = options.peers, []
+        with ExitStack() as stack:
+            hosts = stack.enter_context(netlab.Lab(2 * peers, options.delay / 1000)).hosts if options.delay else []
+            for side, tree in enumerate(trees):
+                networks.append(stack.enter_context(Network(System("ours", tree), peers, hosts=hosts[side::2])))
+                networks[-1].join()
+            for _ in range(1 if name == "idle" else options.repeats):
+                yield [measure(network, options) for network in networks]
+
+    return play
 
 
 CASES = {
-    "catch-up": catch_up,
-    "start": start,
+    "catch-up": in_turn(catch_up),
+    "start": in_turn(start),
     "bulk": scenario("one", {"a_second": "bulk: deliveries per second", "cpu_us": "bulk: CPU µs per delivery"}),
     "single": scenario("latency", {"cpu_us": "single messages: CPU µs per delivery"}),
     "turns": scenario("turns", {"cpu_us": "single messages from all peers: CPU µs per delivery"}),
@@ -136,10 +154,12 @@ def main() -> None:
     parser.add_argument("--before", required=True, metavar="VERSION")
     parser.add_argument("--after", default=".", metavar="VERSION")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--repeats", type=int, default=5, help="measurements on each network of a round")
+    parser.add_argument("--delay", type=float, default=0, help="one-way delay between its hosts, in ms; needs root")
     parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES])
     parser.add_argument("--peers", type=int, default=8, help="network size, except for catch-up")
     parser.add_argument("--behind", type=int, default=10_000, help="messages that the returning peer has missed")
-    parser.add_argument("--messages", type=int, default=300_000, help="messages for bulk; big sends one in 300")
+    parser.add_argument("--messages", type=int, default=60_000, help="messages for bulk; big sends one in 300")
     parser.add_argument("--idle", type=float, default=10.0, help="duration of the idle measurement, in seconds")
     options = parser.parse_args()
     enter_network_namespace()
@@ -149,11 +169,12 @@ def main() -> None:
         trees = [checkout(getattr(options, name), Path(folder, name)) for name in ("before", "after")]
         for case in options.cases:
             for number in range(options.rounds):
-                for side in (1, 0) if number % 2 else (0, 1):
-                    found = CASES[case](trees[side], options)
-                    print(("before", "after")[side], json.dumps(found, ensure_ascii=False), file=sys.stderr, flush=True)
-                    for label, value in found.items():
-                        rounds.setdefault(label, ([], []))[side].append(value)
+                sides = (1, 0) if number % 2 else (0, 1)
+                for pair in CASES[case]([trees[side] for side in sides], options):
+                    for side, found in zip(sides, pair, strict=True):
+                        print(("before", "after")[side], json.dumps(found, ensure_ascii=False), file=sys.stderr)
+                        for label, value in found.items():
+                            rounds.setdefault(label, ([], []))[side].append(value)
     names = ["this version" if name == "." else name for name in (options.before, options.after)]
     print(f"{table(names, rounds)}\n\n{options.peers} peers, {options.rounds} rounds, {machine()}.")
 

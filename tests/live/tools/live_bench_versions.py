@@ -20,3 +20,12 @@ def test_catch_up_is_measured_for_a_release_and_for_this_checkout() -> None:
         "| missed messages per second",
         "| longest delay of a fresh message, ms",
     ]
+
+
+def test_networks_of_both_versions_take_turns() -> None:
+    command = [sys.executable, "-m", "tests.bench.versions", "--before", "1.5.0", "--cases", "bulk", "--peers", "2"]
+    sizes = ["--rounds", "1", "--repeats", "2", "--messages", "1000"]
+    done = subprocess.run([*command, *sizes], cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert [line.split()[0] for line in done.stderr.splitlines()] == ["before", "after"] * 2
+    assert "| bulk: deliveries per second |" in done.stdout
