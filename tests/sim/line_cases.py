@@ -100,16 +100,16 @@ def slow_first_neighbour(seed: int) -> Cost:
 
 
 def links_open_during_upload(seed: int) -> Cost:
-    """A peer at 1 Mbit/s returns with a backlog. Its first neighbour is reachable half a second before the others."""
+    """A peer at 1 Mbit/s returns with a backlog. Its first neighbour is reachable two seconds before the others."""
     world = formed_world(seed, [100] * 7 + [1])
     first, *others, sender = world.peers
     world.partition([sender], [first, *others])
     world.run(20)
-    broadcast_from([sender], 5, "x" * 200_000)
+    broadcast_from([sender], 12, "x" * 200_000)
     meter = _Meter(world)
     world.heal([sender], [first])
     world.run_until(lambda: any(flow.owed for flow in sender.core.sender.flows.values()), TIMEOUT)
-    world.run(0.5)
+    world.run(2)
     world.heal()
     return meter.cost(wait_for(world, [sender], world.peers))
 

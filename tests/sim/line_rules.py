@@ -1,6 +1,9 @@
 """Switches off each of broadcast's rules for slow lines, and prints the case that gets worse without it.
 
 The times are virtual seconds for each seed. The mean copies per delivery follow in brackets.
+
+`clear-wait` gains only on real sockets, where packet loss empties a full queue for a moment. To see that, set its
+constant to 0, and compare the uplink bytes of the returning sender in `tests.bench.lines`.
 """
 
 from __future__ import annotations
@@ -41,7 +44,8 @@ CASES: dict[str, Callable[[int], Cost]] = {
     "equal-blocks": partial(cases.blocks, workload=Workload(32, blocks=6, transactions=0.5)),
     "photos": partial(cases.one_burst, rates=(1, 1, 4, 10, 1, 1), count=5, size=200_000),
     "readings": partial(cases.one_burst, rates=(1, *[20] * 7), count=200, size=4_000, pause=0.1),
-    "hub": partial(cases.one_burst, rates=(2, *[20] * 7), count=200, size=12_000),
+    "export": partial(cases.one_burst, rates=(*UNEQUAL, 1, 1), count=300, size=4_000),
+    "export-12k": partial(cases.one_burst, rates=(*[1] * 7, 4), count=100, size=12_000),
     "burst-4k": partial(cases.shared_burst, rates=UNEQUAL, size=4_000),
     "burst-12k": partial(cases.shared_burst, rates=UNEQUAL, size=12_000),
 }
@@ -89,12 +93,12 @@ RULES = {
     "wait-for-line": Rule("photos", LinkQueues, "is_receiving", _no),
     "bypass-line": Rule("slow-holder-block", LinkQueues, "is_slow_line", _no),
     "queue-delay": Rule("burst-4k", LinkQueues, "delay", _no, (CatchUp, "_is_overdue")),
-    "detour": Rule("burst-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_ask")),
+    "detour": Rule("export-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_ask")),
     "omit-level": Rule("burst-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_notify_level")),
     "no-early-request": Rule("burst-12k", LinkQueues, "is_queued", _no, (CatchUp, "request_now")),
     "credit": Rule("burst-4k", RouteTable, "_spend_credit", _no),
     "uplink-full": Rule("readings", RouteTable, "_is_uplink_full", _no),
-    "prune-congested": Rule("hub", BroadcastTree, "on_congested", _no),
+    "prune-congested": Rule("export", BroadcastTree, "on_congested", _no),
 }
 
 
@@ -112,7 +116,7 @@ def _format(costs: list[Cost]) -> str:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.line_rules", description=__doc__)
     parser.add_argument("rules", nargs="*", metavar="RULE", help=f"{', '.join(RULES)} (default: all)")
-    parser.add_argument("--seeds", type=int, default=3, help="number of runs per rule (default: 3)")
+    parser.add_argument("--seeds", type=int, default=6, help="number of runs per rule (default: 6)")
     options = parser.parse_args()
     gc.set_threshold(GARBAGE_THRESHOLD)
     for name in options.rules or RULES:
