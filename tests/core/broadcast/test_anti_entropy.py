@@ -315,6 +315,13 @@ class ProbeComparisonTests(SynchronousTestCase):
         self.tell((*CAROL.stream, 5))
         self.assertEqual(kinds(self.line, wire.NodeConnAddr), [wire.NodeConnAddr(urgent=True)])
 
+    def test_sought_origin_is_asked_for_the_bundle_even_if_the_bridges_are_used_up(self) -> None:
+        self.stage.core.overlay._bridges.take("", self.stage.now + 10 * LAN.bridges_interval)
+        self.search(CAROL.stream)
+        self.tell((*CAROL.stream, 5))
+        self.assertEqual(kinds(self.line, wire.Graft), [wire.Graft([(*CAROL.stream, 1)])])
+        self.assertEqual(kinds(self.line, wire.NodeConnAddr), [])
+
     def test_progress_in_another_stream_does_not_hide_bundles_that_neighbours_lack(self) -> None:
         self.search(CAROL.stream)
         self.tell((*CAROL.stream, 5), (*ALICE.stream, 2))

@@ -140,6 +140,17 @@ class GraftServerTests(GraftServerCase):
         self.stage.pass_time(0)
         self.assertEqual(line.take_seqs(), [4, 5])
 
+    def test_non_neighbour_gets_a_floor_only_for_a_dropped_bundle_of_a_proven_log(self) -> None:
+        self.stage = Stage(attrs.evolve(LAN, retention_count=2))
+        self.stage.befriend(Puppet(0x10))
+        for text in "abcde":
+            self.stage.broadcast(text)
+        line, push = self.stage.meet(Puppet(0x20)), self.stage.core.eager_push
+        for asked, unproven, floors in (2, 0, [wire.Floor(*push.own, 2, 4, 6)]), (4, 0, []), (9, 0, []), (2, 6, []):
+            push.unproven = unproven
+            line.send(wire.Graft([(*push.own, asked)]))
+            self.assertEqual([frame for frame in line.take() if isinstance(frame, wire.Floor)], floors)
+
     def test_graft_from_non_neighbour_is_counted_and_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x20))
         line.send(wire.Graft([(OWN, self.own[1], 1)]))

@@ -142,6 +142,28 @@ class SearchTests(HoleCase):
         self.assertEqual((unconfirmed, self.gaps, self.wants), ([CAROL.peer], [], 0))
         self.assertGreater(self.stage.core.promises.penalty(self.one.number), 1)
 
+    def test_origin_is_probed_after_each_attempt_that_ends_without_its_confirmation(self):
+        """The gap timeout has passed already, so a later attempt has no search during which the origin is probed."""
+        self.one.send(wire.JoinedInNetwork(CAROL.record()))
+        self.announce(self.one, 5)
+        self.respond(self.one, set(), 5, 8)
+        probed = []
+        self.patch(type(self.stage.core.detection), "seek", lambda _, origin: probed.append(origin))
+        self.announce(self.one, 5)
+        self.respond(self.one, set(), 5, 3)
+        self.assertEqual((probed, self.wants), ([CAROL.peer], 0))
+        self.assertTrue(self.stage.core.catchup.needs_origin(STREAM))
+
+    def test_only_the_origin_confirms_a_gap_without_being_a_neighbour(self):
+        self.one.send(wire.JoinedInNetwork(CAROL.record()))
+        self.announce(self.one, 5)
+        self.respond(self.one, set(), 5, 8)
+        for puppet, gaps in (Puppet(0x11), []), (CAROL, [(1, 4)]):
+            self.stage.meet(puppet).send(wire.Floor(*STREAM, 1, 5, 5))
+            self.announce(self.one, 5)
+            self.respond(self.one, set(), 5, 3)
+            self.assertEqual(self.gaps, gaps)
+
     def test_origin_outside_the_sample_counts_as_gone_only_if_most_neighbours_lack_its_stream(self):
         for others, has_later, gaps in (0, False, [(1, 4)]), (1, False, []), (1, True, [(1, 4)]):
             self.begin(max_known=50)
