@@ -45,7 +45,8 @@ def check_frame(frame: wire.Frame, line: bytes) -> None:
     assert b"\n" not in again
     assert wire.decode(again) == frame
     assert wire.encode(wire.decode(again)) == again  # type: ignore[arg-type]
-    theirs, ours = json.loads(line), json.loads(again)
+    # The decoder checks the encoding of neither an unknown field nor an application's value, which is decoded later.
+    theirs, ours = (json.loads(each.decode(errors="surrogateescape")) for each in (line, again))
     assert theirs["title"] == ours["title"]
     for name, value in ours.items():
         if name in theirs:
