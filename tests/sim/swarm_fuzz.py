@@ -46,6 +46,8 @@ SURPLUS_SHARE, SURPLUS_BLOCKS, BLOCKS_PER_FAULT, IDLE_RATE = 0.1, 1, 2, 1_000
 """What the average receiver may download beyond its need: a share of that need, some blocks, further blocks for each
 fault, and bytes per second for the network's other traffic.
 """
+MOVE_TIME = 30.0
+"""The seconds after which a peer's new address is known. Until then, some other peer must stay where it is."""
 _MARK_SIZE = 16
 
 Contents = dict[str, bytes]
@@ -136,6 +138,7 @@ class Swarm:
         self.happened = Counter([self.kind])
         self.descriptor: Any = None
         self.began = 0.0
+        self.moved_at: dict[PieceHost, float] = {}
 
     def folder(self, host: PieceHost) -> Path:
         return self.root / host.name / "share"
@@ -213,9 +216,13 @@ class Swarm:
     def _is_complete(self, host: PieceHost) -> bool:
         return host in self.holders or not isinstance(self.results.get(host, Failure(KeyError())), Failure)
 
+    def _is_dialable(self, host: PieceHost) -> bool:
+        has_moved = host in self.moved_at and self.world.now < self.moved_at[host] + MOVE_TIME
+        return not (has_moved or host in self.world.routers.public_ips)
+
     def _have_everything(self, hosts: list[PieceHost]) -> bool:
         """Return whether some peers together have the content, and can be reached without the others."""
-        if all(host in self.world.routers.public_ips for host in hosts):
+        if not any(map(self._is_dialable, hosts)):
             return False
         if any(map(self._is_complete, hosts)):
             return True
@@ -230,6 +237,9 @@ class Swarm:
         elif what == "new address":
             if host in world.routers.public_ips or self.plan.at_home:
                 return True
+            if not any(self._is_dialable(other) for other in self.reliable if other is not host):
+                return False
+            self.moved_at[host] = world.now
             host.move((f"10.200.{self.happened[what]}.1", 5050))
         elif self._is_complete(host) or any(self._has_hashes(other) for other in self.reliable if other is not host):
             self.active.discard(host)
