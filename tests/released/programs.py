@@ -2,9 +2,9 @@
 
     python -m tests.released.programs RELEASE [--code COMMIT] [--tests PATH...] [-- PYTEST_OPTION...]
 
-The release's tests and manual are copied from Git, and only the package is replaced. Each test that fails is repeated
-with the release's own package, which shows whether the new code or the machine is the cause. The command exits with 1
-unless tests/released/excused.txt explains every failure.
+The release's tests and manual are copied from Git, and only the package and the fake `Node` are replaced. Each test that
+fails is repeated with the release's own package, which shows whether the new code or the machine is the cause. The
+command exits with 1 unless tests/released/excused.txt explains every failure.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from tests.released import HERE
 
 ROOT = HERE.parents[1]
 PACKAGE = "twisted_p2p", "twisted"
+FAKE_NODE = "tests/fakenode.py"
+"""It imitates the internals of `Node`, so it must match the package."""
 PUBLIC_TESTS = (
     "tests/live/manual",
     "tests/live/web/live_dashboard.py",
@@ -123,8 +125,9 @@ def main(arguments: Sequence[str]) -> int:
         export(options.release, old)
         export(options.release, new)
         if options.code:
-            export(options.code, code, PACKAGE)
+            export(options.code, code, [*PACKAGE, FAKE_NODE])
         replace_package(new, code if options.code else ROOT)
+        shutil.copy((code if options.code else ROOT) / FAKE_NODE, new / FAKE_NODE)
         metadata = configparser.ConfigParser()
         metadata.read(old / "setup.cfg", encoding="utf-8")
         version = metadata["metadata"]["version"]
