@@ -2,8 +2,8 @@
 
     python -m tests.released.programs RELEASE [--code COMMIT] [--tests PATH...] [-- PYTEST_OPTION...]
 
-The release's tests and manual are copied from Git, and only the package and the fake `Node` are replaced. Each test that
-fails is repeated with the release's own package, which shows whether the new code or the machine is the cause. The
+The release's tests and manual are copied from Git, and only the package and the fake `Node` are replaced. Each test
+that fails is repeated with the release's own package, which shows whether the new code or the machine is the cause. The
 command exits with 1 unless tests/released/excused.txt explains every failure.
 """
 
