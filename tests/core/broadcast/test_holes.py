@@ -154,6 +154,14 @@ class SearchTests(HoleCase):
         self.assertEqual((probed, self.wants), ([CAROL.peer], 0))
         self.assertTrue(self.stage.core.catchup.needs_origin(STREAM))
 
+    def test_origin_is_not_probed_beyond_the_rate_limit(self):
+        unconfirmed = self.record("on_gap_unconfirmed")
+        self.stage.core.catchup._origin_probes.take("", self.stage.now + 1_000)
+        self.one.send(wire.JoinedInNetwork(CAROL.record()))
+        self.announce(self.one, 5)
+        self.respond(self.one, set(), 5, 8)
+        self.assertEqual((unconfirmed, self.gaps, self.wants), ([], [], 0))
+
     def test_only_the_origin_confirms_a_gap_without_being_a_neighbour(self):
         self.one.send(wire.JoinedInNetwork(CAROL.record()))
         self.announce(self.one, 5)
