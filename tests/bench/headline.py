@@ -88,11 +88,11 @@ class Table:
         return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
+# Over loopback, the 99th percentile of the latency varies too much between rounds to support a ratio.
 NATS_LINES = {
     "bulk: deliveries per second": ("one", "a_second"),
     "bulk: CPU per delivery, µs": ("one", "cpu_us"),
     "single message: median latency, ms": ("latency", "p50_ms"),
-    "single message: 99th percentile, ms": ("latency", "p99_ms"),
     "64 KiB: deliveries per second": ("big", "a_second"),
 }
 RELAY_LINES = {
@@ -102,7 +102,6 @@ RELAY_LINES = {
     "all peers send: deliveries per second": ("all", "a_second"),
     "all peers send: CPU per delivery, µs": ("all", "cpu_us"),
     "single message: median latency, ms": ("latency", "p50_ms"),
-    "single message: 99th percentile, ms": ("latency", "p99_ms"),
     "single message: CPU per delivery, µs": ("latency", "cpu_us"),
     "single message: wire bytes per delivery": ("latency", "wire"),
     "64 KiB: deliveries per second": ("big", "a_second"),

@@ -49,6 +49,8 @@ def nats(port: int, on_message: MessageCallback) -> None:
     """Run a NATS client."""
     import asyncio
 
+    # nats-py imports aiohttp for WebSockets if it is installed, which would add 10 MiB to the baseline.
+    sys.modules["aiohttp"] = None
     import nats
 
     async def took(message: object) -> None:
