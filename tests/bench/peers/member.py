@@ -49,7 +49,7 @@ def nats(port: int, on_message: MessageCallback) -> None:
     """Run a NATS client."""
     import asyncio
 
-    # nats-py imports aiohttp for WebSockets if it is installed, which would add 10 MiB to the baseline.
+    # nats-py imports aiohttp for WebSockets if it is installed, which would add 9 MiB to the baseline.
     sys.modules["aiohttp"] = None
     import nats
 
