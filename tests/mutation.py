@@ -19,13 +19,15 @@ import mmap
 import multiprocessing
 import os
 import random
+import re
 import resource
 import signal
+import subprocess
 import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType, FunctionType
@@ -128,6 +130,39 @@ def find_files(root: Path, names: list[str], pattern: str) -> list[Path]:
     return sorted({file for path in paths for file in ([path] if path.is_file() else path.rglob(pattern))})
 
 
+def git(*arguments: str) -> str:
+    result = subprocess.run(["git", *arguments], cwd=ROOT, stdout=subprocess.PIPE, encoding="utf-8", check=False)
+    if result.returncode:
+        sys.exit(f"git {' '.join(arguments)} failed with exit code {result.returncode}.")
+    return result.stdout
+
+
+def changed_lines(commit: str) -> dict[Path, Container[int]]:
+    """Return the new and changed lines of each Python file since `commit`, including uncommitted work."""
+    untracked = git("ls-files", "--others", "--exclude-standard", "*.py").splitlines()
+    changed = {ROOT / name: range(sys.maxsize) for name in untracked}
+    options = ["--unified=0", "--find-renames", "--no-prefix", "--no-color", "--no-ext-diff", "--diff-filter=d"]
+    for diff in git("diff", *options, commit, "--", "*.py").split("\ndiff --git "):
+        if name := re.search(r"^\+\+\+ (.+)$", diff, re.MULTILINE):
+            hunks = re.findall(r"^@@ \S+ \+(\d+),?(\d*) @@", diff, re.MULTILINE)
+            changed[ROOT / name[1]] = {int(first) + n for first, count in hunks for n in range(int(count or 1))}
+    return changed
+
+
+def find_tests(paths: list[Path], changed: Container[Path] | None) -> list[Path]:
+    """Return the test modules of the folders of `paths`.
+
+    With `changed`, return only the test modules that have changed or are named after one of `paths`, which is quicker.
+    """
+    if changed is None:
+        folders = {path.parent.relative_to(PACKAGE).as_posix() for path in paths}
+        names = [name for folder in folders for name in [folder, *MORE_TESTS.get(folder, [])]]
+        return find_files(ROOT / "tests", names, "test_*.py")
+    prefixes = tuple(f"test_{path.stem}" for path in paths)
+    modules = find_files(ROOT, ["tests"], "test_*.py")
+    return [path for path in modules if path in changed or path.stem.startswith(prefixes)]
+
+
 def is_for_type_checker(node) -> bool:
     """Return whether `node` is part of an annotation, or of an assertion, which only narrows a type."""
     while node.parent is not None:
@@ -187,13 +222,17 @@ def index_functions(source: str, path: Path) -> dict[tuple[int, str, tuple[str, 
     return {(code.co_firstlineno, code.co_name, code.co_freevars): code for code in codes if code.co_name[0] != "<"}
 
 
-def draw_mutants(paths: list[Path], rng: random.Random, only_operands: bool) -> Iterator[Mutant]:
-    """Yield mutants in random order.
+def draw_mutants(
+    paths: list[Path], changed: dict[Path, Container[int]] | None, rng: random.Random, only_operands: bool
+) -> Iterator[Mutant]:
+    """Yield mutants in random order. With `changed`, mutate only code that starts on one of those lines.
 
     Each place in the code is equally likely, however many mutations it has. Dropping an operand is a place of its own.
     """
     sources = {path: path.read_text(encoding="utf-8") for path in paths}
     nodes = [(path, node) for path, source in sources.items() for node in ast_nodes(parso.parse(source))]
+    if changed is not None:
+        nodes = [(path, node) for path, node in nodes if node.start_pos[0] in changed[path]]
     places = [(path, node, True) for path, node in nodes if is_droppable(node)]
     if not only_operands:
         places += [(path, node, False) for path, node in nodes]
@@ -344,7 +383,8 @@ def report(number: int, mutant: Mutant, outcome: str, detail: str) -> None:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.mutation", description=__doc__.splitlines()[0])
     add = parser.add_argument
-    add("paths", nargs="*", default=CRITICAL, help=f"folders or modules in twisted_p2p (default: {' '.join(CRITICAL)})")
+    add("paths", nargs="*", help=f"folders or modules in twisted_p2p (default: {' '.join(CRITICAL)}; all with --since)")
+    add("--since", metavar="COMMIT", help="mutate only the lines that have changed since this commit")
     add("--exclude", nargs="+", default=[], metavar="PATH", help="folders or modules to leave out")
     add("--operands", action="store_true", help="only drop operands of compound conditions")
     add("--sample", type=int, default=100, help="number of mutants (default: 100)")
@@ -352,9 +392,14 @@ def parse_arguments() -> argparse.Namespace:
     add("--seconds", type=float, default=20, help="CPU seconds of tests after which a mutant survives (default: 20)")
     add("--only", type=int, nargs="+", metavar="NUMBER", help="run only these mutants of the sample")
     add(
-        "--tests", nargs="+", metavar="PATH", help="folders or modules in tests (default: those of the mutated folders)"
+        "--tests",
+        nargs="+",
+        metavar="PATH",
+        help="folders or modules in tests (default: those of the mutated folders; "
+        "with --since, the modules that have changed or are named after a mutated module)",
     )
     arguments = parser.parse_args()
+    arguments.paths = arguments.paths or (["."] if arguments.since else CRITICAL)
     for root, names in (PACKAGE, arguments.paths + arguments.exclude), (ROOT / "tests", arguments.tests or []):
         for name in names:
             if not (root / name).exists():
@@ -376,14 +421,19 @@ def main() -> int:
 
     excluded = find_files(PACKAGE, arguments.exclude, "*.py")
     paths = [path for path in find_files(PACKAGE, arguments.paths, "*.py") if path not in excluded]
-    folders = {path.parent.relative_to(PACKAGE).as_posix() for path in paths}
-    tests = arguments.tests or [name for folder in folders for name in [folder, *MORE_TESTS.get(folder, [])]]
-    drawn = draw_mutants(paths, random.Random(arguments.seed), arguments.operands)
+    changed = changed_lines(arguments.since) if arguments.since else None
+    if changed is not None:
+        paths = [path for path in paths if path in changed]
+    tests = find_files(ROOT / "tests", arguments.tests, "test_*.py") if arguments.tests else find_tests(paths, changed)
+    drawn = draw_mutants(paths, changed, random.Random(arguments.seed), arguments.operands)
     sample = enumerate(itertools.islice(drawn, arguments.sample), 1)
     mutants = {number: mutant for number, mutant in sample if not arguments.only or number in arguments.only}
-    recording = in_child(record, [*mutants.values()], find_files(ROOT / "tests", tests, "test_*.py"))
+    if not mutants:
+        print("There is nothing to mutate.")
+        return 0
+    recording = in_child(record, [*mutants.values()], tests)
     if recording is None or not recording.seconds:
-        sys.exit(f"No test passed in: {' '.join(tests)}. Name the tests with --tests.")
+        sys.exit(f"No test passed in {len(tests)} test modules. Name the tests with --tests.")
     print(f"{len(recording.seconds)} tests pass in {sum(recording.seconds.values()):.0f} CPU seconds.", flush=True)
 
     outcomes, functions = Counter(), []
