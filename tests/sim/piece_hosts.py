@@ -52,6 +52,8 @@ class BurstLine(SharedLine):
         return super().carry(size, now)
 
     def window(self, latency: float) -> float:
+        if self.is_fair and self.rate:
+            return super().window(latency)
         return self.rate * (self.queue + latency) / max(1, self.users) if self.rate else MAX_SEND_BUFFER
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.blocks import DELAY, shaped_world
-from twisted_p2p.sim.access_lines import HEADERS, SEGMENT
+from twisted_p2p.sim.access_lines import HEADERS, SEGMENT, LinkTransfer, SharedLine
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 
@@ -75,3 +77,62 @@ class DistantLineTests(SynchronousTestCase):
     def test_congestion_is_reported_before_the_next_broadcast_of_the_same_instant(self) -> None:
         broadcast_from([self.sender], 3, "x" * 200_000)
         self.assertEqual(self.sender.core.unsent(), 2)
+
+
+class FairQueueTests(SynchronousTestCase):
+    RATE, DELAY = 125_000, 0.025
+
+    def setUp(self) -> None:
+        self.world = World(latency=(self.DELAY, self.DELAY))
+        self.line = SharedLine(self.RATE, is_fair=True)
+        self.arrivals = {}
+
+    def connect(self, up: SharedLine | None = None, down: SharedLine | None = None):
+        """Return a function that writes a line with a name and a size to a new connection."""
+        began, pipe = self.world.now, SimpleNamespace(due=0.0, closed=False)
+
+        def on_arrived(lines, incomplete) -> None:
+            self.arrivals.update({line.strip().decode(): self.world.now - began for line in lines})
+
+        transfer = LinkTransfer(
+            self.world, pipe, up or SharedLine(), down or SharedLine(), lambda go: go(), int, on_arrived
+        )
+        return lambda name, size: transfer.write([name.encode().ljust(size - 1)], size)
+
+    def seconds_for(self, size: int) -> float:
+        return size / self.RATE * (1 + HEADERS / SEGMENT)
+
+    def ping_beside_uploads(self, **line: SharedLine) -> float:
+        for name in "abc":
+            self.connect(**line)(name, 100_000)
+        self.world.run(1)
+        self.connect(**line)("ping", 50)
+        self.world.run(5)
+        return self.arrivals["ping"] - self.DELAY
+
+    def test_short_packet_bypasses_the_queues_of_other_connections(self) -> None:
+        self.assertLess(self.ping_beside_uploads(up=self.line), 0.03)
+        self.assertLess(self.ping_beside_uploads(down=self.line), 0.03)
+        self.assertGreater(self.ping_beside_uploads(up=SharedLine(self.RATE)), 0.25)
+
+    def test_connections_get_equal_shares_of_the_whole_rate(self) -> None:
+        self.connect(self.line)("short", 50_000)
+        self.connect(self.line)("long", 150_000)
+        self.world.run(5)
+        self.assertApproximates(self.arrivals["short"], self.seconds_for(100_000), 0.06)
+        self.assertApproximates(self.arrivals["long"], self.seconds_for(200_000), 0.06)
+
+    def test_slow_receivers_leave_their_share_to_a_fast_one(self) -> None:
+        for name in "abc":
+            self.connect(self.line, SharedLine(self.RATE / 20))(name, 100_000)
+        self.connect(self.line)("fast", 200_000)
+        self.world.run(5)
+        self.assertApproximates(self.arrivals["fast"], self.seconds_for(200_000) / 0.85, 0.15)
+
+    def test_switch_to_fifo_keeps_the_order_of_a_connection(self) -> None:
+        write = self.connect(self.line)
+        for number in range(10):
+            self.line.is_fair = number < 5
+            write(str(number), 500)
+        self.world.run(1)
+        self.assertEqual("".join(self.arrivals), "0123456789")

@@ -1,15 +1,17 @@
 """A simulated host's access line: an uplink and a downlink that all its connections share.
 
-Each direction is a FIFO queue in front of a fixed rate. `LineTransfer` reduces TCP to its steady state: the
-connections that have data keep the queue full, and get equal shares of it. `LinkTransfer` adds slow start, and the
-small lines that overtake a long write. Drops and the bytes of acknowledgements are not modelled.
+Each direction is a FIFO queue, or a `FairQueue`, in front of a fixed rate. `LineTransfer` reduces TCP to its steady
+state: the connections that have data keep the queue full, and get equal shares of it. `LinkTransfer` adds slow start,
+and the small lines that overtake a long write. Drops and the bytes of acknowledgements are not modelled.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from heapq import heappop, heappush
+from itertools import count
 from math import ceil
 from typing import ClassVar, Protocol
 
@@ -19,6 +21,8 @@ from twisted_p2p.core.wire import lane_of, may_overtake
 
 QUEUE_SECONDS = 0.3
 """The queueing delay on a saturated line. Home routers commonly buffer that much."""
+FAIR_QUEUE_SECONDS = 0.04
+"""The delay of a connection's own queue under fair queueing, where CoDel makes TCP back off early."""
 SEGMENT, HEADERS = 1_400, 80
 """The payload of a packet, and the bytes that IP, TCP and TLS add to it."""
 UNSENT_MAX, FIRST_UNSENT_MAX = 16_384, 131_072
@@ -32,19 +36,69 @@ _TRAIN, _TRAIN_SECONDS = 5 * SEGMENT, 0.02
 
 
 @attrs.define(eq=False)
+class FairQueue:
+    """Gives each connection its own queue and an equal share of a line, as fq_codel and CAKE do.
+
+    This is self-clocked fair queueing. A packet's tag is the number of bytes that a connection which always had data
+    would have sent by the end of that packet, and the lowest tag goes first. An idle connection has a credit of one
+    segment, like a new flow in RFC 8290, so its short packet waits only for the packet that is being sent.
+
+    Attributes:
+        last_tags: The tag of the last packet of each connection that has a packet here.
+    """
+
+    last_tags: dict[object, int] = attrs.field(factory=dict)
+    _waiting: list[tuple[int, int, int, object, Callable[[], object]]] = attrs.field(factory=list)
+    _order: Iterator[int] = attrs.field(factory=count)
+    _current_tag: int = 0
+
+    def add(self, world: Backbone, line: SharedLine, flow: object, size: int, then: Callable[[], object]) -> None:
+        """Queue a packet of the connection `flow`, and call `then` when it has crossed `line`."""
+        is_idle = not self.last_tags
+        tag = self.last_tags[flow] = self.last_tags.get(flow, self._current_tag - SEGMENT) + size
+        heappush(self._waiting, (tag, next(self._order), size, flow, then))
+        if is_idle:
+            self._send_next(world, line)
+
+    def _send_next(self, world: Backbone, line: SharedLine) -> None:
+        tag, _, size, flow, then = heappop(self._waiting)
+        self._current_tag = max(self._current_tag, tag)
+
+        def on_sent() -> None:
+            if self.last_tags[flow] == tag:
+                del self.last_tags[flow]
+            if self._waiting:
+                self._send_next(world, line)
+            then()
+
+        world.at(line.carry(size, world.now), on_sent)
+
+
+@attrs.define(eq=False)
 class SharedLine:
     """One direction of an access line.
 
     Attributes:
         rate: Bytes per second, or 0 for no limit.
         carried: The bytes that have entered the line, with their headers.
+        is_fair: Whether the router uses fair queueing instead of one FIFO queue.
     """
 
     rate: float = 0.0
     carried: int = 0
     users: int = 0
     """The number of connections that have data on the line."""
+    is_fair: bool = False
+    _fair_queue: FairQueue = attrs.field(factory=FairQueue)
     _free_at: float = 0.0
+
+    def enqueue(self, world: Backbone, flow: object, size: int, then: Callable[[float], object]) -> None:
+        """Queue a packet of the connection `flow`. Call `then` with the time at which it has crossed, once known."""
+        # After a switch to FIFO, a packet must not overtake those that are still in the fair queue.
+        if self.is_fair or self._fair_queue.last_tags:
+            self._fair_queue.add(world, self, flow, size, lambda: then(world.now))
+        else:
+            then(self.carry(size, world.now))
 
     def carry(self, size: int, now: float) -> float:
         """Queue `size` bytes in full packets, and return the time at which they have crossed the line."""
@@ -59,6 +113,10 @@ class SharedLine:
 
     def window(self, latency: float) -> float:
         """Return the bytes that each connection may have in transit."""
+        if self.is_fair and self.rate:
+            # A connection that is limited elsewhere has no queue here, and leaves its share to the others.
+            share = self.rate / max(1, len(self._fair_queue.last_tags))
+            return max(2 * SEGMENT, share * (FAIR_QUEUE_SECONDS + latency))
         return self.rate * (QUEUE_SECONDS + latency) / max(1, self.users) if self.rate else float("inf")
 
 
@@ -146,12 +204,10 @@ class LineTransfer:
         self._is_scheduled = False
         if self.pipe.closed:
             self._lines.clear()
-        world = self.world
         while self._lines and self._has_window():
             lines, size = self._take_packet()
             self._count_in_transit(size)
-            self.pipe.due = max(self.up.carry(size, world.now) + world.delay(), self.pipe.due)
-            world.at(self.pipe.due, partial(self._reach_downlink, lines, self._offset, size))
+            self.up.enqueue(self.world, self, size, partial(self._leave_uplink, lines, self._offset, size))
         if self._on_end is not None and not (self._lines or self._in_transit):
             then, self._on_end = self._on_end, None
             then()
@@ -178,8 +234,13 @@ class LineTransfer:
         self.up.users += change
         self.down.users += change
 
+    def _leave_uplink(self, lines: list[bytes], incomplete: int, size: int, when: float) -> None:
+        self.pipe.due = max(when + self.world.delay(), self.pipe.due)
+        self.world.at(self.pipe.due, partial(self._reach_downlink, lines, incomplete, size))
+
     def _reach_downlink(self, lines: list[bytes], incomplete: int, size: int) -> None:
-        self.world.at(self.down.carry(size, self.world.now), partial(self._arrive, lines, incomplete, size))
+        arrive = partial(self._arrive, lines, incomplete, size)
+        self.down.enqueue(self.world, self, size, lambda when: self.world.at(when, arrive))
 
     def _arrive(self, lines: list[bytes], incomplete: int, size: int) -> None:
         self._count_in_transit(-size)

@@ -230,10 +230,14 @@ class World:
 
     # --- the network
 
-    def shape(self, peer: SimPeer, up: float, down: float | None = None) -> None:
-        """Limit the line of a peer's host, in bytes per second; 0 lifts the limit. `down` defaults to `up`."""
+    def shape(self, peer: SimPeer, up: float, down: float | None = None, is_fair: bool = False) -> None:
+        """Limit the line of a peer's host, in bytes per second; 0 lifts the limit. `down` defaults to `up`.
+
+        With `is_fair`, the router uses fair queueing in both directions.
+        """
         line, self._is_shaped = self.lines[peer], True
         line.up.rate, line.down.rate = up, up if down is None else down
+        line.up.is_fair = line.down.is_fair = is_fair
 
     def cut(self, source: SimPeer, target: SimPeer, both: bool = True) -> None:
         """Block all traffic from `source` to `target`, and in the other direction if `both` is true."""
