@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -28,6 +28,12 @@ RATE_TIME = 3.0
 """The time constant of the measured rates, in seconds."""
 METERED_PEERS_MAX = 256
 """The maximum number of peers whose traffic is remembered. The longest idle are dropped first."""
+METERED_TRANSFERS_MAX = 1_024
+"""The same for the transfers, each of one file to or from one peer."""
+BITMAP_PARTS = "held", "entries", "inventory"
+"""The parts that only describe what a holder has. They are polled, and are no progress of a transfer."""
+
+K = TypeVar("K")
 
 
 @attrs.define(eq=False, repr=False)
@@ -104,15 +110,15 @@ class MeasuredFlow:
 
     total: int = 0
     _rate: float = 0.0
-    _updated_at: float = -math.inf
+    updated_at: float = -math.inf
 
     def add(self, size: int, now: float) -> None:
         """Count `size` bytes."""
-        self.total, self._rate, self._updated_at = self.total + size, self.rate(now) + size / RATE_TIME, now
+        self.total, self._rate, self.updated_at = self.total + size, self.rate(now) + size / RATE_TIME, now
 
     def rate(self, now: float) -> float:
         """Return the recent rate in bytes per second."""
-        return self._rate * math.exp(min(0.0, self._updated_at - now) / RATE_TIME)
+        return self._rate * math.exp(min(0.0, self.updated_at - now) / RATE_TIME)
 
 
 @attrs.define(eq=False, repr=False)
@@ -122,10 +128,19 @@ class TrafficMeter:
     clock: Any
     sent: dict[str, MeasuredFlow] = attrs.field(factory=dict)
     received: dict[str, MeasuredFlow] = attrs.field(factory=dict)
+    uploads: dict[tuple[str, str], MeasuredFlow] = attrs.field(factory=dict)
+    """By peer and file id."""
+    downloads: dict[tuple[str, str], MeasuredFlow] = attrs.field(factory=dict)
 
-    def count(self, peer: str, size: int, is_sent: bool) -> None:
-        """Count `size` bytes that were sent to `peer`, or received from it."""
-        flows = self.sent if is_sent else self.received
-        flow = flows.get(peer) or MeasuredFlow()
-        flow.add(size, self.clock.seconds())
-        put_bounded(flows, peer, flow, METERED_PEERS_MAX)
+    def count(self, peer: str, size: int, is_sent: bool, file: str = "") -> None:
+        """Count `size` bytes that were sent to `peer`, or received from it. `file` is "" for `BITMAP_PARTS`."""
+        now = self.clock.seconds()
+        _add(self.sent if is_sent else self.received, peer, size, now, METERED_PEERS_MAX)
+        if file and size:
+            _add(self.uploads if is_sent else self.downloads, (peer, file), size, now, METERED_TRANSFERS_MAX)
+
+
+def _add(flows: dict[K, MeasuredFlow], key: K, size: int, now: float, limit: int) -> None:
+    flow = flows.get(key) or MeasuredFlow()
+    flow.add(size, now)
+    put_bounded(flows, key, flow, limit)
