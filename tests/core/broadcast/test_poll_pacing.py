@@ -1,0 +1,93 @@
+"""Tests for `PollPacer`, which limits the backlog of slow handlers."""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.core.broadcast.poll_pacing import MAX_RESPONDERS, PollPacer
+
+TIMEOUT = 5.0
+
+
+class PollPacerTests(SynchronousTestCase):
+    def setUp(self):
+        self.pacer = PollPacer()
+
+    def send(self, *numbers):
+        for number in numbers:
+            self.pacer.on_sent(str(number))
+
+    def respond(self, number, now, peer="a", sent_at=0.0):
+        self.pacer.on_response(str(number), peer, sent_at, TIMEOUT, now)
+
+    def room(self):
+        """Send polls until the pacer holds one back, and return how many that were."""
+        for count in range(100):
+            if not self.pacer.has_room(TIMEOUT):
+                return count
+            self.send(100 + count)
+        return None
+
+    def overload(self, seconds=0.7, slow=("a",), fast=(), ends_at=TIMEOUT, is_late=True):
+        """Send ten polls at once to handlers that take them in turn, and let the rest time out."""
+        self.send(*range(10))
+        for number in range(10):
+            for peer in fast:
+                self.respond(number, 0.01, peer)
+            for peer in slow if (number + 1) * seconds < TIMEOUT else ():
+                self.respond(number, (number + 1) * seconds, peer)
+        for number in range(10):
+            self.pacer.on_finished(str(number), is_late, ends_at)
+
+    def test_backlog_after_a_loss_takes_half_of_the_spare_time_but_is_at_least_one_poll(self):
+        for seconds, room in (0.55, 5), (0.7, 4), (1.2, 2), (2, 1), (4, 1):
+            self.setUp()
+            self.overload(seconds)
+            self.assertEqual(self.room(), room, seconds)
+
+    def test_slow_responses_without_a_loss_are_not_paced(self):
+        self.overload(0.49)
+        self.assertIsNone(self.room())
+
+    def test_poll_that_ends_promptly_without_a_response_is_no_loss(self):
+        self.overload(is_late=False)
+        self.assertIsNone(self.room())
+
+    def test_silence_that_the_pace_does_not_explain_ends_the_pacing(self):
+        for ends_at, room in (6.2, 4), (9, None):
+            self.setUp()
+            self.overload(ends_at=ends_at)
+            self.assertEqual(self.room(), room)
+
+    def test_only_a_majority_of_slow_responders_holds_polls_back(self):
+        for slow, fast, room in ("a", "x", None), ("ab", "x", 4), ("ab", "xy", None):
+            self.setUp()
+            self.overload(slow=slow, fast=fast)
+            self.assertEqual(self.room(), room)
+
+    def test_response_makes_room_although_its_poll_still_waits_for_another_peer(self):
+        self.overload()
+        self.room()
+        self.respond(100, 5.7, sent_at=5)
+        self.assertTrue(self.pacer.has_room(TIMEOUT))
+
+    def test_response_that_overtakes_three_polls_ends_the_pacing(self):
+        for number, is_paced in (102, True), (103, False):
+            self.setUp()
+            self.overload()
+            self.room()
+            self.respond(number, 5.7, sent_at=5)
+            self.pacer.on_sent("next")
+            self.assertEqual(not self.pacer.has_room(timeout=0.1), is_paced)
+
+    def test_handler_that_is_slow_without_a_backlog_ends_the_pacing(self):
+        for now, is_paced in (7.8, True), (7.9, False):
+            self.setUp()
+            self.overload()
+            self.room()
+            self.respond(100, now, sent_at=5)
+            self.assertEqual(not self.pacer.has_room(TIMEOUT), is_paced)
+
+    def test_responders_beyond_the_limit_are_not_measured(self):
+        self.overload(slow=[f"slow {n}" for n in range(100)], fast=[f"fast {n}" for n in range(MAX_RESPONDERS // 2)])
+        self.assertIsNone(self.room())

@@ -1,0 +1,57 @@
+"""A batch of `ask_all` calls slows down to the pace of its handlers, and only if that saves responses."""
+
+from __future__ import annotations
+
+from twisted.internet.defer import gatherResults
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.testing import MemoryNetwork
+
+CALLS = 60
+
+
+class BatchTests(SynchronousTestCase):
+    def begin(self, *handlers):
+        """Start a batch. Each handler is given as its seconds per request and its concurrency."""
+        self.network = MemoryNetwork()
+        self.caller = self.network.node()
+        for seconds, concurrency in handlers:
+            worker = self.network.node()
+            clock = self.network.clock(worker)
+            worker.on_direct(lambda _, clock=clock, s=seconds: deferLater(clock, s, list), concurrency=concurrency)
+            worker.on_direct(lambda _: "up", topic="status")
+        self.network.settle()
+        self.began = self.network.world.now
+        return gatherResults([self.caller.ask_all(number) for number in range(CALLS)])
+
+    def finish(self, batch):
+        """Return the number of responses to each call, and the seconds that the batch took."""
+        self.network.world.run_until(lambda: batch.called, 300)
+        return [len(each) for each in self.successResultOf(batch)], self.network.world.now - self.began
+
+    def test_serial_handlers_lose_responses_only_at_the_start(self):
+        for seconds, slots in (0.7, 1), (2, 1), (2, 2):
+            counts, took = self.finish(self.begin(*[(seconds, slots)] * 3))
+            self.assertEqual(set(counts[20:]), {3})
+            self.assertLess(took, 1.1 * CALLS * seconds / slots)
+
+    def test_one_slow_or_hung_responder_does_not_set_the_pace(self):
+        for seconds in 2, 1000:
+            counts, took = self.finish(self.begin((seconds, 1), (0, None)))
+            self.assertGreaterEqual(min(counts), 1)
+            self.assertLess(took, 31)
+
+    def test_slow_concurrent_handlers_are_not_paced(self):
+        counts, took = self.finish(self.begin((3, None), (3, None)))
+        self.assertEqual(set(counts), {2})
+        self.assertLess(took, 21)
+
+    def test_paced_batch_delays_neither_other_topics_nor_lookups(self):
+        batch = self.begin((2, 1), (2, 1))
+        self.network.advance(20)
+        calls = [self.caller.ask_all(None, topic="status"), self.caller.ask_any(None, topic="status")]
+        self.network.advance(0.6)
+        self.assertEqual([len(self.successResultOf(each)) for each in calls], [2, len("up")])
+        self.finish(batch)
+        self.assertEqual(self.caller.shell.core.polls._pacers, {})
