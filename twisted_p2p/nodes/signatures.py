@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import TypeGuard
 
 from twisted_p2p.core.interfaces import ISigner
 from twisted_p2p.core.wire import application_bytes
@@ -17,9 +18,21 @@ _verifier = Ed25519Verifier()
 def sign_with(signer: ISigner, data: bytes | str) -> str:
     """Return the signature of application data. See `Network.sign`."""
     signed = _signed_bytes(data)
+    return real_key(signer).sign(signed)
+
+
+def real_key(signer: ISigner) -> Ed25519Signer:
+    """Return `signer`. Raises P2PError if it is a simulated key."""
     if not isinstance(signer, Ed25519Signer):
-        raise P2PError("This node has a simulated key, which cannot sign. Use MemoryNetwork(real_keys=True).")
-    return signer.sign(signed)
+        raise P2PError(
+            "This node has a simulated key, which cannot sign or encrypt. Use MemoryNetwork(real_keys=True)."
+        )
+    return signer
+
+
+def is_peer_id(value: object) -> TypeGuard[str]:
+    """Return whether `value` is a peer id in canonical form."""
+    return isinstance(value, str) and bool(_is_peer_id(value))
 
 
 def verify(peer_id: str, data: bytes | str, signature: str) -> bool:
@@ -41,9 +54,7 @@ def verify(peer_id: str, data: bytes | str, signature: str) -> bool:
 
 def _matches(peer_id: object, signature: object) -> bool:
     """Return whether both are in canonical form. Otherwise one signature would have many valid spellings."""
-    if not (isinstance(peer_id, str) and isinstance(signature, str)):
-        return False
-    return bool(_is_peer_id(peer_id) and _is_signature(signature))
+    return is_peer_id(peer_id) and isinstance(signature, str) and bool(_is_signature(signature))
 
 
 def _signed_bytes(data: object) -> bytes:
