@@ -35,11 +35,11 @@ def main():
     with peer:  # leaves the network on exit, even after an exception
         if is_lan:
             peer.join_network()  # LAN discovery
-            print(f"You are <{peer.peer[:8]}>. Peers on the LAN can discover you.", flush=True)
+            print(f"You are <{peer.id[:8]}>. Peers on the LAN can discover you.", flush=True)
         else:
             if len(sys.argv) > 2:
                 peer.join_network(sys.argv[2], timeout=10)
-            print(f"You are <{peer.peer[:8]}>. Other peers can join at 127.0.0.1:{peer.port}.", flush=True)
+            print(f"You are <{peer.id[:8]}>. Other peers can join at 127.0.0.1:{peer.port}.", flush=True)
         for line in sys.stdin:
             if line.strip():
                 try:
