@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
 from tests.nodes.test_node import NodeCase
@@ -74,6 +74,32 @@ class NoPeerFoundTests(SearchCase):
         self.successResultOf(joined)
         self.assert_merged([one, two], 5)
         self.assertEqual(len(self.warnings), 1)
+
+    def test_every_discovered_address_is_dialled_before_the_peer_continues_alone(self) -> None:
+        """The addresses are dialled in random order, so several peers try."""
+        server = self.node(genesis=True)
+        server.startService()
+        closed = [("10.9.9.9", port) for port in range(1, 32)]
+        for _ in range(3):
+            client = self.node()
+            self.peers[client].look_around = lambda: succeed([*closed, server.address])
+            client.startService()
+            joined = client.join_network()
+            self.world.run(GRACE_PERIOD)
+            self.successResultOf(joined)
+            self.assertEqual((client.has_company, self.warnings), (True, []))
+            client.stopService()
+
+    def test_query_is_repeated_if_no_peer_that_has_replied_can_be_reached(self) -> None:
+        server, client = self.node(genesis=True), self.node()
+        server.startService()
+        replies = iter([[("10.9.9.9", 1), ("10.9.9.9", 2)]])
+        self.peers[client].look_around = lambda: succeed(next(replies, [server.address]))
+        client.startService()
+        joined = client.join_network()
+        self.world.run(GRACE_PERIOD)
+        self.successResultOf(joined)
+        self.assertEqual((client.has_company, self.warnings), (True, []))
 
     def test_peer_of_another_network_at_the_default_address_does_not_prevent_bootstrap(self) -> None:
         foreign, (one, two) = self.default_address_node(genesis=True), self.discoverable_nodes(2)
