@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, Node
 from twisted_p2p.net.file_traffic import DEBT_MAX, REPLY_WAIT_MAX, UploadLimit
-from twisted_p2p.nodes.argument_checks import read_upload_rate
+from twisted_p2p.nodes.argument_checks import read_rate
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.testing import MemoryNetwork
@@ -82,7 +82,7 @@ class UploadLimitTests(SynchronousTestCase):
             3 << 19: ("1.5M", "1.5 MB/s"),
             250_000: ("2Mbit", "2 Mbit/s", "2Mbps", "2000kbit"),
         }.items():
-            self.assertEqual({read_upload_rate(text) for text in texts}, {rate})
+            self.assertEqual({read_rate(text) for text in texts}, {rate})
         for wrong in ("", "fast", "-1", -1, 500, "500", "2Mb/s", "1,5M", float("nan"), float("inf"), "9999G"):
-            self.assertRaises(ValueError, read_upload_rate, wrong)
-        self.assertRaises(TypeError, read_upload_rate, True)
+            self.assertRaises(ValueError, read_rate, wrong)
+        self.assertRaises(TypeError, read_rate, True)
