@@ -415,11 +415,11 @@ class BytesTests(PairTestCase):
         self.network.settle()
         self.assertEqual(seen, [data])
 
-    def test_poll_limits_for_bytes_are_as_documented(self) -> None:
+    def test_poll_limit_for_bytes_is_as_documented(self) -> None:
         self.bob.on_direct(lambda direct: bytes(len(direct.value) - 12_282 + 3_069))
         self.assertEqual(self.assertRaises(MessageTooBig, self.ann.ask_all, bytes(12_283)).limit, 12_282)
         self.assertEqual(self.result(self.ann.ask_all(bytes(12_279))), {self.bob.peer: bytes(3_066)})
-        self.assertEqual(self.result(self.ann.ask_all(bytes(12_280))), {})
+        self.assertEqual(self.result(self.ann.ask_all(bytes(12_282))), {self.bob.peer: bytes(3_069)})
 
     def test_oversized_response_is_reported_by_its_length(self) -> None:
         self.bob.on_direct(lambda _: bytes(300_000))

@@ -8,7 +8,8 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import Direct, MessageTooBig, NotRunning
-from twisted_p2p.core.wire import INQUIRY_MAX, REPLY_MAX
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.wire import INQUIRY_MAX
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -43,14 +44,14 @@ class AskAllTests(SynchronousTestCase):
         waiting: Deferred[Any] = Deferred()
         silent.on_direct(lambda direct: 1, topic="another")
         failing.on_direct(lambda direct: 1 / 0)
-        long.on_direct(lambda direct: "x" * REPLY_MAX)
+        long.on_direct(lambda direct: "x" * LAN.message_max)
         slow.on_direct(lambda direct: waiting)
         began = self.network.world.now
         self.assertEqual(self.network.result(self.node.ask_all("?", timeout=2)), {})
         self.assertEqual(round(self.network.world.now - began), 2)
         self.network.advance(0.5)
         self.assertTrue(waiting.called)
-        self.flushLoggedErrors(ZeroDivisionError)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError, MessageTooBig)), 2)
 
     def test_frozen_peer_does_not_block_the_other_responses(self) -> None:
         for other in self.others:
