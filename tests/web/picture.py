@@ -1,17 +1,26 @@
-"""Takes a screenshot of the web page in Chromium, with simulated peers: python -m tests.web.picture docs/page.png
+"""Takes the manual's screenshots of the web page in Chromium.
 
-It takes half a minute. Check the result, because the labels of simultaneous senders may overlap.
+    python -m tests.web.picture docs/page.png
+    python -m tests.web.picture --files docs/transfer.png
+
+Each takes under a minute. Check the result, because the labels of simultaneous senders may overlap.
 """
 
 from __future__ import annotations
 
+import argparse
+import os
 import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from pathlib import Path
 
 from tests.live.browser import Browser
+from tests.nodes.folders.trees import write_tree
+from twisted_p2p import Network
 
 WARM_UP = 25.0
 """Seconds until the lists and charts have data to show."""
@@ -19,7 +28,7 @@ ANIMATION_MIDPOINT = 0.35
 """Seconds until a message's animation is halfway to the farthest peer."""
 
 
-def main(path: Path) -> None:
+def show_broadcast(path: Path) -> None:
     """Save a screenshot just after the user has sent a message."""
     stage = [sys.executable, "-m", "tests.web.stage", "--peers", "18", "--port", "0", "--pace", "0.6"]
     with subprocess.Popen(stage, stdout=subprocess.PIPE, text=True) as running, tempfile.TemporaryDirectory() as folder:
@@ -38,5 +47,33 @@ def main(path: Path) -> None:
             running.terminate()
 
 
+def show_transfers(path: Path) -> None:
+    """Save a screenshot of the Files tab of a real peer that fetches a file and a folder, and uploads another file."""
+    with ExitStack() as stack:
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        threads = stack.enter_context(ThreadPoolExecutor())
+        names = "ann", "bob", "carol", "dave"
+        ann, bob, carol, dave = peers = [stack.enter_context(Network(about={"nick": name})) for name in names]
+        for peer, rate in zip(peers, ("300K", "500K", "400K", "250K"), strict=True):
+            peer.set_upload_rate(rate)
+            if peer is not ann:
+                peer.join_network(*ann.address)
+        write_tree(root, {"lecture-07.mkv": os.urandom(48_000_000), "survey-2026.sqlite": os.urandom(30_000_000)})
+        write_tree(root / "photos", {f"{number}.jpg": os.urandom(400_000) for number in range(60)})
+        film, _ = (peer.share(root / "lecture-07.mkv") for peer in (bob, carol))
+        ann.fetch(bob.share(b"Notes" * 900, "notes.txt"), root / "notes.txt")
+        page = stack.enter_context(Browser(root)).open(ann.open_page(), width=1200, height=800)
+        page.run("document.getElementById('tab-files').click()")
+        threads.submit(ann.fetch, film, root / "film")
+        threads.submit(ann.fetch, dave.share(root / "photos"), root / "copy")
+        threads.submit(carol.fetch, ann.share(root / "survey-2026.sqlite"), root / "survey")
+        time.sleep(WARM_UP + 10)
+        page.save_screenshot(path)
+
+
 if __name__ == "__main__":
-    main(Path(sys.argv[1]))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--files", action="store_true", help="show the Files tab during transfers")
+    parser.add_argument("path", type=Path, help="the PNG file to write")
+    options = parser.parse_args()
+    (show_transfers if options.files else show_broadcast)(options.path)

@@ -8,14 +8,19 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.nodes.files.peers import intercept
+from tests.nodes.folders.trees import write_tree
 from tests.web.client import connect
+from twisted_p2p.cli.formatting import transfer_lines
 from twisted_p2p.nodes.files.fetch_history import LISTED_MAX, MAP_CELLS, FetchRecord
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.monitor.overview import NodeOverview
-from twisted_p2p.web.monitor.transfers import SHARED_MAX
+from twisted_p2p.web.monitor.transfers import IDLE_TIME, SHARED_MAX
 from twisted_p2p.web.responses import TransfersResponse
 from twisted_p2p.web.routing_table import make_root
 
@@ -55,7 +60,85 @@ class TransfersTests(SynchronousTestCase):
         self.assertApproximates(peer["down"], 150_000, 75_000)
         fetching.cancel()
         self.finish(fetching)
-        self.assertEqual(self.get()["fetches"], [fetch | {"state": "cancelled"}])
+        (ended,) = self.get()["fetches"]
+        self.assertEqual((ended["state"], ended["map"], ended["peers"]), ("cancelled", fetch["map"], 0))
+        self.network.advance(60)
+        self.assertApproximates(self.get()["fetches"][0]["ended"], internals_of(self.ann).date() - 60, 1)
+
+    def activity(self) -> tuple[str, int, bool]:
+        """Return the activity of the first fetch, its senders, and whether it has a rate."""
+        fetch = self.get()["fetches"][0]
+        return fetch["activity"], fetch["peers"], fetch["rate"] > 0
+
+    def start(self, *arguments: Any, **options: Any) -> None:
+        fetching = self.ann.fetch(*arguments, timeout=None, **options)
+        self.addCleanup(lambda: fetching.addErrback(lambda _: None).cancel())
+
+    def test_departed_peer_is_no_sender_and_the_fetch_is_then_stalled(self) -> None:
+        self.bob.set_upload_rate(200_000)
+        self.start(self.finish(self.bob.share(b"x" * 2**21))["file"], self.folder / "film.mkv")
+        self.assertEqual(self.activity(), ("preparing", 0, False))
+        self.network.advance(3)
+        self.assertEqual((self.activity(), self.get()["fetches"][0]["name"]), (("receiving", 1, True), "film.mkv"))
+        self.bob.stopService()
+        self.network.advance(2)
+        self.assertEqual(self.activity(), ("receiving", 0, False))
+        self.network.advance(IDLE_TIME)
+        self.assertEqual(self.activity(), ("stalled", 0, False))
+        (line,) = transfer_lines(self.overview.status())
+        self.assertRegex(line, r"^fetch +film.mkv: \d+ % of 2.1 MB, stalled, no peer is sending$")
+
+    def test_fetch_of_a_folder_counts_its_large_files_until_the_holder_falls_silent(self) -> None:
+        write_tree(self.folder, {"photos/large": b"x" * 2**21})
+        self.bob.set_upload_rate(200_000)
+        self.finish(self.bob.share(self.folder / "photos"))
+        self.start("photos/", self.folder / "copy")
+        self.start("0" * 64)
+        self.network.advance(3)
+        self.assertEqual([each["peers"] for each in self.get()["fetches"]], [1, 0])
+        intercept(self.bob, lambda request: Deferred())
+        self.network.advance(IDLE_TIME + 3)
+        self.assertEqual(self.activity(), ("stalled", 0, False))
+
+    def test_follower_waits_for_a_new_version_and_is_not_stalled(self) -> None:
+        write_tree(self.folder, {"photos/small": b"data"})
+        version = self.finish(self.bob.share(self.folder / "photos"))["version"]
+        self.start("photos/", self.folder / "copy", newer_than=version)
+        self.network.advance(IDLE_TIME + 1)
+        self.assertEqual(self.activity(), ("following", 0, False))
+        write_tree(self.folder, {"photos/large": b"x" * 2**21})
+        self.bob.set_upload_rate(200_000)
+        self.finish(self.bob.share(self.folder / "photos"))
+        self.network.advance(3)
+        self.assertEqual(self.activity(), ("receiving", 1, True))
+
+    def test_publisher_sees_what_each_peer_downloads_and_its_traffic_is_charted(self) -> None:
+        write_tree(self.folder, {"photos/small": b"data", "photos/large": b"x" * (2**20 + 1)})
+        self.finish(self.bob.fetch(self.finish(self.ann.share(self.folder / "photos")), self.folder / "copy"))
+        self.finish(self.bob.fetch(self.finish(self.ann.share(b"12345", "notes"))))
+        folder, file = self.get()["uploads"]
+        self.assertEqual([folder["name"], folder["kind"], folder["peer"]], ["photos", "folder", self.bob.peer])
+        self.assertTrue(folder["sent"] > 2**20 + 5 and folder["rate"] > file["rate"] > 0)
+        self.assertEqual([file["name"], file["sent"], file["size"]], ["notes", 5, 5])
+        self.assertNotIn("private-place", str(self.get()))
+        self.network.advance(2 * IDLE_TIME)
+        figures = self.overview.figures.to_json()
+        self.assertEqual((self.get()["uploads"], sum(figures["down"])), ([], 0))
+        self.assertApproximates(sum(figures["up"]) * figures["every"], 2**20, 2_000)
+
+    def test_status_has_the_upload_limit_and_the_first_running_fetches(self) -> None:
+        self.assertEqual(transfer_lines(self.overview.status()), [])
+        self.ann.set_upload_rate(2048)
+        self.bob.set_upload_rate(200_000)
+        self.start(self.finish(self.bob.share(b"x" * 2**21, "film\x1b[2J")))
+        for number in range(6):
+            self.start(f"{number}" * 64)
+        self.network.advance(3)
+        limit, running, waiting, *_, last = transfer_lines(self.overview.status())
+        self.assertEqual(limit, "upload      files and folders are limited to 2 kB/s")
+        self.assertRegex(running, r"^fetch +film[^\x1b]+: \d+ % of 2.1 MB, \d+ kB/s from 1 peer, \d+ s left$")
+        self.assertEqual(waiting, "fetch       000000000000: looking for a source, or checking local files")
+        self.assertEqual(last, "fetch       and 2 more")
 
     def test_only_the_owner_gets_local_paths_and_no_client_gets_whole_ids(self) -> None:
         (self.folder / "taken").write_bytes(b"mine")

@@ -30,6 +30,8 @@ METERED_PEERS_MAX = 256
 """The maximum number of peers whose traffic is remembered. The longest idle are dropped first."""
 METERED_TRANSFERS_MAX = 1_024
 """The same for the transfers, each of one file to or from one peer."""
+HISTORY_INTERVAL, HISTORY_LENGTH = 10, 360
+"""The seconds per interval of the recorded traffic, and the number of intervals."""
 BITMAP_PARTS = "held", "entries", "inventory"
 """The parts that only describe what a holder has. They are polled, and are no progress of a transfer."""
 
@@ -131,11 +133,15 @@ class TrafficMeter:
     uploads: dict[tuple[str, str], MeasuredFlow] = attrs.field(factory=dict)
     """By peer and file id."""
     downloads: dict[tuple[str, str], MeasuredFlow] = attrs.field(factory=dict)
+    history: dict[tuple[int, bool], int] = attrs.field(factory=dict)
+    """The bytes in each recent interval, by its number and by whether they were sent."""
 
     def count(self, peer: str, size: int, is_sent: bool, file: str = "") -> None:
         """Count `size` bytes that were sent to `peer`, or received from it. `file` is "" for `BITMAP_PARTS`."""
         now = self.clock.seconds()
         _add(self.sent if is_sent else self.received, peer, size, now, METERED_PEERS_MAX)
+        interval = int(now) // HISTORY_INTERVAL, is_sent
+        put_bounded(self.history, interval, self.history.get(interval, 0) + size, 2 * HISTORY_LENGTH)
         if file and size:
             _add(self.uploads if is_sent else self.downloads, (peer, file), size, now, METERED_TRANSFERS_MAX)
 

@@ -43,6 +43,13 @@ def test_files_tab_follows_a_limited_transfer_and_shows_names_as_text(tmp_path: 
             assert not any(text in page.text for text in ("private-place", "\u202e"))
             assert page.run("document.querySelectorAll('#files img, #files u').length") == 0
             assert page.run(FITS)
+            page.wait(r"/kB\/s from 1 peer · \d+ \w+ left/.test(document.getElementById('fetches').textContent)")
+            assert "file download" in page.text and "broadcast latency" not in page.text
+        sender = browser.open(holder.open_page())
+        sender.run("document.getElementById('tab-files').click()")
+        sender.wait("document.getElementById('uploads').textContent.includes('of 33.6 MB sent')")
+        assert (MARKUP in sender.text, sender.logged_errors) == (True, [])
+        page.call("Page.bringToFront")
         holder.set_upload_rate(None)
         fetching.result(TIMEOUT)
         page.wait("document.getElementById('fetches').textContent.includes('done, 33.6 MB')")

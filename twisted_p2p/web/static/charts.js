@@ -1,9 +1,13 @@
-/** Four charts of the last hour. */
+/** Four charts of the last hour. The Files tab replaces two of them with the file traffic. */
 
-import { make, formatApproximate, formatDuration, formatLatency, formatInteger } from "./words.js";
+import { make, formatApproximate, formatDuration, formatLatency, formatInteger, formatSize } from "./words.js";
+
+const formatRate = rate => `${formatSize(Math.round(rate))}/s`;
 
 /** For each chart: the series, the title, the format, and the lowest limit of the vertical axis. */
 const SERIES = [
+  ["down", "file download", formatRate, 1000],
+  ["up", "file upload", formatRate, 1000],
   ["messages", "messages per second", formatApproximate, 1],
   ["farthest", "broadcast latency", formatLatency, 0.001],
   ["peers", "peers", formatInteger, 1],
@@ -20,10 +24,12 @@ export class Charts {
       canvas.setAttribute("aria-hidden", "true");
       const yAxis = make("div", "y-axis", top, make("span", "", "0"));
       const xAxis = make("div", "x-axis", start, make("span", "", "now"));
-      box.append(make("figure", "", make("figcaption", "", make("small", "", title), value), yAxis, canvas, xAxis));
+      const caption = make("figcaption", "", make("small", "", title), value);
+      box.append(make("figure", `chart-${name}`, caption, yAxis, canvas, xAxis));
       return { name, format, least, value, canvas, top, start };
     });
-    new ResizeObserver(() => this.#draw()).observe(box);
+    const observer = new ResizeObserver(() => this.#draw());
+    for (const figure of box.children) observer.observe(figure);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.#draw());
   }
 

@@ -1,25 +1,40 @@
-/** The Files tab: fetches with their progress and piece maps, the rates per peer, and the shared files and folders. */
+/** The Files tab: fetches with their progress and piece maps, uploads, the rates per peer, and what is shared. */
 
 import { get } from "./api.js";
-import { formatInteger, formatSize, line, make, plural } from "./words.js";
+import { clock, formatDuration, formatInteger, formatSize, line, make, plural, shorten } from "./words.js";
 
 const MAX_PEERS = 20;
 const IDLE_RATE = 100; // bytes per second; the peer's moving average never quite reaches 0
+const MAX_NAME = 60;
+const ACTIVITIES = {
+  following: "waiting for a new version",
+  preparing: "looking for a source, or checking local files",
+  stalled: "stalled, no peer is sending",
+  finishing: "finishing",
+};
 
 const formatRate = rate => (rate < IDLE_RATE ? "–" : `${formatSize(rate)}/s`);
-const nameOf = ({ kind, name, id }) => make("b", "theirs", (line(name, 120) || id) + (kind === "folder" ? "/" : ""));
+const titleOf = ({ kind, name, id }) => (shorten(line(name, Infinity), MAX_NAME) || id) + (kind === "folder" ? "/" : "");
+const nameOf = each => make("b", "theirs", titleOf(each));
 const errorOf = ({ error }) => (error ? [make("p", "theirs error", line(error, 500))] : []);
 
-function stateOf({ state, done, size, peers }) {
-  if (state === "done") return size ? `done, ${formatSize(size)}` : "done";
-  if (size === undefined) return state === "running" ? "waiting for a source" : state;
-  const amount = `${formatSize(done)} of ${formatSize(size)}`;
-  if (state !== "running") return `${state} at ${amount}`;
-  return `${size ? Math.floor((100 * done) / size) : 100} % · ${amount} · ${plural(peers, "peer")}`;
+function outcomeOf({ state, done, size, ended }) {
+  const amount = state === "done" ? `, ${formatSize(size)}` : ` at ${formatSize(done)} of ${formatSize(size)}`;
+  return `${state}${size ? amount : ""} · ${clock(ended)}`;
+}
+
+function progressOf({ activity, done, size, peers, rate }) {
+  const parts = size ? [`${Math.floor((100 * done) / size)} % of ${formatSize(size)}`] : [];
+  if (activity !== "receiving") parts.push(ACTIVITIES[activity]);
+  else if (rate >= IDLE_RATE) {
+    parts.push(`${formatRate(rate)} from ${plural(peers, "peer")}`);
+    if (size) parts.push(`${formatDuration((size - done) / rate)} left`);
+  }
+  return parts.join(" · ") || activity;
 }
 
 /** Draw the piece map, or a plain bar if there is none. Each cell's opacity is the stored share of its pieces. */
-function barOf({ state, map, done, size }) {
+function barOf({ state, activity, map, done, size }) {
   if (state === "done" || !size) return [];
   const cells = (map.length ? map : [100]).map(percent => {
     const cell = make("i");
@@ -27,14 +42,22 @@ function barOf({ state, map, done, size }) {
     if (!map.length) cell.style.flex = `0 0 ${(100 * done) / size}%`;
     return cell;
   });
-  const bar = make("div", `pieces ${state}`, ...cells);
+  const bar = make("div", `pieces ${activity === "stalled" ? activity : state}`, ...cells);
   bar.role = "progressbar";
   bar.ariaLabel = map.length ? "Stored pieces" : "Progress";
   bar.ariaValueNow = Math.floor((100 * done) / size);
   return [bar];
 }
 
-const fetchRow = each => make("li", "", nameOf(each), make("small", "", stateOf(each)), ...barOf(each), ...errorOf(each));
+function fetchRow(each) {
+  const state = make("small", each.activity, each.state === "running" ? progressOf(each) : outcomeOf(each));
+  return make("li", "", nameOf(each), state, ...barOf(each), ...errorOf(each));
+}
+
+function uploadRow(each) {
+  const amount = each.size ? ` · ${formatSize(each.sent)} of ${formatSize(each.size)} sent` : "";
+  return make("li", "", nameOf(each), make("small", "theirs", `to ${each.to} · ${formatRate(each.rate)}${amount}`));
+}
 
 function sharedRow(each) {
   const size = (each.kind === "folder" ? `${plural(each.files, "file")}, ` : "") + formatSize(each.size);
@@ -71,22 +94,36 @@ export class FilePanel {
     if (number === this.#latest) this.show(found);
   }
 
-  show({ upload_limit: limit, running, fetches, peers, matches, shared }) {
+  show({ upload_limit: limit, running, fetches, uploads, peers, matches, shared }) {
     const find = selector => this.box.querySelector(selector);
-    const total = field => formatRate(peers.reduce((sum, peer) => sum + peer[field], 0));
-    const limitText = limit ? `limit ${formatRate(limit)}` : "no limit";
-    find("#totals").textContent = `Down ${total("down")} · Up ${total("up")} (${limitText})`;
+    const peerName = peer => this.network.peers.get(peer)?.name ?? peer.slice(0, 8);
+    const total = (field, verb) => {
+      const rate = peers.reduce((sum, peer) => sum + peer[field], 0);
+      return rate < IDLE_RATE ? [] : [`${verb} ${formatRate(rate)}`];
+    };
+    const traffic = [...total("down", "Down"), ...total("up", "Up")].join(" · ") || "No file traffic";
+    find("#totals").textContent = `${traffic} · ${limit ? `upload limit ${formatSize(limit)}/s` : "no upload limit"}`;
 
     find("#fetches").hidden = !fetches.length;
     find("#fetches small").textContent = running ? `${formatInteger(running)} running` : "";
-    showList(find("#fetches ul"), fetches, fetchRow);
+    const { open = [], completed = [] } = Object.groupBy(fetches, each => (each.state === "done" ? "completed" : "open"));
+    showList(find("#fetches > ul"), open, fetchRow);
+    find("#fetches details").hidden = !completed.length;
+    find("#fetches summary").textContent = `${completed.length} completed`;
+    showList(find("#fetches details ul"), completed, fetchRow);
+
+    // Rows are sorted by name, so that they keep their places while the rates change.
+    const named = uploads.map(each => ({ ...each, to: peerName(each.peer) }));
+    named.sort((a, b) => titleOf(a).localeCompare(titleOf(b)) || a.to.localeCompare(b.to));
+    find("#uploads").hidden = !named.length;
+    showList(find("#uploads ul"), named, uploadRow);
 
     const speed = ({ up, down }) => (up + down < IDLE_RATE ? 0 : up + down);
     const busiest = peers.sort((a, b) => speed(b) - speed(a) || b.sent + b.received - a.sent - a.received);
     const rows = busiest.slice(0, MAX_PEERS).map(({ peer, down, up, received, sent }) => {
-      const name = this.network.peers.get(peer)?.name ?? peer.slice(0, 8);
-      return [name, formatRate(down), formatRate(up), formatSize(received), formatSize(sent)];
+      return [peerName(peer), formatRate(down), formatRate(up), formatSize(received), formatSize(sent)];
     });
+    rows.sort(([a], [b]) => a.localeCompare(b));
     find("#rates").hidden = !rows.length;
     find("#rates small").textContent = peers.length > MAX_PEERS ? `the busiest ${MAX_PEERS} of ${peers.length}` : "";
     showList(find("#rates tbody"), rows, cells => make("tr", "", ...cells.map(text => make("td", "theirs", text))));
