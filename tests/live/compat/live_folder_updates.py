@@ -39,5 +39,5 @@ def test_updates_travel_in_both_directions(peers: Peers, tmp_path: Path, version
         for edit in range(2):
             write_tree(source, {PATHS[edit]: b"from the old peer, and longer"})
             call_old("share", source)
-            new.fetch(f"project@{new.peers[0]['peer']}", new_copy, timeout=TIMEOUT)
+            new.fetch(f"project@{new.peers[0].id}", new_copy, timeout=TIMEOUT)
             assert read_tree(new_copy) == read_tree(source)
