@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.live.compat.live_released_transfers import PROGRAM
-from tests.live.processes import TIMEOUT, Peers
+from tests.live.processes import TIMEOUT, Peers, wait_until
 from tests.nodes.folders.trees import read_tree, write_tree
 from tests.released import RELEASES, unpack
 from twisted_p2p import Network
@@ -28,8 +28,9 @@ def test_updates_travel_in_both_directions(peers: Peers, tmp_path: Path, version
         old.wait_output("joined")
 
         def call_old(*call: object) -> None:
+            results = old.stdout.count(f"{call[-1]} ")
             old.say(json.dumps(call, default=str))
-            old.wait_output(f"{call[-1]} ")
+            wait_until(lambda: old.stdout.count(f"{call[-1]} ") > results, f"the result of {call[0]}")
 
         for edit in range(2):
             write_tree(source, {PATHS[edit]: b"from the new peer"})
