@@ -43,6 +43,8 @@ CASES = {
     "mixed-32": Workload(32, mbit=0),
     "mixed-100": Workload(100, mbit=0, blocks=6),
     "large-32": Workload(32, size=2_000_000, blocks=3, every=30, transactions=1),
+    "4mb-whole-32": Workload(32, size=4_000_000, blocks=1, every=10, transactions=1),
+    "4mb-parts-32": Workload(32, size=4_000_000, blocks=1, every=10, transactions=1, parts=16),
     "sockets-equal": Workload(8, mbit=4, blocks=5, every=8, transactions=3),
     "sockets-mixed": Workload(8, mbit=0, blocks=6, transactions=3),
 }
@@ -154,7 +156,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("cases", nargs="*", metavar="CASE", help=f"{', '.join(CASES)} [default: all]")
     parser.add_argument("--gossipsub", type=Path, metavar="FOLDER", help="the folder with js-libp2p's node_modules")
     parser.add_argument("--version", help="the release, checkout or commit on the sockets [default: this checkout]")
-    parser.add_argument("--blocks", type=int, default=0, help="blocks per round [default: 3 to 8, by case]")
+    parser.add_argument("--blocks", type=int, default=0, help="blocks per round [default: 1 to 8, by case]")
     parser.add_argument("--rounds", type=int, default=1, help="figures are medians of the rounds [default: 1]")
     parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="plot the times")

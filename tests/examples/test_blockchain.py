@@ -2,6 +2,8 @@
 
 import importlib.util
 import io
+import random
+import re
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -324,3 +326,45 @@ class SyncTests(BlockchainCase):
         self.network.result(self.ann.sync())
         self.assertIn("Cannot sync", self.output.getvalue())
         self.assertTrue(self.output.getvalue().strip().isprintable())
+
+
+class LargeBlockRecipeTests(SynchronousTestCase):
+    """Runs the code in the section "Large blocks" of the guide."""
+
+    def setUp(self) -> None:
+        page = (EXAMPLE.parents[1] / "guides" / "blockchain.md").read_text(encoding="utf-8")
+        self.recipe = load_example()
+        self.recipe.TARGET = 2**256
+        exec(re.findall(r"(?s)```py\n(.*?)```", page)[0], vars(self.recipe))  # noqa: S102 (our own guide)
+        self.network = MemoryNetwork()
+        self.miner = self.network.node()
+        self.receiver = self.network.node()
+        self.blocks: list[tuple[Any, bytes]] = []
+        self.recipe.receive_blocks(self.receiver, lambda *block: self.blocks.append(block))
+        self.network.settle()
+
+    def header_for(self, body: bytes) -> Any:
+        return self.recipe.Header(1, SHOP, self.miner.peer, self.recipe.root_of(body))
+
+    def test_block_above_the_default_message_limit_arrives_whole_and_once(self) -> None:
+        body = random.randbytes(400_000)
+        self.recipe.broadcast_block(self.miner, self.header_for(body), body)
+        self.network.advance(1)
+        self.assertEqual(self.blocks, [(self.header_for(body), body)])
+
+    def test_part_of_the_largest_block_fits_the_default_message_limit(self) -> None:
+        part = self.recipe.Part(self.header_for(b""), [SHOP] * 64, self.recipe.split(bytes(300_000))[0])
+        self.network.result(self.miner.broadcast(part, topic="other"))
+
+    def test_validator_judges_a_part_without_the_others(self) -> None:
+        hashes = [self.recipe.digest(data) for data in (b"first", b"second")]
+        header = self.recipe.Header(1, SHOP, self.miner.peer, self.recipe.digest(hashes))
+
+        def send(hashes: list[str], data: bytes) -> None:
+            self.network.result(self.receiver.broadcast(self.recipe.Part(header, hashes, data), topic="part"))
+
+        send(hashes, b"second")
+        self.assertRaises(InvalidMessage, send, hashes, b"forged")
+        self.assertRaises(InvalidMessage, send, [self.recipe.digest(b"forged")], b"forged")
+        self.recipe.TARGET = 0
+        self.assertRaises(InvalidMessage, send, hashes, b"second")

@@ -40,11 +40,12 @@ _BATCH = b'{"id":"%064d","time":0.0,"values":["%b"]}'
 
 
 class Send(NamedTuple):
-    """One broadcast: its time in seconds from the start, the number of its sender, and its bytes."""
+    """One broadcast: its time in seconds from the start, the number of its sender, its bytes, and its part number."""
 
     at: float
     sender: int
     size: int
+    part: int = 0
 
 
 @attrs.frozen
@@ -56,6 +57,7 @@ class Workload:
         size, every: The bytes of a block, and the seconds between two.
         transactions: The transactions per second of the whole network.
         has_slow_miners: Whether the blocks come from the slow ones of mixed lines, instead of the fast ones.
+        parts: The number of equal messages in which a miner sends a block.
     """
 
     peers: int
@@ -65,6 +67,7 @@ class Workload:
     every: float = 5.0
     transactions: float = 5.0
     has_slow_miners: bool = False
+    parts: int = 1
 
     def draw(self, seed: int) -> Run:
         """Return the lines and broadcasts of a seed, which are the same for all systems."""
@@ -72,11 +75,13 @@ class Workload:
         rates = [self.mbit or rng.choice(FAST) for _ in numbers]
         slow = set() if self.mbit else set(rng.sample(numbers[1:], max(1, self.peers // 8)))
         miners = [number for number in numbers if (number in slow) == self.has_slow_miners]
-        sends = [Send(WARM_UP + n * self.every, rng.choice(miners), self.size) for n in range(self.blocks)]
+        part_size = self.size // self.parts
+        blocks = [(WARM_UP + n * self.every, rng.choice(miners)) for n in range(self.blocks)]
+        sends = [Send(at, miner, part_size, part) for at, miner in blocks for part in range(self.parts)]
         at, end = 0.0, WARM_UP + self.blocks * self.every
         while self.transactions and (at := at + rng.expovariate(self.transactions)) < end:
             sends.append(Send(at, rng.choice(numbers), TRANSACTION_BYTES))
-        return Run(seed, [SLOW if n in slow else rates[n] for n in numbers], slow, sorted(sends), self.size)
+        return Run(seed, [SLOW if n in slow else rates[n] for n in numbers], slow, sorted(sends), part_size)
 
 
 @attrs.define
@@ -85,6 +90,7 @@ class Run:
 
     Attributes:
         rates, slow: The Mbit/s of each peer, and the numbers of the slow peers.
+        block_size: The bytes of each message of a block.
         delays: For each broadcast, the seconds until each receiver had it.
         block_bytes: The bytes of blocks that all peers have sent.
     """
@@ -104,6 +110,15 @@ class Run:
     def missing(self) -> int:
         """The deliveries that have not taken place."""
         return sum(len(self.rates) - 1 - len(each) for each in self.delays)
+
+    def whole_delays(self) -> dict[Send, dict[int, float]]:
+        """Return, for each transaction and each block's first part, the seconds until each receiver had all parts."""
+        whole = dict[Send, dict[int, float]]()
+        for send, delays in zip(self.sends, self.delays, strict=True):
+            seconds = whole.setdefault(send._replace(part=0), {})
+            for receiver in set(range(len(self.rates))) - {send.sender}:
+                seconds[receiver] = max(seconds.get(receiver, 0.0), delays.get(receiver, inf))
+        return whole
 
     def record(self, index: int, receiver: int, seconds: float) -> None:
         """Record a delivery, `seconds` after the start."""
@@ -129,14 +144,14 @@ def summarise(runs: Sequence[Run]) -> Figures:
     """Return the figures of several seeds of one workload."""
     blocks, transactions = list[tuple[float, float, float]](), list[float]()
     for run in runs:
-        for send, delays in zip(run.sends, run.delays, strict=True):
-            seconds = {n: delays.get(n, inf) for n in range(len(run.rates)) if n != send.sender}
+        for send, seconds in run.whole_delays().items():
             fast, ranked = [each for n, each in seconds.items() if n not in run.slow], sorted(seconds.values())
             if send.size == run.block_size:
                 blocks.append((ranked[ceil(len(ranked) / 2) - 1], max(fast), ranked[-1]))
             elif send.at > WARM_UP and send.sender not in run.slow:
                 transactions += fast
-    copies = sum(run.block_bytes / run.block_size / (len(run.rates) - 1) for run in runs) / len(blocks)
+    messages = sum(send.size == run.block_size for run in runs for send in run.sends)
+    copies = sum(run.block_bytes / run.block_size / (len(run.rates) - 1) for run in runs) / messages
     percentile = sorted(transactions)[int(0.99 * len(transactions))] if transactions else nan
     half, last_fast, last = map(mean, zip(*blocks, strict=True))
     return Figures(half, last_fast, last, copies, percentile, sum(run.missing for run in runs))
@@ -224,11 +239,13 @@ def flood(run: Run) -> Run:
 def bound(run: Run) -> Run:
     """Play a run with store and forward at its best, without slow start.
 
-    Each holder uploads one copy at a time, to any peer. The fastest peers are served first.
+    Each holder uploads one copy at a time, to any peer. The fastest peers are served first. A block's parts leave
+    the miner one after another, and do not delay each other elsewhere.
     """
     for index, send in enumerate(run.sends):
         megabits = send.size * (1 + HEADERS / SEGMENT) / MBIT
-        uploads = [(send.at + megabits / run.rates[send.sender], send.sender)]  # When each next upload would end.
+        first_sent_at = send.at + (send.part + 1) * megabits / run.rates[send.sender]
+        uploads = [(first_sent_at, send.sender)]  # When each next upload would end.
         for peer in sorted(set(range(len(run.rates))) - {send.sender}, key=lambda n: (-run.rates[n], n)):
             sent_at, source = heapq.heappop(uploads)
             duration = megabits / run.rates[source]

@@ -7,7 +7,7 @@ from statistics import mean
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim import line_cases as cases
-from tests.sim.blocks import Workload, flood, simulate, summarise
+from tests.sim.blocks import MBIT, Workload, bound, flood, simulate, summarise
 from tests.sim.line_rules import RULES, compare
 from twisted_p2p.sim.hostile import make_hostile
 from twisted_p2p.sim.scenario_helpers import broadcast_from
@@ -20,6 +20,14 @@ class BlockTests(SynchronousTestCase):
         self.assertEqual(ours.missing, 0)
         self.assertLess(ours.copies, 1.1)
         self.assertLess(ours.last_fast, 0.7 * flooded.last_fast)
+
+    def test_large_block_spreads_sooner_in_parts_and_counts_only_when_complete(self) -> None:
+        workloads = [Workload(8, mbit=4, size=600_000, blocks=1, transactions=0, parts=parts) for parts in (1, 6)]
+        whole, split = (summarise([simulate(workload.draw(1))]) for workload in workloads)
+        self.assertLess(split.last, whole.last)
+        self.assertGreater(split.half, 600_000 / (4 * MBIT))
+        self.assertGreater(split.last, summarise([bound(workloads[1].draw(1))]).last)
+        self.assertApproximates(split.copies, 1.05, 0.06)
 
     def test_neighbours_that_withhold_a_block_delay_it_by_a_timeout_each(self) -> None:
         world = cases.formed_world(1, [20] * 8)
