@@ -1,0 +1,89 @@
+"""Simulated peers that run the checkout or a pinned release, on the checkout's lines and shell."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import attrs
+
+from tests.released import HERE
+from tests.released.peers import released
+from tests.sim.release_fuzz import old_core_class
+from twisted_p2p import LAN, Node
+from twisted_p2p.sim.groups import GroupWorld
+from twisted_p2p.sim.node_shell import SimProcess
+from twisted_p2p.sim.peer import SimPeer
+from twisted_p2p.sim.world import World
+
+CHECKOUT = "checkout"
+GROUP = "room"
+
+
+def _released_module(version: str, module: str) -> Any:
+    """Import a module from the copy of a release that `old_core_class` uses."""
+    old_core_class(HERE / version)
+    return released(HERE / version, module, "sharing_actions")
+
+
+def _defaults_of(version: str) -> Any:
+    return LAN if version == CHECKOUT else _released_module(version, "core.config").LAN
+
+
+class VersionedPeer(SimPeer):
+    """A host or a group's member, with the core and the settings of the host's version."""
+
+    def __init__(self, world: Any, name: str, address: Any, config: Any, signer: Any) -> None:
+        self.version = world.versions[name.partition("/")[0]]
+        # The shell may need settings that a release lacks.
+        super().__init__(world, name, address, attrs.evolve(LAN, **attrs.asdict(config)), signer)
+
+    def _make_core(self) -> Any:
+        if self.version == CHECKOUT:
+            return super()._make_core()
+        core: Any = super()._make_core(old_core_class(HERE / self.version))
+        if not hasattr(core, "count_raw"):  # Releases before 1.6.0 do not count the traffic of trunks.
+            core.count_raw = lambda *_: None
+        return core
+
+
+class VersionedWorld(World):
+    """A world in which each host has its own version. Its id and its random choices do not depend on that version."""
+
+    peer_class = VersionedPeer
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.versions: dict[str, str] = {}
+        """The version of each host, by name."""
+
+    def start_core(self, version: str) -> SimPeer:
+        """Add a host that runs only a core, and let it join."""
+        options = self._register(version)
+        return self.newcomer(**options) if self.peers else self.genesis(**options)
+
+    def start_node(self, version: str) -> tuple[SimPeer, Any]:
+        """Add a host that runs a node, as a group needs, and let it join. Return the host and the node."""
+        if GROUP not in self.groups:
+            group: Any = GroupWorld(self, GROUP)
+            group.peer_class = VersionedPeer
+            group.versions = self.versions
+            self.groups[GROUP] = group
+        seeds = [first.address for first in self.peers[:1]]
+        host = self.add(**self._register(version))
+        process = SimProcess(host)
+        node_class = Node if version == CHECKOUT else _released_module(version, "nodes.node").Node
+        node = node_class(
+            process.clock,
+            config=_defaults_of(version),
+            shell=lambda clock, settings: process,
+            genesis=not seeds,
+            join=seeds,
+        )
+        node.startService()
+        return host, node
+
+    def _register(self, version: str) -> dict[str, Any]:
+        """Record the version of the next host, and return its arguments for `add`."""
+        name = f"peer{len(self.peers)}"
+        self.versions[name] = version
+        return {"name": name, "config": _defaults_of(version)}
