@@ -44,6 +44,14 @@ class PieceSelectorTests(PieceSelectorCase):
         self.assertIsNone(self.choose("a", SLOW_PIECE_TIMEOUT / 2))
         self.assertIn(self.choose("a", SLOW_PIECE_TIMEOUT), chosen[1::2])
 
+    def test_holder_is_dispensable_once_its_missing_pieces_are_available_elsewhere(self):
+        self.swarm.set_holder("a", 0b111)
+        self.swarm.set_holder("b", 0b001)
+        self.swarm.set_holder("c", 0b010)
+        self.assertEqual([*map(self.swarm.is_dispensable, "abc")], [False, True, True])
+        self.swarm.held = 0b100
+        self.assertTrue(self.swarm.is_dispensable("a"))
+
     def test_further_holders_are_asked_while_all_earlier_holders_are_silent(self):
         for peer in "abcd":
             self.swarm.set_holder(peer, 1)

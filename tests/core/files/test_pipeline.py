@@ -35,6 +35,13 @@ class PipelineTests(SynchronousTestCase):
         self.pipeline.on_bytes(self.pipeline.add("a", 0, 50_000, 0), 50_000, 0)
         self.assertEqual(self.window(), 2 * 50_000 - 40_000)
 
+    def test_trickle_counts_as_a_rate_after_a_second(self):
+        request = self.pipeline.add("a", 0, 10_000, 0)
+        self.pipeline.on_bytes(request, 250, 0.5)
+        self.assertEqual(self.pipeline.time_left(request, 0.5), 0)
+        self.pipeline.on_bytes(request, 250, 1)
+        self.assertApproximates(self.pipeline.time_left(request, 1), 19, 0.01)
+
     def test_rate_follows_the_line_and_ignores_time_without_requests(self):
         self.assertEqual((self.pipeline.rate, self.pipeline.time_for(1)), (0, None))
         for rate in 1_000_000, 100_000:

@@ -13,13 +13,20 @@ from tests.nodes.coroutines import started
 from tests.nodes.files.peers import fake_reader
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, bits_to_bytes
 from twisted_p2p.core.files.piece_selector import MAX_BAD_PIECES, PieceSelector
+from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT, Pipeline
 from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.piece_links import Declined
 from twisted_p2p.nodes.files.fetching import _HolderPieces
 from twisted_p2p.nodes.files.part_readers import LocalPartReader, RemotePartReader
-from twisted_p2p.nodes.files.piece_requests import BITMAP_REFRESH_INTERVAL, MIN_LANES, PieceRequester
+from twisted_p2p.nodes.files.piece_requests import (
+    BITMAP_REFRESH_INTERVAL,
+    MAX_DISK_BACKLOG,
+    MIN_LANES,
+    DiskBacklog,
+    PieceRequester,
+)
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE, HELD
-from twisted_p2p.nodes.pull.jobs import BadReply, NotHeld, Unavailable
+from twisted_p2p.nodes.pull.jobs import BadReply, NotHeld, Replaced, Unavailable
 from twisted_p2p.nodes.waiters import pause
 
 COUNT = 41
@@ -80,6 +87,44 @@ class LaneTests(SynchronousTestCase):
     def test_pieces_that_wait_for_the_disk_count_towards_the_memory_limit(self):
         self.start(store=lambda *_: Deferred(), max_bytes=1)
         self.assertEqual(self.deliver(MIN_LANES), 0)
+
+    def test_full_disk_backlog_leaves_each_download_one_piece_until_the_disk_catches_up(self):
+        backlog = DiskBacklog()
+        with backlog.holding("", MAX_DISK_BACKLOG):
+            self.start(backlog=backlog)
+            self.assertEqual(self.deliver(6, 0.01), 1)
+        self.assertGreater(self.deliver(1, 0.01), 1)
+
+    def test_destinations_share_the_disk_backlog(self):
+        backlog = DiskBacklog()
+        self.start(backlog=backlog, store=lambda *_: Deferred())
+        self.deliver(1)
+        with backlog.holding("slow", MAX_DISK_BACKLOG // 2):
+            self.assertEqual([*map(backlog.is_full, ("slow", "", "idle"))], [True, False, False])
+
+    def test_retiring_holder_finishes_its_pieces_and_stays_while_it_is_the_only_source(self):
+        requester = requester_for(self.clock, self.reader, COUNT, is_retiring=lambda: True)
+        running = started(self, requester.run())
+        count = self.deliver(1, 10)
+        self.assertGreater(count, 0)
+        requester.selector.set_holder("b", ALL)
+        self.clock.advance(1)
+        self.assertNoResult(running)
+        self.assertEqual(self.deliver(count), 0)
+        self.clock.advance(1)
+        self.failureResultOf(running, Replaced)
+
+    def test_holder_is_not_asked_through_a_relay_for_pieces_that_the_relay_can_send(self):
+        self.held, self.reader.relays = 0b011, lambda includes_circuit: ("relay",)
+        requester = requester_for(self.clock, self.reader, 2, is_whole=False, on_piece=self.pieces.append)
+        requester.selector.set_holder("relay", 0b01)
+        started(self, requester.run())
+        self.assertEqual((self.deliver(1), self.pieces), (0, [1]))
+        requester.selector.choose("relay", Pipeline(), self.clock.seconds())
+        self.clock.advance(SILENCE_TIMEOUT - 1)
+        self.assertEqual(self.open, {})
+        self.clock.advance(20)
+        self.assertEqual(len(self.open), 1)
 
     def test_incomplete_holder_is_polled_until_it_has_more(self):
         self.start(held=0b111)

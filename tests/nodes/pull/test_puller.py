@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -19,10 +20,12 @@ from twisted_p2p.nodes.pull.jobs import (
     NotHeld,
     Obtained,
     PullJob,
+    Replaced,
     Unknown,
 )
 from twisted_p2p.nodes.pull.source_client import Count, Source
 from twisted_p2p.nodes.pull.strategies import DIRECT_MAX
+from twisted_p2p.nodes.waiters import pause
 from twisted_p2p.testing import MemoryNetwork
 
 TOPIC, SIZE = "p2p-toy", 5
@@ -142,6 +145,37 @@ class RaceTests(PullerCase):
         self.failureResultOf(self.first(peers), NotRunning)
         self.failureResultOf(self.puller.poll(JOB, 0, Any), NotRunning)
         self.assertEqual(self.puller.health.running, {})
+
+
+class RotationTests(PullerCase):
+    """A job that uses four sources at a time. The name of each source is its rate in units of 100 kB/s."""
+
+    def start(self, peers):
+        self.begun, self.active = [], set()
+
+        async def work(source):
+            self.begun.append(source.peer)
+            self.active.add(source.peer)
+            while not source.is_retiring:
+                await pause(self.puller._context.clock, 0.1)
+                source.progress(10_000 * int(source.peer))
+            self.active.remove(source.peer)
+            raise Replaced
+
+        running = self.puller.first(attrs.evolve(JOB, width=4, rotates=True), work, lambda: peers, None)
+        self.addCleanup(lambda: running.addErrback(lambda _: None).cancel())
+
+    def test_slower_half_makes_room_for_untried_candidates_and_later_only_the_slowest_for_an_earlier_one(self):
+        self.start("5162987")
+        for seconds, active in (0.9, "1256"), (0.6, "5689"), (1, "6789"), (9, "6789"), (1.5, "1789"), (10, "2789"):
+            self.network.advance(seconds)
+            self.assertEqual(self.active, {*active})
+        self.assertFalse(self.puller.sources.is_penalised(JOB.feature, "1"))
+
+    def test_no_source_is_replaced_if_none_waits(self):
+        self.start("1234")
+        self.network.advance(12)
+        self.assertEqual(self.begun, [*"1234"])
 
 
 class RoundTests(PullerCase):

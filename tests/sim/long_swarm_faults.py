@@ -1,0 +1,78 @@
+"""Fetches on simulated lines whose publisher stops, is throttled, or is the only path between the receivers."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.sim.swarm_cases import MIB, MODIFIED, Line, differing_files, random_contents, write_files
+from tests.sim.swarms import JOIN_TIME, make_world, shape, stop_all, wait_for
+from twisted_p2p import LAN, FolderIncomplete
+
+
+class SwarmFaultTests(SynchronousTestCase):
+    def setUp(self):
+        self.world, self.root = make_world(0, 0.04), Path(self.mktemp()).absolute()
+        self.addCleanup(stop_all, self.world)
+
+    def launch(self, line, upload_limit=0):
+        host = self.world.launch(config=attrs.evolve(LAN, pieces_rate=upload_limit))
+        shape(self.world, host, line)
+        self.folder(host).mkdir(parents=True)
+        self.world.run(JOIN_TIME)
+        return host
+
+    def folder(self, host):
+        return self.root / host.name / "share"
+
+    def share(self, host, contents, modified=MODIFIED):
+        write_files(self.folder(host), contents, modified)
+        return wait_for(self.world, host.node.share(self.folder(host)))
+
+    def fetch(self, hosts, item, **options):
+        return [host.node.fetch(item, self.folder(host), **options) for host in hosts]
+
+    def test_fetches_time_out_after_the_publisher_has_stopped(self):
+        publisher, *receivers = (self.launch(Line(2000)) for _ in range(3))
+        fetches = self.fetch(receivers, self.share(publisher, random_contents({"film": 4 * MIB})), timeout=30)
+        self.world.run(6)
+        publisher.node.stopService()
+        self.world.run(40)
+        for fetch in fetches:
+            self.assertIn("No data arrived for 30 s", str(self.failureResultOf(fetch, FolderIncomplete).value))
+
+    def test_fetch_by_name_without_a_timeout_moves_on_to_a_version_that_another_peer_has(self):
+        publisher, mirror, receiver = self.launch(Line(20_000)), self.launch(Line(20_000)), self.launch(Line(1000))
+        self.share(publisher, random_contents({"film": 4 * MIB}))
+        [fetch] = self.fetch([receiver], "share/", timeout=None)
+        self.world.run(4)
+        self.world.partition([receiver], [publisher, mirror])
+        newer = {"film": b"cut"}
+        wait_for(self.world, *self.fetch([mirror], self.share(publisher, newer, MODIFIED + 1)))
+        publisher.node.stopService()
+        self.world.run(1)
+        self.world.heal()
+        self.world.run(70)
+        self.successResultOf(fetch)
+        self.assertEqual(differing_files(self.folder(receiver), newer), [])
+
+    def test_throttled_holder_does_not_stall_a_fetch(self):
+        holders, receiver = [self.launch(Line(20_000), limit) for limit in (0, 1024)], self.launch(Line(20_000))
+        item, _ = (self.share(host, random_contents({"film": 3 * MIB})) for host in holders)
+        [fetch] = self.fetch([receiver], item)
+        self.world.run(8)
+        self.successResultOf(fetch)
+
+    def test_publisher_does_not_relay_its_own_content_past_its_upload_limit(self):
+        publisher, receivers = self.launch(Line(10_000), 100_000), [self.launch(Line(10_000)) for _ in range(2)]
+        self.world.partition(receivers[:1], receivers[1:])
+        self.world.run(30)
+        fetches = self.fetch(receivers, self.share(publisher, random_contents({"film": 3 * MIB})))
+        line, began = self.world.lines[publisher].up, self.world.now
+        line.payload = 0
+        self.assertTrue(self.world.run_until(lambda: all(fetch.called for fetch in fetches), 120))
+        self.assertLess(line.payload / (self.world.now - began), 115_000)
+        for fetch in fetches:
+            self.successResultOf(fetch)
