@@ -12,7 +12,13 @@ import pytest
 
 from tests.live.processes import ROOT, TIMEOUT
 
-SAMPLES = "core/test_unit.py", "core/long_simulation.py", "quick/live_quick.py", "live/net/live_slow.py"
+SAMPLES = (
+    "core/test_unit.py",
+    "core/long_simulation.py",
+    "quick/live_quick.py",
+    "live/net/live_slow.py",
+    "live/tools/live_tool.py",
+)
 GROUPED = """
 import pytest
 
@@ -60,6 +66,7 @@ def run_pytest(tree: Path, *arguments: str) -> str:
         ((), {"test_unit", "live_quick"}),
         (("--long",), {"long_simulation"}),
         (("tests/core/long_simulation.py", "tests/live"), {"long_simulation", "live_slow"}),
+        (("tests/live/tools",), {"live_tool"}),
     ],
 )
 def test_long_and_live_tests_run_only_when_named(tree: Path, arguments: tuple[str, ...], expected: set[str]) -> None:
