@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_network
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Kind
@@ -21,6 +23,14 @@ def failed(peers: list[SimPeer]) -> set[str]:
 
 class DeniedPeerTests(SynchronousTestCase):
     """Peers that are not admitted."""
+
+    def test_connection_from_a_denied_address_is_closed_without_a_reason_as_on_real_sockets(self) -> None:
+        world = World()
+        server, client = world.genesis(), world.newcomer()
+        server.admit(AccessRules(deny=PeerList.of(ranges=[ip_network(client.address[0])])))
+        world.run(1)
+        self.assertEqual({each.host for each in server.refused}, {client.address[0]})
+        self.assertEqual((server.traffic.bytes_out, client.refused), (0, []))
 
     def test_messages_of_denied_peer_still_arrive_through_other_peers(self) -> None:
         """A deny list is not a message filter."""

@@ -383,7 +383,10 @@ class World:
         peer.connections[numbers[0]] = target.connections[numbers[1]] = connection
         hosts = self.routers.observed_ip(target, by=peer), self.routers.observed_ip(peer, by=target)
         number = None if back is None else back.dial
-        target.do(lambda now: target.core.link_up(numbers[1], number, now, hosts[1], ports=(theirs, outside)))
+        if back is None and target.refuses_host(hosts[1]):
+            self.close(target.connections.pop(numbers[1]), target, numbers[1])
+        else:
+            target.do(lambda now: target.core.link_up(numbers[1], number, now, hosts[1], ports=(theirs, outside)))
         # A peer that has dialled itself may have replaced its core in that call, which closes the connection.
         if numbers[0] in peer.connections:
             peer.do(lambda now: peer.core.link_up(numbers[0], dial.dial, now, hosts[0], ports=(ours, dial.port)))
