@@ -56,6 +56,14 @@ class FormerPeerTests(SynchronousTestCase):
         self.stage.pass_time(20)
         self.assertEqual({(dial.host, dial.port) for dial in self.stage.take_dials()}, {ALICE.address})
 
+    def test_stranger_at_the_address_of_a_former_peer_is_refused(self) -> None:
+        self.depart([ALICE])
+        self.stage = Stage(CONFIG, log=self.stage.log, now=self.stage.now + 1)
+        self.stage.pass_time(20)
+        line = self.stage.connect(BOB, self.stage.take_dials()[0], host=ALICE.address[0])
+        line.send(line.hello())
+        self.assertIsNotNone(line.ended)
+
     def test_corrupt_record_raises_log_error(self) -> None:
         self.stage.log.saved.values["former {"] = 1
         self.assertRaises(LogError, Stage, CONFIG, log=self.stage.log)

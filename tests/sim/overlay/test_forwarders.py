@@ -116,6 +116,15 @@ class ForwarderTests(SynchronousTestCase):
 
         self.assertTrue(self.world.run_until(is_reached, 1), peer)
 
+    def test_peer_that_responds_at_the_address_of_another_peer_gets_no_working_address(self) -> None:
+        first = self.world.genesis()
+        second, third = self.world.newcomer(), self.world.newcomer()
+        self.world.run(1)
+        self.world.forwarders[second.address] = third, ""
+        probe(first, second)
+        self.world.run(0.1)
+        self.assertEqual(first.core.membership.live_peers.working, {})
+
     def test_published_container_port_serves_clients_behind_nat(self) -> None:
         server = self.serve(("172.17.0.2", 5050), (PUBLIC, 5050))
         self.join_from_two_homes()
