@@ -37,5 +37,5 @@ class MessagingEvents(Protocol):
     def relayed_incarnation(self, link: Link) -> int:
         """Return the remote incarnation to which new messages on a relayed link are addressed."""
 
-    def seal(self, link: Link, line: bytes, incarnation: int) -> tuple[Link, bytes] | None:
-        """Encrypt a line for a relayed link. Return the link to the relay and the frame to send on it, or None."""
+    def seal(self, link: Link, frame: Ask | Answer | Cancel, incarnation: int) -> tuple[Link, bytes] | None:
+        """Encrypt a frame for a relayed link. Return the link to the relay and the line to send on it, or None."""
