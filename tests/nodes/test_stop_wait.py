@@ -1,17 +1,31 @@
 """A node without a data directory waits for its unsent messages when it stops, and logs what it discards."""
 
+import time
 from types import SimpleNamespace
 
 from twisted.logger import LogLevel
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from tests.net.machines import MachinesCase
 from twisted_p2p import AskError
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.stop_wait import StopRequest
 from twisted_p2p.nodes.wire_errors import STOPPING
 
 WAITING = "This peer is stopping, and waits until another peer has its last 2 messages. Ctrl-C ends the wait."
 DISCARDED = "has stopped, and discarded 2 messages that no other peer has confirmed: the wait was ended."
+
+
+class StopRequestTests(SynchronousTestCase):
+    def test_signal_is_a_copy_for_a_second_but_not_once_the_wait_is_logged(self) -> None:
+        for leave_timeout, window in ((3, 1), (0.5, 0.5)):
+            request = StopRequest(leave_timeout)
+            before = time.monotonic()
+            self.assertFalse(request.covers(before))
+            request.record()
+            self.assertTrue(request.covers(before + window - 0.01))
+            self.assertFalse(request.covers(time.monotonic() + window))
 
 
 class StopWaitTests(MachinesCase):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable
 
@@ -49,6 +51,12 @@ def call_at_exit(stop: Callable[[], object], end_wait: Callable[[], object] = bo
 
             return unregister
     return finalizer.detach
+
+
+@functools.cache
+def exit_time() -> float:
+    """Return the monotonic time of the first call, which the first hook makes. Later hooks may run minutes after it."""
+    return time.monotonic()
 
 
 def after_threads(stop: Callable[[], object]) -> None:

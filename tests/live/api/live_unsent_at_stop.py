@@ -109,6 +109,32 @@ def test_second_sigterm_ends_the_wait(api: str, peers: Peers) -> None:
     assert "Traceback" not in sender.stderr
 
 
+SIGNAL_DURING_STOP = """
+config = attrs.evolve(config, leave_timeout=1)
+settings.update(config=config)
+def forward_copy(node, *arguments, stop=Node.stopService, **options):
+    Node.stopService = stop
+    stopping = stop(node, *arguments, **options)
+    signal.pthread_kill(threading.main_thread().ident, {})
+    return stopping
+Node.stopService = forward_copy
+"""
+"""Sends the copy of a signal when the node begins to stop. A copy from the test could be late on a busy machine."""
+
+
+@pytest.mark.parametrize(("api", "name"), [*((api, "SIGTERM") for api in RUNS), ("asyncio", "SIGINT")])
+def test_forwarded_copy_of_a_signal_does_not_end_the_wait(api: str, name: str, peers: Peers) -> None:
+    wrapper = "; import threading" + SIGNAL_DURING_STOP.format(f"signal.{name}")
+    receiver, sender = send_to_suspended_peer(peers, EXIT_ON_SIGTERM + wrapper + RUNS[api])
+    sender.wait_output("sent")
+    sender.send_signal(signal.Signals[name])
+    sender.wait_output(WAITING)
+    receiver.send_signal(signal.SIGCONT)
+    receiver.wait_messages("a", "b", "c")
+    sender.wait_end()
+    assert "discarded" not in sender.stderr
+
+
 @pytest.mark.parametrize("api", ["stop", "twisted"])
 def test_first_sigterm_does_not_end_a_wait_that_the_program_has_begun(api: str, peers: Peers) -> None:
     receiver, sender = send_to_suspended_peer(peers, EXIT_ON_SIGTERM + WAITS[api])
