@@ -11,6 +11,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, UnsentAtLeave
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.metadata import DICTIONARY_TOPIC_PREFIX
+from twisted_p2p.core.handoff import GiveUp, Outlook, give_up_reason
 
 ALONE, STALLED, ENDED = "no other peer is connected", "its neighbours have stopped accepting them", "the wait was ended"
 WRITE = message("x").replace(b'"values"', b'"topic":"%bprices","values"' % DICTIONARY_TOPIC_PREFIX.encode())
@@ -180,18 +181,101 @@ class HandoffTests(SynchronousTestCase):
         self.stage.leave(is_volatile=True)
         self.assert_finishes_after(CONFIG.paused_timeout, UnsentAtLeave(1, STALLED))
 
-    def test_messages_sent_to_a_neighbour_that_then_left_are_not_reported(self) -> None:
+    def neighbour_leaves(self, *last_frames: wire.Frame) -> None:
+        self.line.send(wire.Disconnect(self.line.puppet.record(2, "left")), *last_frames, wire.Bye("leaving"))
+
+    def test_messages_written_to_a_neighbour_that_then_left_are_reported_unless_it_confirmed_them(self) -> None:
         self.stage.broadcast("received")
-        self.line.send(wire.Disconnect(self.line.puppet.record(2, "left")), wire.Bye("leaving"))
-        self.stage.broadcast("too late")
+        self.stage.broadcast("still in the send buffer")
+        self.neighbour_leaves(wire.Frontier([(*self.stage.core.eager_push.own, 2)]))
         self.stage.leave(is_volatile=True)
         self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(1, ALONE)]))
 
-    def test_backlog_for_a_neighbour_that_leaves_is_reported(self) -> None:
+    def test_leaving_peer_confirms_to_each_neighbour_what_it_has_received_from_it(self) -> None:
+        silent = self.stage.befriend(Puppet(0x20))
+        self.line.send_lines(self.line.puppet.bundle(1), self.line.puppet.bundle(2))
+        self.stage.leave()
+        self.stage.pass_time(1)
+        self.assertEqual(self.line.peek()[-2:], [wire.Frontier([(*self.line.puppet.stream, 3)]), wire.Bye("leaving")])
+        self.assertNotIsInstance(silent.peek()[-2], wire.Frontier)
+
+    def test_neighbour_that_announces_its_departure_is_asked_about_unconfirmed_messages(self) -> None:
+        for has_sent, leaver, queries in ((True, 0x10, 1), (False, 0x10, 0), (True, 0x20, 0)):
+            self.setUp()
+            if has_sent:
+                self.stage.broadcast("a")
+            self.line.take()
+            self.line.send(wire.Disconnect(Puppet(leaver).record(2, "left")))
+            self.assertEqual(len(self.line.take_kind(wire.Roots)), queries)
+
+    def test_neighbour_that_leaves_with_a_backlog_gets_the_ping_timeout_to_return(self) -> None:
         self.leave_with_backlog()
-        self.line.send(wire.Disconnect(self.line.puppet.record(2, "left")), wire.Bye("leaving"))
+        self.stage.pass_time(5)
+        self.neighbour_leaves()
+        self.assert_finishes_after(LAN.ping_timeout, UnsentAtLeave(5, ALONE))
+
+    def test_neighbour_that_had_left_before_the_stop_is_not_waited_for(self) -> None:
+        self.stage.broadcast("a")
+        self.line.send(wire.Disconnect(self.line.puppet.record(2, "left")))
+        self.leave_with_backlog(1)
+        self.line.send(wire.Bye("leaving"))
+        self.stage.pass_time(0.1)
+        self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(2, ALONE)]))
+
+    def test_neighbour_without_a_data_directory_is_not_expected_to_return(self) -> None:
+        self.leave_with_backlog()
+        root = self.stage.core.membership.digest.root()
+        self.line.send(wire.Roots(root, "0" * 16, True, True), wire.Roots(root, "0" * 16, False, True))
+        self.neighbour_leaves()
         self.stage.pass_time(0.1)
         self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(5, ALONE)]))
+
+    def test_restarted_neighbour_gets_the_backlog(self) -> None:
+        self.leave_with_backlog()
+        self.neighbour_leaves()
+        for _ in range(8):
+            self.stage.pass_time(0.55)
+            [dial] = self.stage.take_dials()
+            self.stage.fail(dial)
+        self.stage.pass_time(0.55)
+        line = self.stage.connect(self.line.puppet, *self.stage.take_dials())
+        line.shake_hands(life=3)
+        line.send(wire.NodeConnAnswer(True))
+        line.go_live((*self.stage.core.eager_push.own, 1))
+        self.confirm(5, line)
+        self.assert_finishes_after(LAN.leave_linger)
+
+
+class GiveUpTests(SynchronousTestCase):
+    def test_table(self) -> None:
+        waiting = Outlook(
+            waited=0,
+            idle=0,
+            is_late=False,
+            is_asking=False,
+            has_neighbours=True,
+            may_reconnect=True,
+            needs_neighbours=True,
+        )
+        ephemeral = attrs.evolve(LAN, keep_unsent=0, retention_age=4.0)
+        short_lived = attrs.evolve(ephemeral, retention_age=1.0)
+        for config, facts, expected in [
+            (LAN, {"waited": 10**6, "idle": 8.9, "is_late": True}, None),
+            (LAN, {"idle": 9, "is_asking": True}, GiveUp.STALLED),
+            (LAN, {"idle": 9.1, "is_asking": True, "has_neighbours": False}, GiveUp.ALONE),
+            (LAN, {"has_neighbours": False}, None),
+            (LAN, {"has_neighbours": False, "is_late": True}, GiveUp.ALONE),
+            (LAN, {"has_neighbours": False, "may_reconnect": False}, GiveUp.ALONE),
+            (LAN, {"has_neighbours": False, "may_reconnect": False, "is_late": True, "is_asking": True}, None),
+            (LAN, {"needs_neighbours": False}, None),
+            (LAN, {"needs_neighbours": False, "is_late": True}, GiveUp.ALL_STOPPING),
+            (LAN, {"needs_neighbours": False, "is_late": True, "is_asking": True}, None),
+            (ephemeral, {"waited": 3.9}, None),
+            (ephemeral, {"waited": 4, "is_asking": True}, GiveUp.EXPIRED),
+            (short_lived, {"waited": 2.9}, None),
+            (short_lived, {"waited": 3.1}, GiveUp.EXPIRED),
+        ]:
+            self.assertIs(give_up_reason(attrs.evolve(waiting, **facts), config), expected, facts)
 
 
 class StayingNeighbourTests(SynchronousTestCase):
@@ -250,6 +334,14 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.ann.send(wire.Positions([(*self.stage.core.eager_push.own, 2)], []))
         self.stage.leave(is_volatile=True)
         self.assertEqual(self.outcome_after(8), (False, 0))
+
+    def test_position_of_a_neighbour_that_is_leaving_does_not_end_the_search(self) -> None:
+        """The server passes on nothing that it has received after it began to leave."""
+        self.add_member()
+        self.begin_to_leave(self.server, is_level=False)
+        self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(LAN.leave_timeout + LAN.ping_timeout + 0.2), (True, 3))
 
     def test_bundles_of_a_live_origin_are_not_reported(self) -> None:
         self.server.send(wire.Positions([(*self.stream, 4)], []))
@@ -471,6 +563,14 @@ class ResponseTests(SynchronousTestCase):
         self.assertFalse(self.stage.finished)
         self.stage.pass_time(0.4)
         self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(0, ALONE, 2)))
+
+    def test_responses_to_a_caller_that_has_stopped_are_not_reported(self) -> None:
+        self.caller.congest()
+        self.respond()
+        self.stage.leave()
+        self.caller.send(wire.Bye("leaving"))
+        self.stage.pass_time(0.3)
+        self.assertEqual((self.stage.finished, self.stage.unsent), (True, []))
 
     def test_caller_that_responds_but_reads_nothing_ends_the_wait(self) -> None:
         self.caller.congest()

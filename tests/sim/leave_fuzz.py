@@ -1,7 +1,8 @@
 """Let several peers without a data directory broadcast and leave at about the same time, on slow and shared lines.
 
 The leavers sit on one to three hosts, each with one line. Some plans have peers behind NAT, peers of release 1.5.0
-among those that stay, a newcomer, or a line that fails. In others, all peers leave.
+among those that stay, a newcomer, or a line that fails. In others, all peers leave, or those that
+stay restart at that moment.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
 UPLINKS = (16_000, 16_000, 32_000, 125_000, 1_250_000)
 BURSTS = ((0, 0), (1, 10), (3, 10), (2, 100_000), (15, 10_000), (40, 2_000))
 """The number and the size of a leaver's last messages."""
-FAULTS = ("line fails", "neighbour freezes", "neighbour crashes")
+RESTART = "the others restart"
+FAULTS = ("line fails", "neighbour freezes", "neighbour crashes", RESTART)
 LEAVE_LIMIT = 900.0
 
 
@@ -70,6 +72,23 @@ def departed_validity(world: World, leavers: list[SimPeer]) -> list[str]:
     return [f"silent loss: {lost} messages are lost, and {reported(leavers)} reported"] * (lost > reported(leavers))
 
 
+def unreported_losses(world: World, leavers: list[SimPeer]) -> list[str]:
+    """Check that each leaver has reported its messages that reached no other peer, even if the whole network stops."""
+    found = []
+    for stream, of in sent_streams(leavers).items():
+        others = [peer for peer in world.peers if peer is not of.origin]
+        held = {bundle.seq for peer in others for bundle in peer.received if (bundle.origin, bundle.epoch) == stream}
+        lost = sum(of.origin.places[message][1].start not in held for _, message in of.sent)
+        if lost > reported([of.origin]):
+            found.append(f"silent loss: no peer has {lost} messages of {of.origin}, {reported([of.origin])} reported")
+    return found
+
+
+def restart(world: World, peer: SimPeer, downtime: float) -> None:
+    """Stop a peer gracefully, and start it again with its data directory."""
+    peer.leave().addCallback(lambda _: world.callLater(downtime, peer.restart))
+
+
 class _Peer(SimPeer):
     def _make_core(self):
         is_old = self.name == "peer0" and self.world.seed % 4 == 3
@@ -85,11 +104,15 @@ def generate_plan(seed: int) -> FaultPlan:
     steps = ["all leave"] if seed % 4 == 2 else rng.sample(["newcomer", "talker", *FAULTS], rng.choice((0, 0, 1, 2)))
     latency, at_home = rng.choice(((0.0005, 0.005), (0.02, 0.025))), rng.choice((0.0, 0.0, 0.5))
     timed = tuple(FaultStep(round(rng.uniform(0, 3), 2), what, rng.getrandbits(32)) for what in steps)
-    return FaultPlan(seed, rng.choice((3, 3, 3, 4, 6, 12, 20)), LAN, latency, 0.0, 0.0, timed, at_home)
+    peers = rng.choice((3, 3, 3, 4, 6, 12, 20))
+    if not steps and rng.random() < 0.6:
+        peers = rng.choice((2, 2, peers))
+        timed = (FaultStep(round(rng.uniform(0, 3), 2), RESTART, rng.getrandbits(32)),)
+    return FaultPlan(seed, peers, LAN, latency, 0.0, 0.0, timed, at_home)
 
 
 def _inject(world: World, step: FaultStep, leavers: list[SimPeer], others: list[SimPeer]) -> None:
-    """Inject a fault. The first peer stays and keeps running."""
+    """Inject a fault. The first peer stays, and keeps running unless all that stay restart."""
     rng = random.Random(step.chance)
     victim = rng.choice(others[1:] or [None])
     if step.what == "newcomer":
@@ -102,6 +125,9 @@ def _inject(world: World, step: FaultStep, leavers: list[SimPeer], others: list[
         outside = [peer for peer in world.peers if peer not in inside]
         world.partition(inside, outside)
         world.callLater(rng.choice((2, 60)), world.heal)
+    elif step.what == RESTART:
+        for peer in others:
+            restart(world, peer, rng.choice((0.5, 2, 4, 20)))
     elif step.what == "neighbour freezes" and victim is not None:
         victim.freeze()
         world.callLater(30, victim.thaw)
@@ -135,9 +161,12 @@ def play(plan: FaultPlan, world_class: type[World] = _World) -> FuzzResult:
     if others:
         world.run(61 * any(name in FAULTS for name in names))
         unsettled = settles(world, 300, step=2, checks=(validity, agreement, positions_equal))
-        found += unsettled or departed_validity(world, leavers)
+        # While the others are down, several leavers cannot tell that from the stop of the whole network.
+        is_ambiguous = RESTART in names and len(leavers) > 1
+        found += unsettled or ([] if is_ambiguous else departed_validity(world, leavers))
     elif took >= LAN.leave_timeout + LAN.ping_timeout:  # the first timeout that would end a circular wait
         found.append(f"circular wait: leaving took {took:.1f} s")
+    found += unreported_losses(world, leavers)
     if reported(leavers) and not any(name in FAULTS for name in names):
         found.append(f"warning without a fault: {reported(leavers)} messages")
     happened = Counter([*names, *["messages reported"] * bool(reported(leavers)), *["long wait"] * (took > 15)])

@@ -4,7 +4,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import HERE
 from tests.scale import sized
-from tests.sim.leave_fuzz import departed_validity, generate_plan, leave_together, on_one_line, play, reported
+from tests.sim.leave_fuzz import departed_validity, generate_plan, leave_together, on_one_line, play, reported, restart
 from tests.sim.release_fuzz import old_core_class
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.invariants import settles
@@ -67,6 +67,34 @@ class LeaversTests(SynchronousTestCase):
             leave_together(self.world, [sender])
             leave_together(self.world, [helper])
             self.assertEqual((reported([sender]), reported([helper])), (0, 3))
+
+    def test_server_that_restarts_during_an_upload_gets_the_rest_or_the_sender_reports_it(self):
+        for downtime in (0.5, 4, 20):
+            server, [sender] = self.network(2, rate=32_000)
+            for _ in range(5):
+                broadcast_from([sender], 1, "x" * 50_000)
+                self.world.run(0.02)
+            self.world.callLater(0.1, restart, self.world, server, downtime)
+            leave_together(self.world, [sender])
+            self.world.run(downtime)
+            self.assertEqual(len(server.received) + reported([sender]), 5)
+            self.assertEqual(reported([sender]) > 0, downtime > LAN.ping_timeout)
+
+    def test_sender_that_stops_after_its_server_does_not_warn_of_what_has_arrived(self):
+        for server_class in (SimPeer, ReleasedPeer):
+            world = World(0, latency=LATENCY)
+            world.peer_class = server_class
+            [server] = build(world, 1)
+            world.peer_class = SimPeer
+            sender = world.add()
+            sender.start()
+            sender.join([server.address])
+            world.run(6)
+            broadcast_from([sender], 3)
+            server.leave()
+            world.run(0.5)
+            self.assertLess(leave_together(world, [sender]), 0.1)
+            self.assertEqual((len(server.received), reported([sender])), (3, 0))
 
     def test_usual_stop_takes_two_round_trips_and_the_linger(self):
         for peers in (2, 12):
