@@ -217,7 +217,7 @@ class TransferRun:
     def _churn(self, host: PieceHost, item: Any) -> None:
         if self.case.churn == "arrive":
             self._launch(host)
-            host.node.join_network().addCallback(lambda _: self._fetch(host, item))
+            host.node.join_network(*self.world.peers[0].address).addCallback(lambda _: self._fetch(host, item))
         elif self.case.churn == "leave":
             host.node.stopService()
         else:
