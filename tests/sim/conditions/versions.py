@@ -17,6 +17,8 @@ from twisted_p2p.sim.world import World
 
 CHECKOUT = "checkout"
 GROUP = "room"
+LATER_METHODS = ("count_raw", "set_main_rules")
+"""The methods that the shell calls, and that the cores of some releases lack. They do nothing there."""
 
 
 def _released_module(version: str, module: str) -> Any:
@@ -41,9 +43,25 @@ class VersionedPeer(SimPeer):
         if self.version == CHECKOUT:
             return super()._make_core()
         core: Any = super()._make_core(old_core_class(HERE / self.version))
-        if not hasattr(core, "count_raw"):  # Releases before 1.6.0 do not count the traffic of trunks.
-            core.count_raw = lambda *_: None
+        for name in LATER_METHODS:
+            if not hasattr(core, name):
+                setattr(core, name, lambda *_: None)
         return core
+
+
+class VersionedGroup(GroupWorld):
+    """The world of a group whose members have the versions of their hosts."""
+
+    peer_class = VersionedPeer
+
+    def __init__(self, main: VersionedWorld) -> None:
+        super().__init__(main, GROUP)
+        self.versions = main.versions
+
+    def open_member(self, host: SimPeer, port: Any, *args: Any) -> SimPeer:
+        if not hasattr(port, "main_admits"):  # the argument of `set_main_rules`
+            port.main_admits = None
+        return super().open_member(host, port, *args)
 
 
 class VersionedWorld(World):
@@ -64,10 +82,7 @@ class VersionedWorld(World):
     def start_node(self, version: str) -> tuple[SimPeer, Any]:
         """Add a host that runs a node, as a group needs, and let it join. Return the host and the node."""
         if GROUP not in self.groups:
-            group: Any = GroupWorld(self, GROUP)
-            group.peer_class = VersionedPeer
-            group.versions = self.versions
-            self.groups[GROUP] = group
+            self.groups[GROUP] = VersionedGroup(self)
         seeds = [first.address for first in self.peers[:1]]
         host = self.add(**self._register(version))
         process = SimProcess(host)
