@@ -2,6 +2,7 @@
 
 Three plans in ten have no faults. One overloads the workers. The others submit jobs for which there is enough time, of
 uneven durations or behind a slow warm-up, and all of these must complete; at a single worker, in order.
+In every other ten plans, most replies are streamed, except under overload.
 
     python -m tests.sim.services_fuzz --seeds 2000
     python -m tests.sim.services_fuzz --first 7 --seeds 1 --shrink
@@ -15,7 +16,7 @@ import gc
 import random
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from math import inf
 from typing import Any
 
@@ -27,6 +28,7 @@ from twisted.python.failure import Failure
 
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p import LAN, AskError, Direct, Node, NoHandler, NotStarted, P2PError, PeerAway
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
@@ -47,7 +49,12 @@ FEASIBLE_LOADS = {2: "warm-up", 7: "uneven jobs"}
 
 @attrs.define(eq=False)
 class Job:
-    """One call. `result` is its response or exception once `ended` is set."""
+    """One call. `result` is its response or exception once `ended` is set.
+
+    Attributes:
+        items: how many items its reply streams: none, only the result, or also one at the start.
+        runs_at_first_item: how often it had started when the caller got an item.
+    """
 
     number: int
     kind: str
@@ -59,6 +66,8 @@ class Job:
     starts: list[float] = attrs.field(factory=list)
     result: Any = None
     ended: float = inf
+    items: int = 0
+    runs_at_first_item: int = 0
 
 
 @attrs.define(eq=False)
@@ -95,6 +104,7 @@ class ServiceRun:
         self.jobs: list[Job] = []
         self.violations: dict[str, str] = {}
         self.thawed_at = -inf
+        self.has_streams = plan.seed // 10 % 2 == 1 and plan.steps[:1] != (FaultStep(0.0, "overload", plan.seed),)
         self.network.settle()
         for host in self.hosts:
             self.serve(host)
@@ -116,7 +126,7 @@ class ServiceRun:
             node.on_direct(host.handler, TOPIC, concurrency=host.slots)
         node.on_direct(lambda request: self.violate("a catch-all handler took a job", f"job {request.value}"))
 
-    def work(self, host: Host, node: Node, request: Direct) -> Deferred[Any]:
+    def work(self, host: Host, node: Node, request: Direct) -> Deferred[Any] | AsyncIterator[Any]:
         job = self.jobs[request.value]
         job.starts.append(self.world.now)
         if job.kind == "bad" or host.state == "break":
@@ -140,7 +150,17 @@ class ServiceRun:
         is_stuck = job.kind == "poison" or (host.state == "hang" and job.timeout is not None)
         seconds = job.seconds + max(host.warm_at - self.world.now, 0.0)
         done = Deferred() if is_stuck else deferLater(node.shell.clock, seconds, lambda: ["done", job.number])
-        return done.addBoth(on_end)
+        done.addBoth(on_end)
+        if not job.items:
+            return done
+
+        async def stream() -> AsyncIterator[Any]:
+            if job.items > 1:
+                yield "started"
+            yield await done
+
+        request.closed.add_callback(lambda: done.addErrback(lambda failure: failure.trap(CancelledError)).cancel())
+        return stream()
 
     def crash(self, host: Host, node: Node) -> None:
         """Let a poison job kill its worker, as soon as that is not frozen."""
@@ -189,7 +209,17 @@ class ServiceRun:
         def on_end(result: Any) -> None:
             job.result, job.ended = result.value if isinstance(result, Failure) else result, self.world.now
 
-        job.call = caller.ask_any(job.number, TOPIC, timeout, retry=retry).addBoth(on_end)
+        async def read() -> Any:
+            async for item in caller.ask_any_stream(job.number, TOPIC, timeout, retry=retry):
+                job.runs_at_first_item = job.runs_at_first_item or len(job.starts)
+                last = item
+            return last
+
+        job.items = job.number % 3 if self.has_streams else 0
+        job.call = (
+            Deferred.fromCoroutine(read()) if job.items else caller.ask_any(job.number, TOPIC, timeout, retry=retry)
+        )
+        job.call.addBoth(on_end)
         return job
 
     def inject(self, step: FaultStep) -> None:
@@ -282,7 +312,9 @@ class ServiceRun:
 
     def broken_rules(self, job: Job) -> Iterator[str]:
         deadline = inf if job.timeout is None else job.began + job.timeout
-        if job.ended == inf or job.ended > deadline + 1e-6:
+        # After its first item, a stream has the timeout again for each further page.
+        more_time = job.items * (deadline - job.began) if job.runs_at_first_item else 0.0
+        if job.ended == inf or job.ended > deadline + more_time + 1e-6:
             yield "a call outlasted its timeout"
         elif not isinstance(job.result, P2PError | CancelledError):
             if job.result != ["done", job.number] or not job.starts:
@@ -291,6 +323,10 @@ class ServiceRun:
             yield "an error does not belong to its request"
         if len(job.starts) > job.allowed_runs:
             yield "a job ran more often than allowed"
+        if job.runs_at_first_item:
+            if len(job.starts) > job.runs_at_first_item:
+                yield "a stream moved after its first item"
+            return
         if isinstance(job.result, NoHandler | NotStarted | PeerAway) and job.starts:
             yield "a job ran although its error denies that"
         if isinstance(job.result, NoHandler | PeerAway) and job.ended < deadline - 1e-6:
@@ -308,6 +344,9 @@ class ServiceRun:
                 self.violate(
                     rule, f"job {job.number} began at {job.began:.2f} s, ran {len(job.starts)} times: {job.result!r}"
                 )
+        for caller in self.callers:
+            if outstanding := internals_of(caller).services.balancer._services[TOPIC].table.outstanding:
+                self.violate("an ended call still counts as load", str(outstanding))
         return [*self.violations.values()]
 
 

@@ -130,6 +130,38 @@ def test_service_calls_work_in_both_directions_with_release_1_3_0(peers: Peers, 
         released.wait_output("[0, -1, -2]")
 
 
+RELEASED_STREAMER = """
+import sys
+from twisted_p2p import Network
+with Network() as peer:
+    peer.on_direct(lambda request: iter(range(request.value)), topic="old", concurrency=1)
+    peer.on_direct(lambda request: "short", topic="search")
+    peer.join_network("127.0.0.1", int(sys.argv[1]))
+    input()
+    [other] = peer.peers
+    print(sum(peer.ask_stream(other, 100, "new", 60)), peer.ask_all(None, "search", 60), flush=True)
+    input()
+"""
+
+
+def test_streams_and_long_responses_with_release_1_6_0(peers: Peers, tmp_path: Path, caplog) -> None:
+    [release] = [each for each in RELEASES if each.name == "1.6.0"]
+    program = unpack(release / "code.tar.xz", tmp_path / "code") / "program.py"
+    program.write_text(RELEASED_STREAMER)
+    with Network() as peer, ThreadPoolExecutor(4) as pool:
+        peer.on_direct(lambda request: iter(range(request.value)), topic="new", concurrency=1)
+        peer.on_direct(lambda request: "x" * 5_000, topic="search")
+        released = peers.process(sys.executable, program, str(peer.port))
+        wait_until(lambda: peer.peers, "the released peer")
+        for topic in "old", "new":
+            sums = pool.map(lambda n, topic=topic: sum(peer.ask_any_stream(n, topic, TIMEOUT)), [100] * 6)
+            assert [*sums] == [4950] * 6
+        assert [*peer.ask_all(None, "search", 60).values()] == ["short"]
+        released.say("call")
+        released.wait_output("4950 {}")
+        wait_until(lambda: "runs release 1.6 or older" in caplog.text, "the warning")
+
+
 def test_job_leaves_a_threaded_worker_without_a_limit_that_is_busy_with_a_long_one() -> None:
     started, may_return = threading.Event(), threading.Event()
     with together(3) as (busy, idle, caller), ThreadPoolExecutor(2) as pool:

@@ -99,9 +99,10 @@ def test_async_generator_runs_in_the_loop_and_a_cancelled_wait_closes_it() -> No
     asyncio.run(asyncio.wait_for(main(), TIMEOUT))
 
 
-def test_program_in_the_guide_prints_the_documented_sum(peers: Peers) -> None:
+@pytest.mark.parametrize("number", [0, 1])
+def test_program_in_the_guide_prints_what_its_last_comment_says(peers: Peers, number: int) -> None:
     page = (ROOT / "docs" / "guides" / "streaming.md").read_text(encoding="utf-8")
-    (program,) = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
+    program = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)[number]
     process = peers.process(sys.executable, "-c", program)
     assert process.wait_end() == 0, process.output
     assert process.stdout == program.rpartition("# ")[2]
