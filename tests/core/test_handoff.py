@@ -38,6 +38,16 @@ class HandoffTests(SynchronousTestCase):
     def confirm(self, count: int, line: Line | None = None) -> None:
         (line or self.line).send(wire.Positions([(*self.stage.core.eager_push.own, count + 1)], []))
 
+    def refuse_dials(self, seconds: float) -> int:
+        """Let all dials fail for a while, and return their number."""
+        count = 0
+        for _ in range(round(seconds * 10)):
+            self.stage.pass_time(0.1)
+            for dial in self.stage.take_dials():
+                self.stage.fail(dial)
+                count += 1
+        return count
+
     def assert_finishes_after(self, seconds: float, *discarded: UnsentAtLeave) -> None:
         self.stage.pass_time(seconds - 0.1)
         self.assertFalse(self.stage.finished)
@@ -118,6 +128,32 @@ class HandoffTests(SynchronousTestCase):
         self.confirm(1)
         self.line.close()
         self.assert_finishes_after(LAN.leave_timeout, UnsentAtLeave(4, ALONE))
+
+    def test_broken_link_is_waited_for_although_the_first_dial_fails(self) -> None:
+        self.leave_with_backlog()
+        self.stage.pass_time(1)
+        self.line.close()
+        self.refuse_dials(LAN.leave_timeout - 0.5)
+        self.assert_finishes_after(0.5, UnsentAtLeave(5, ALONE))
+
+    def test_confirmation_of_a_written_bundle_extends_the_wait(self) -> None:
+        self.stage.broadcast("a")
+        self.stage.broadcast("b")
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(5)
+        self.confirm(1)
+        self.assert_finishes_after(LAN.leave_timeout + LAN.ping_timeout, UnsentAtLeave(1, STALLED))
+
+    def test_neighbour_in_its_initial_sync_is_waited_for(self) -> None:
+        self.stage = Stage(CONFIG)
+        self.line = self.stage.meet(Puppet(0x10), baseline=False)
+        self.line.become_neighbour()
+        self.stage.broadcast("a")
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(4)
+        self.line.go_live((*self.stage.core.eager_push.own, 1))
+        self.confirm(1)
+        self.assert_finishes_after(LAN.leave_linger)
 
     def test_new_neighbour_takes_over_from_a_lost_one(self) -> None:
         self.leave_with_backlog()
@@ -229,6 +265,20 @@ class HandoffTests(SynchronousTestCase):
         self.neighbour_leaves()
         self.stage.pass_time(0.1)
         self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(5, ALONE)]))
+
+    def test_neighbour_that_may_be_restarting_is_dialled_twice_a_second(self) -> None:
+        self.leave_with_backlog()
+        self.neighbour_leaves()
+        self.assertEqual(self.refuse_dials(2), 4)
+
+    def test_restart_is_not_awaited_once_another_leaving_neighbour_has_the_messages(self) -> None:
+        other = self.stage.befriend(Puppet(0x20))
+        other.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True, True))
+        self.leave_with_backlog()
+        self.neighbour_leaves()
+        self.confirm(5, other)
+        self.stage.pass_time(0.3)
+        self.assertEqual((self.stage.finished, self.stage.take_dials()), (True, []))
 
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()
@@ -426,6 +476,50 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.assertEqual(self.outcome_after(1), (False, 0))
         self.assertTrue(self.stage.core.overlay.is_requesting(member.peer))
 
+    def test_members_are_asked_four_at_a_time_and_the_oldest_first(self) -> None:
+        members = [Puppet(0x30 + number) for number in range(6)]
+        for age, member in enumerate(members):
+            self.server.send(wire.JoinedInNetwork(member.record(10 - age)))
+        self.begin_to_leave(self.server, is_level=False)
+        self.stage.leave(is_volatile=True)
+        dials = self.stage.take_dials()
+        self.assertEqual([(dial.host, dial.port) for dial in dials], [each.address for each in members[:1:-1]])
+        self.stage.fail(dials[0])
+        self.stage.pass_time(0.1)
+        self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [members[1].address])
+
+    def test_bundles_are_reported_if_the_wait_is_ended_during_the_search(self) -> None:
+        self.ask_member()
+        self.stage.core.hurry_leave()
+        self.assertEqual(self.outcome_after(0.6), (True, 3))
+
+    def test_search_ends_with_the_leave_timeout_if_the_neighbours_had_everything(self) -> None:
+        self.add_member()
+        self.begin_to_leave(self.server)
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(LAN.leave_timeout - 0.1), (False, 0))
+        self.assertEqual(self.outcome_after(0.4), (True, 0))
+
+    def test_idle_peer_whose_neighbour_has_left_looks_for_a_member_to_notify(self) -> None:
+        self.stage = Stage(CONFIG)
+        self.server = self.stage.befriend(Puppet(0x10))
+        self.add_member()
+        self.server.send(wire.Disconnect(self.server.puppet.record(2, "left")), wire.Bye("leaving"))
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(1), (False, 0))
+        self.assertEqual(self.outcome_after(LAN.leave_timeout), (True, 0))
+
+    def test_bundles_that_become_pending_after_the_start_can_stall(self) -> None:
+        """The server had them, but its link breaks, and it returns without them."""
+        self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.server.answers = False
+        self.stage.leave(is_volatile=True)
+        self.server.close()
+        self.stage.core.overlay.set_leaving(False)
+        self.stage.befriend(self.server.puppet, (*self.stream, 1)).congest()
+        self.assertEqual(self.outcome_after(CONFIG.paused_timeout - 1), (False, 0))
+        self.assertEqual(self.outcome_after(2), (True, 3))
+
     def test_dial_to_a_member_that_has_left_meanwhile_is_not_waited_for(self) -> None:
         member, _ = self.ask_member()
         self.server.send(wire.Disconnect(member.record(2, "left")))
@@ -576,7 +670,9 @@ class ResponseTests(SynchronousTestCase):
         self.caller.congest()
         self.respond()
         self.stage.leave()
-        self.stage.pass_time(CONFIG.paused_timeout + CONFIG.message_max / 8_000 + 1)
+        self.stage.pass_time(CONFIG.paused_timeout + CONFIG.message_max / 8_000 - 1)
+        self.assertFalse(self.stage.finished)
+        self.stage.pass_time(2)
         self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(0, ALONE, 2)))
 
     def test_hurry_ends_the_wait(self) -> None:
