@@ -252,10 +252,6 @@ class DiskTests(KeepingCase):
         self.assertEqual(self.read(), ({"ann": 1, "bob": 2}, {}))
         self.assertEqual((database.losses, database.names(), self.stored()), (1, [], ["d", "e"]))
 
-    def test_passive_copy_refuses_entries(self):
-        self.write(ann=1)
-        self.assertRaisesRegex(Exception, "is full", self.network.result, self.ask(["take", ""]))
-
     def test_loaded_copies_are_limited(self):
         self.patch(passive_copies, "LOADED_MAX", 2)
         for name in "abc":
@@ -352,6 +348,10 @@ class MemoryTests(KeepingCase):
     def setUp(self):
         super().setUp()
         self.server.shell.dictionaries = None
+
+    def test_passive_copy_refuses_entries(self):
+        self.write(ann=1)
+        self.assertRaisesRegex(Exception, "is full", self.network.result, self.ask(["take", ""]))
 
     def test_writes_in_the_log_are_served(self):
         for count in (1, 2, 3):

@@ -32,6 +32,7 @@ class LoadedDictionary:
         self, replica: Replica, neighbours: NeighbourWait, follower: LogFollower, keeper: DictionaryKeeper
     ) -> None:
         self.replica, self.server, self._follower = replica, DictionaryServer(replica), follower
+        self.server.repairs = keeper.repairs
         self._keeper = keeper
         self.server.find_lost = lambda: keeper.find_lost(replica.name, replica.entries)
         self.rounds = DictionaryRounds(replica, self.server, neighbours)
@@ -40,6 +41,8 @@ class LoadedDictionary:
         self._facades: dict[type, Any] = {}
         self._loading = self._load()
         replica.on_gap = self.on_missed_writes
+        if replica.name in keeper.repairs.gaps:
+            self.rounds.doubtful[replica.node.peer] = None
 
     @property
     def has_facades(self) -> bool:
@@ -77,6 +80,7 @@ class LoadedDictionary:
             self.is_pinned = True
             self.replica.register()
             self._keeper.on_opened(self.replica.name)
+            self.server.repairs = None
             self.rounds.complete_in_background()
 
     def on_missed_writes(self) -> None:
@@ -84,6 +88,12 @@ class LoadedDictionary:
         self.rounds.invalidate()
         if self.is_pinned:
             self.rounds.complete_in_background()
+
+    def end_gap(self) -> None:
+        """Stop reporting a gap if a round has merged the copies of all live members since."""
+        if self.rounds.is_current:
+            self.rounds.doubtful.clear()
+            self._keeper.repairs.set_gap(self.replica.name, False)
 
     def when_complete(self, timeout: float | None) -> Deferred[None]:
         """Run a round: see `NodeDictionary.when_complete`."""
@@ -94,6 +104,7 @@ class LoadedDictionary:
 
     def close(self, reason: str, save: bool = True) -> None:
         """Stop all work. Later writes raise NotRunning with the text `reason`."""
+        self.end_gap()
         self._loading.close()
         self._follower.remove(self.replica)
         self.replica.close(reason, save)

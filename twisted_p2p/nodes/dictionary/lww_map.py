@@ -103,6 +103,10 @@ class LwwMap:
         """Return the entry of a key, which may be a tombstone, or None."""
         return self.parts[part_of(key)].get(key)
 
+    def copy_part(self, number: int) -> dict[str, Entry]:
+        """Return the entries of one part."""
+        return self.parts[number].copy()
+
     def value(self, key: str) -> bytes:
         """Return the value of a key as JSON, or b"" if it has none.
 

@@ -1,0 +1,140 @@
+"""Random faults around a dictionary that some peers never open, some close, and some write once before they leave.
+
+Besides the invariants of `tests.nodes.dictionary.schedules`: once the network is quiet, every copy of the dictionary is
+equal, whether it is open, closed or was never opened, and its advertised root is that of its entries.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import random
+import sys
+from collections import Counter
+
+from tests.nodes.dictionary.schedules import CONFIG, Schedule, entries_of, lacking
+from tests.sim.seed_runner import run_seeds
+from twisted_p2p.nodes.dictionary.lww_map import Entry, LwwMap
+from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
+from twisted_p2p.sim.fuzz import FuzzResult
+from twisted_p2p.sim.world import GARBAGE_THRESHOLD
+
+STEPS = ["write"] * 6 + ["complete", "close", "visit", "stop", "kill", "freeze", "split", "heal", "join", "outage"]
+ENDINGS = ("stay open", "close", "leave", "mixed")
+"""What the peers that have opened the dictionary do when the faults end."""
+QUIET_LIMIT = 1_500
+
+
+def copy_of(node):
+    """Return the entries of a peer's copy without opening it, or None if it has no copy."""
+    if node.dictionaries.list_open():
+        return entries_of(node)
+    store = node.shell.dictionaries
+    if "d" not in store.names_with_entries():
+        return None
+    return {key: Entry(*entry) for rows in store.read("d") for _, key, *entry in rows}
+
+
+class KeeperSchedule(Schedule):
+    """A schedule in which only some peers open the dictionary, and a restart does not open it."""
+
+    def __init__(self, seed):
+        super().__init__(seed)
+        self.openers = {self.random.randrange(len(self.nodes))}
+
+    def step(self, what):
+        is_application = what in ("write", "complete", "close")
+        number = self.random.choice(sorted(self.openers if is_application else range(len(self.nodes))))
+        self.start(number)
+        getattr(self, what)(number)
+
+    def start(self, number):
+        if number in self.down:
+            self.down.remove(number)
+            self.nodes[number] = self.network.restart(self.nodes[number])
+            if keys := lacking(self.confirmed[number], copy_of(self.nodes[number]) or {}):
+                self.violations.append(f"durability: peer {number} has lost {keys} at a restart")
+
+    def join(self, number):
+        super().join(number)
+        if self.random.random() < 0.3:
+            self.openers.add(len(self.nodes) - 1)
+
+    def visit(self, number):
+        """Let a script join through a peer, write without reading, and leave for good."""
+        script = self.network.node(join=[self.nodes[number]])
+        script.dictionary("d")[f"k{self.random.randrange(16)}"] = self.random.random()
+        self.network.advance(self.random.choice([0.5, 3]))
+        self.network.result(script.stopService(), 600)
+
+    def end_faults(self, ending):
+        self.network.heal()
+        for number in sorted(self.down):
+            self.start(number)
+        for number in sorted(self.openers):
+            fate = self.random.choice(ENDINGS[:3]) if ending == "mixed" else ending
+            self.nodes[number].dictionary("d")
+            self.network.advance(self.random.choice([0, 2, 30]))
+            if fate == "close":
+                self.close(number)
+            elif fate == "leave":
+                self.stop(number)
+
+    def copies(self):
+        found = {self.nodes.index(node): copy_of(node) for node in self.running()}
+        return {number: copy for number, copy in found.items() if copy is not None}
+
+    def check_convergence(self):
+        """Wait until all copies are equal. Return how many there are."""
+        for _ in range(QUIET_LIMIT // 20):
+            self.network.advance(20)
+            copies, highest = self.copies(), {}
+            for entries in (*copies.values(), *(self.confirmed[number] for number in copies)):
+                highest |= {key: max(entry, highest.get(key, entry)) for key, entry in entries.items()}
+            missing = {number: keys for number, copy in copies.items() if (keys := lacking(highest, copy))}
+            if not missing:
+                self.check_roots(copies)
+                return len(copies)
+        self.violations.append(f"convergence: by peer, the copies lack {missing}")
+        return len(copies)
+
+    def check_roots(self, copies):
+        for number, copy in copies.items():
+            node, expected = self.nodes[number], LwwMap()
+            for key, entry in copy.items():
+                expected.merge(key, entry)
+            request = Direct(["sums", expected.root()], "f" * 64, "p2p.dictionary.d", 0.0, True)
+            if self.network.result(node.dictionaries.answer(request))[1] and copy_of(node) == copy:
+                self.violations.append(f"hashes: peer {number} advertises another root than that of its entries")
+
+
+def generate_plan(seed: int) -> FaultPlan:
+    rng, at, steps = random.Random(f"dictionary plan {seed}"), 0.0, []
+    for _ in range(rng.randint(10, 24)):
+        steps.append(FaultStep(at, rng.choice(STEPS), rng.getrandbits(32)))
+        at += rng.choice([0, 0.05, 0.05, 1, 1, 1, 8, 8, 110])  # the longest pause outlasts the logs
+    steps.append(FaultStep(at, rng.choice(ENDINGS).replace("close", "all close"), rng.getrandbits(32)))
+    return FaultPlan(seed, 3, CONFIG, (0.002, 0.06), float("inf"), 0.0, tuple(steps))
+
+
+def play(plan: FaultPlan) -> FuzzResult:
+    schedule, previous, ending = KeeperSchedule(plan.seed), 0.0, "stay open"
+    for step in plan.steps:
+        schedule.network.advance(step.at - previous)
+        previous = step.at
+        schedule.random.seed(step.chance)
+        if step.what in STEPS:
+            schedule.step(step.what)
+        else:
+            ending = step.what.removeprefix("all ")
+    schedule.end_faults(ending)
+    outcomes = ["several copies"] * (schedule.check_convergence() > 1)
+    happened = Counter([*(step.what for step in plan.steps), *outcomes])
+    return FuzzResult(plan, schedule.violations, happened, schedule.network.world.events)
+
+
+if __name__ == "__main__":
+    gc.set_threshold(GARBAGE_THRESHOLD)
+    logging.disable(logging.CRITICAL)
+    sys.exit(run_seeds("tests.sim.dictionary_fuzz", __doc__, generate_plan, play))
