@@ -10,6 +10,7 @@ from tests.released import HERE
 from tests.sim.release_fuzz import old_core_class
 from twisted_p2p import LAN
 from twisted_p2p.core.actions import PollUpdate
+from twisted_p2p.nodes import long_responses
 from twisted_p2p.testing import MemoryNetwork
 
 LONG = "x" * 50_000
@@ -44,3 +45,6 @@ class LongResponseTests(SynchronousTestCase):
             node.on_direct(lambda request: LONG)
         self.assertLess(len(caller.peers), len(nodes))
         self.assertEqual(network.result(caller.ask_all(None)), {node.id: LONG for node in nodes})
+        self.patch(long_responses, "MAX_INTRODUCTIONS", 0)
+        network.advance(60)  # until the links of the first call have closed
+        self.assertLess(len(network.result(caller.ask_all(None))), len(nodes))
