@@ -263,6 +263,17 @@ class ExternalBanTests(PenaltyCase):
         self.offend(ALICE, 2)
         self.assertEqual(len(self.stage.bans), 1)
 
+    def test_ban_of_an_address_closes_its_links_and_refuses_requests_on_a_link_that_we_dial_later(self) -> None:
+        host, stage = ALICE.address[0], self.stage
+        inbound = stage.meet(ALICE, host=host)
+        stage.perform(stage.core.set_bans({host: stage.now + 60}, stage.now))
+        self.assertEqual(inbound.ended and inbound.ended.reason, Reason.BANNED)
+        stage.perform(stage.core._run_turn(stage.now, stage.core.links.dial, LinkPurpose.TALK, (host, 5051), BOB.peer))
+        outbound = stage.connect(BOB, stage.take_dials()[-1], host=host)
+        outbound.shake_hands()
+        outbound.send(wire.Ask(7, wire.msgspec.Raw(b"1")))
+        self.assertEqual((stage.direct_events, len(outbound.take_kind(wire.Answer))), ([], 1))
+
     def test_peer_that_bans_us_is_not_suspected(self) -> None:
         self.stage.meet(BOB).send(wire.JoinedInNetwork(ALICE.record()))
         for _ in range(200):
