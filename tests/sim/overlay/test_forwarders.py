@@ -121,6 +121,7 @@ class ForwarderTests(SynchronousTestCase):
         second, third = self.world.newcomer(), self.world.newcomer()
         self.world.run(1)
         self.world.forwarders[second.address] = third, ""
+        self.world.blocked.add(third.address)
         probe(first, second)
         self.world.run(0.1)
         self.assertEqual(first.core.membership.live_peers.working, {})
