@@ -157,9 +157,11 @@ def summarise(runs: Sequence[Run]) -> Figures:
     return Figures(half, last_fast, last, copies, percentile, sum(run.missing for run in runs))
 
 
-def shaped_world(seed: int, rates: Sequence[float], world_class: type[World] = World, **options: Any) -> World:
-    """Return a settled network with a peer for each of these rates in Mbit/s."""
-    world = world_class(seed, latency=_LATENCY, **options)
+def shaped_world(
+    seed: int, rates: Sequence[float], world_class: type[World] = World, delay: float = DELAY, **options: Any
+) -> World:
+    """Return a settled network with a peer for each of these rates in Mbit/s, and a one-way `delay` in seconds."""
+    world = world_class(seed, latency=(0.98 * delay, 1.02 * delay), **options)
     for rate in rates:
         world.shape(world.newcomer() if world.peers else world.genesis(), rate * MBIT)
         world.run(0.1)

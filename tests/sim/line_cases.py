@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
+from statistics import mean
 from typing import NamedTuple
 
-from tests.sim.blocks import MBIT, Workload, shaped_world, simulate, summarise
+from tests.sim.blocks import DELAY, MBIT, Workload, shaped_world, simulate, summarise
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
@@ -23,9 +24,9 @@ class Cost(NamedTuple):
     copies: float
 
 
-def formed_world(seed: int, rates: Sequence[float]) -> World:
+def formed_world(seed: int, rates: Sequence[float], delay: float = DELAY) -> World:
     """Return a network on these lines whose tree and routes have formed."""
-    world = shaped_world(seed, rates)
+    world = shaped_world(seed, rates, delay=delay)
     for _ in range(4):
         broadcast_from(world.peers)
         world.run(1)
@@ -67,10 +68,11 @@ def blocks(seed: int, workload: Workload) -> Cost:
     return Cost(figures.last_fast, figures.copies)
 
 
-def returning_sender(seed: int, others: float, count: int = 3, size: int = 200_000) -> Cost:
+def returning_sender(seed: int, others: float, count: int = 3, size: int = 200_000, is_fair: bool = False) -> Cost:
     """A peer at 1 Mbit/s has broadcast while offline, and finds seven neighbours at `others` Mbit/s."""
     world = formed_world(seed, [others] * 7 + [1])
     sender = world.peers[-1]
+    world.shape(sender, MBIT, is_fair=is_fair)
     sender.leave()
     world.run(5)
     sender.kill()
@@ -141,6 +143,53 @@ def backlog_from_slow_holder(seed: int, count: int, size: int) -> Cost:
     world.run_until(lambda: behind.core.catchup.has_asked(miner.stream), TIMEOUT)
     world.heal()
     return meter.cost(wait_for(world, [miner], [behind]))
+
+
+def far_backlog(seed: int, count: int = 200) -> Cost:
+    """A peer lacks `count` messages of 30 kB. Its four neighbours have 100 Mbit/s, and are 150 ms away."""
+    world = formed_world(seed, [100] * 5, delay=0.15)
+    miner, *_, behind = world.peers
+    world.partition([behind], world.peers[:-1])
+    world.run(20)
+    broadcast_from([miner], count, "x" * 30_000)
+    wait_for(world, [miner], world.peers[:-1])
+    meter = _Meter(world)
+    world.heal()
+    world.run_until(lambda: behind.core.catchup.has_asked(miner.stream), TIMEOUT)
+    return meter.cost(wait_for(world, [miner], [behind]))
+
+
+def series(
+    seed: int,
+    rates: Sequence[float],
+    size: int,
+    count: int,
+    every: float,
+    delay: float = DELAY,
+    is_fair: bool = False,
+    downlink: float = 0,
+) -> Cost:
+    """The last peer broadcasts at regular intervals. The time is the mean until the last peer has a message.
+
+    Args:
+        downlink: The least Mbit/s of every downlink.
+    """
+    world = formed_world(seed, rates, delay)
+    for peer, rate in zip(world.peers, rates, strict=True):
+        world.shape(peer, rate * MBIT, max(rate, downlink) * MBIT, is_fair)
+    meter = _Meter(world)
+    *viewers, sender = world.peers
+    began = world.now
+    first = sender.core.positions.of(sender.stream)
+    for number in range(count):
+        world.callLater(number * every, broadcast_from, [sender], 1, "x" * size)
+    delays = []
+    for number in range(count):
+        while min(peer.core.positions.of(sender.stream) for peer in viewers) <= first + number:
+            assert world.now < began + TIMEOUT, "A message did not arrive."
+            world.run(0.01)
+        delays.append(world.now - began - number * every)
+    return meter.cost(mean(delays))
 
 
 def one_burst(seed: int, rates: Sequence[float], count: int, size: int, pause: float = 0.001) -> Cost:

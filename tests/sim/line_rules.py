@@ -1,9 +1,6 @@
 """Switches off each of broadcast's rules for slow lines, and prints the case that gets worse without it.
 
 The times are virtual seconds for each seed. The mean copies per delivery follow in brackets.
-
-`clear-wait` gains only on real sockets, where packet loss empties a full queue for a moment. To see that, set its
-constant to 0, and compare the uplink bytes of the returning sender in `tests.bench.lines`.
 """
 
 from __future__ import annotations
@@ -22,7 +19,7 @@ from unittest.mock import patch
 from tests.sim import line_cases as cases
 from tests.sim.blocks import Workload
 from tests.sim.line_cases import UNEQUAL, Cost
-from twisted_p2p.core.broadcast import pull, queues
+from twisted_p2p.core.broadcast import pull, sender
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.pull import PullServer
 from twisted_p2p.core.broadcast.queues import LinkQueues
@@ -30,6 +27,7 @@ from twisted_p2p.core.broadcast.routes import RouteTable
 from twisted_p2p.core.broadcast.send_state import LinkFlow
 from twisted_p2p.core.broadcast.sender import BundleSender
 from twisted_p2p.core.broadcast.tree import BroadcastTree
+from twisted_p2p.core.broadcast.uplink import Uplink
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
 CASES: dict[str, Callable[[int], Cost]] = {
@@ -42,6 +40,12 @@ CASES: dict[str, Callable[[int], Cost]] = {
     "slow-holder": partial(cases.backlog_from_slow_holder, count=40, size=30_000),
     "slow-holder-block": partial(cases.backlog_from_slow_holder, count=1, size=250_000),
     "equal-blocks": partial(cases.blocks, workload=Workload(32, blocks=6, transactions=0.5)),
+    "slow-miner": partial(cases.series, rates=(*[50] * 7, 1), size=200_000, count=3, every=20, is_fair=True),
+    "fair-backlog": partial(cases.returning_sender, others=50, is_fair=True),
+    "camera": partial(cases.series, rates=[100] * 4, size=100_000, count=60, every=0.1, delay=0.1),
+    "slow-viewer": partial(cases.series, rates=(50, 50, 1, 50, 50), size=100_000, count=60, every=0.2, downlink=16),
+    "short-blocks": partial(cases.series, rates=[100] * 5, size=40_000, count=4, every=10, delay=0.075),
+    "far-backlog": cases.far_backlog,
     "photos": partial(cases.one_burst, rates=(1, 1, 4, 10, 1, 1), count=5, size=200_000),
     "readings": partial(cases.one_burst, rates=(1, *[20] * 7), count=200, size=4_000, pause=0.1),
     "export": partial(cases.one_burst, rates=(*UNEQUAL, 1, 1), count=300, size=4_000),
@@ -82,16 +86,16 @@ def _no(*_: object, **__: object) -> bool:
 
 RULES = {
     "pull": Rule("blocks", LinkQueues, "is_local", lambda _: True),
-    "decline": Rule("returning-sender", PullServer, "_count", _no),
-    "probe": Rule("slow-first-neighbour", LinkQueues, "has_clear_path", _no, (PullServer, "_review")),
+    "decline": Rule("fair-backlog", Uplink, "has_room", lambda *_: True, (PullServer, "_has_room")),
     "two-uploads": Rule("equal-blocks", PullServer, "_starts_with_two", _no),
-    "clear-wait": Rule("returning-among-slow", queues, "MAX_CLEAR_WAIT", 0.0),
-    "new-link": Rule("late-links", queues, "NEW_LINK_DELAY", inf),
+    "probe": Rule("slow-first-neighbour", Uplink, "probe", _no),
+    "standing": Rule("camera", LinkFlow, "standing_seconds", _no),
+    "first-push": Rule("short-blocks", sender, "QUIET_FACTOR", inf),
     "origin-pause": Rule("returning-sender", pull, "ORIGIN_PAUSE", 0.0),
     "first-copy": Rule("catch-up", LinkFlow, "sent_until", lambda *_: inf),
-    "ranges": Rule("slow-holder", LinkFlow, "pulls", False, (BundleSender, "_serve")),
+    "ranges": Rule("slow-holder", LinkFlow, "pulls", False, (BundleSender, "_count_upload")),
     "wait-for-line": Rule("photos", LinkQueues, "is_receiving", _no),
-    "bypass-line": Rule("slow-holder-block", LinkQueues, "is_slow_line", _no),
+    "bypass-line": Rule("slow-holder-block", LinkQueues, "is_slow_frame", _no),
     "queue-delay": Rule("burst-4k", LinkQueues, "delay", _no, (CatchUp, "_is_overdue")),
     "detour": Rule("export-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_ask")),
     "omit-level": Rule("burst-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_notify_level")),

@@ -1,8 +1,8 @@
 """Run the fuzzer's plans on hosts with slow and unequal lines, with slow spells and bursts of large messages.
 
-With an odd seed, about a third of the peers have the core of release 1.4.0 or 1.5.0. With every fifth seed, one peer
-makes false offers. The phases with validators and member lists are left out.
- `P2P_FUZZ_PEERS` sets the initial number of peers (default: 8).
+With an odd seed, about a third of the peers have the core of release 1.4.0, 1.5.0 or 1.6.0. With every fifth seed,
+one peer makes false offers. A third of the hosts have fair queueing. The phases with validators and member lists are
+left out. `P2P_FUZZ_PEERS` sets the initial number of peers (default: 8).
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
 UPLINKS = (32_000, 125_000, 125_000, 1_250_000)
 SLOW_SPELL = 8_000
 """In bytes per second: 256 kbit/s to 10 Mbit/s, and 64 kbit/s."""
+OLD_RELEASES = ("1.4.0", "1.5.0", "1.6.0")
 MIN_LATENCY = 0.002
 """With this added to the plan's latency, most networks do not count as local, so that long bundles are pulled."""
 LAST_BURST, MAX_COPIES = 10, 2.5
@@ -66,14 +67,19 @@ class LimitedWorld(World):
         rng = random.Random(f"line {self.seed} {peer.name}")
         up = rng.choice(UPLINKS)
         down = up * rng.choice((1, 4))
-        self.shape(peer, up, down)
+        is_fair = random.Random(f"queue {self.seed} {peer.name}").random() < 1 / 3
+        self.shape(peer, up, down, is_fair)
         if rng.random() < 0.25:
             begin = rng.uniform(2, fuzz.PLAN_DURATION)
-            self.callLater(begin, self.shape, peer, SLOW_SPELL)
-            self.callLater(begin + rng.choice((5, 20)), self.shape, peer, up, down)
+            self.callLater(begin, self.shape, peer, SLOW_SPELL, SLOW_SPELL, is_fair)
+            self.callLater(begin + rng.choice((5, 20)), self.shape, peer, up, down, is_fair)
         if rng.random() < 0.5 and len(self.peers) <= fuzz.PEERS:
             count, size = rng.choice(((1, 150_000), (3, 60_000), (8, 20_000), (30, 4_000)))
             self.callLater(rng.uniform(2, fuzz.PLAN_DURATION), broadcast_from, [peer], count, "x" * size)
+        if rng.random() < 0.2 and len(self.peers) <= fuzz.PEERS:
+            begin = rng.uniform(2, fuzz.PLAN_DURATION)
+            for number in range(6):  # A stream, for which requests stand.
+                self.callLater(begin + 0.6 * number, broadcast_from, [peer], 1, "x" * 35_000)
         if self.seed % 5 == 0 and len(self.peers) == 3:
             self.callLater(rng.uniform(2, fuzz.PLAN_DURATION / 2), offer_falsely, peer)
         return peer
@@ -82,7 +88,7 @@ class LimitedWorld(World):
 class _PartlyOldPeer(MixedPeer):
     @property
     def release(self) -> Path:
-        return HERE / ("1.4.0" if self.world.seed % 4 == 1 else "1.5.0")
+        return HERE / OLD_RELEASES[self.world.seed // 2 % len(OLD_RELEASES)]
 
 
 class MixedLimitedWorld(LimitedWorld):

@@ -29,6 +29,14 @@ class SmallLogTests(PullCase):
         self.assert_obtains_first_bundle(self.b, STREAM)
 
 
+class ShortRetentionTests(PullCase):
+    def test_bundle_that_may_expire_before_it_is_requested_is_pushed(self) -> None:
+        self.setUp(config=attrs.evolve(LAN, retention_age=5))
+        self.stage.broadcast(TEXT)
+        self.b.send_lines(block(1))
+        self.assertEqual(self.sent(self.a), [1, 1])
+
+
 class BackpressureTests(PullCase):
     def test_bundles_that_a_lazy_neighbour_has_confirmed_are_not_unsent(self) -> None:
         self.a.send(wire.Prune(0))
@@ -45,6 +53,7 @@ class BackpressureTests(PullCase):
         self.assertEqual(self.stage.core.unsent(), 1)
 
     def test_bundle_that_only_its_header_makes_long_is_unsent(self) -> None:
+        self.setUp(rtt=0.01)  # Nearby neighbours get no first push.
         self.b.send_lines(block(1))  # Short bundles are pulled too while another origin's are.
         self.sent(self.a)
         self.stage.broadcast("x" * (wire.ROUTED_MAX - 200))

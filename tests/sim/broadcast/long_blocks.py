@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim import line_cases as cases
 from tests.sim.blocks import MBIT, Workload, bound, flood, simulate, summarise
-from tests.sim.line_rules import RULES, compare
+from tests.sim.line_rules import CASES, RULES, compare
 from twisted_p2p.sim.hostile import make_hostile
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 
@@ -37,8 +37,26 @@ class BlockTests(SynchronousTestCase):
             broadcast_from([miner], 1, "x" * 200_000)
             self.assertLess(cases.wait_for(world, [miner], world.honest), 1 + 2 * 1.5)
 
+    def test_slow_miner_behind_fair_queueing_uploads_one_copy_at_a_time(self) -> None:
+        cost = CASES["slow-miner"](1)
+        self.assertLess(cost.seconds, 3)
+        self.assertLess(cost.copies, 1.1)
+
+
+class StreamTests(SynchronousTestCase):
+    def test_stream_between_continents_does_not_lag(self) -> None:
+        cost = CASES["camera"](1)
+        self.assertLess(cost.seconds, 0.7)
+        self.assertLess(cost.copies, 1.1)
+
+    def test_viewer_with_a_slow_uplink_does_not_delay_the_others(self) -> None:
+        self.assertLess(CASES["slow-viewer"](1).seconds, 0.3)
+
 
 class BacklogTests(SynchronousTestCase):
+    def test_distant_holder_is_kept_until_its_window_has_opened(self) -> None:
+        self.assertLess(cases.far_backlog(1, count=100).seconds, 6)
+
     def test_returning_peer_does_not_wait_for_a_slow_first_neighbour(self) -> None:
         self.assertLess(max(cases.slow_first_neighbour(seed).seconds for seed in (1, 2)), 6)
 
