@@ -18,7 +18,7 @@ WARM_UP_SEED, OVERLOAD_SEED = 2, 4
 
 class PlanTests(SynchronousTestCase):
     def test_plans_meet_the_contract(self):
-        for seed in range(sized(5, 30)):
+        for seed in *range(sized(5, 30)), 31:  # 31 has streams
             command = f"python -m tests.sim.services_fuzz --first {seed} --seeds 1 --shrink"
             self.assertEqual(play(generate_plan(seed)).violations, [], command)
 
