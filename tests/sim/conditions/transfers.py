@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import random
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -20,7 +20,8 @@ from tests.sim.piece_hosts import PieceHost, PieceWorld
 from tests.sim.swarm_cases import KBIT, MIB, Line, differing_files, random_contents, write_files
 from tests.sim.swarms import POLL_INTERVAL, stop_all, wait_for
 from twisted_p2p import LAN
-from twisted_p2p.system import disk
+from twisted_p2p.store.folders.staging import StagingArea
+from twisted_p2p.store.partial_downloads import PartFile
 
 FACTOR, SLACK, ROUND_TRIPS = 2, 4.0, 20
 """A transfer may take this multiple of its bound, plus these seconds and round trips."""
@@ -89,35 +90,63 @@ class SlowDisks:
 
     @contextmanager
     def counting_writes(self) -> Iterator[None]:
-        """Count the bytes that are written to partial downloads. Disks are slow only in this context."""
-        write_at = disk.write_at
+        """Count the bytes written to partial downloads and small files. Disks are slow only in this context."""
+        write_piece = PartFile.write
+        write_file = StagingArea.write
 
-        def count(*args: Any) -> int:
-            written = write_at(*args)
-            self._written += written
-            return written
+        def count_piece(part: PartFile, number: int, data: bytes) -> None:
+            self._written += len(data)
+            write_piece(part, number, data)
 
-        with mock.patch.object(disk, "write_at", count):
+        def count_file(staging: StagingArea, file: str, content: bytes) -> None:
+            self._written += len(content)
+            write_file(staging, file, content)
+
+        with mock.patch.object(PartFile, "write", count_piece), mock.patch.object(StagingArea, "write", count_file):
             yield
 
     def slow_down(self, host: PieceHost, rate: float) -> None:
         """Let a host's disk write `rate` bytes per second."""
         pool = host.parts.serving.disks
         submit = pool.submit
+        submit_steps = pool.submit_steps
         free_at = 0.0
 
-        def submit_slowly(file: str, function: Callable[[], Any]) -> Deferred[Any]:
+        def delay(result: Any, writes: list[int]) -> Any:
             nonlocal free_at
-            before = self._written
-            result = submit(file, function)
-            if self._written == before:
+            if not any(writes):
                 return result
-            free_at = max(free_at, self._world.now) + (self._written - before) / rate
+            free_at = max(free_at, self._world.now) + sum(writes) / rate
             delayed: Deferred[Any] = Deferred(lambda _: None)
-            self._world.at(free_at, lambda: delayed.called or result.chainDeferred(delayed))
+            self._world.at(free_at, lambda: delayed.called or delayed.callback(result))
             return delayed
 
+        def submit_slowly(file: str, function: Callable[[], Any]) -> Deferred[Any]:
+            writes = list[int]()
+            return submit(file, lambda: self._record(function, writes)).addCallback(delay, writes)
+
+        def submit_steps_slowly(file: str, steps: Generator[None, None, Any]) -> Deferred[Any]:
+            writes = list[int]()
+            return submit_steps(file, self._record_steps(steps, writes)).addCallback(delay, writes)
+
         pool.submit = submit_slowly
+        pool.submit_steps = submit_steps_slowly
+
+    def _record(self, function: Callable[[], Any], writes: list[int]) -> Any:
+        """Call `function`, and append the number of bytes that it has written."""
+        before = self._written
+        try:
+            return function()
+        finally:
+            writes.append(self._written - before)
+
+    def _record_steps(self, steps: Generator[None, None, Any], writes: list[int]) -> Generator[None, None, Any]:
+        with closing(steps):
+            try:
+                while True:
+                    yield self._record(steps.__next__, writes)
+            except StopIteration as end:
+                return end.value
 
 
 class TransferRun:
