@@ -242,6 +242,14 @@ class SharedAddressTests(PenaltyCase):
             self.offend(Puppet(number), 1, "192.0.2.2")
         self.assertEqual([ban.subject for ban in self.stage.bans], ["192.0.2.2"])
 
+    def test_unproven_claim_to_be_a_member_does_not_shield_an_address(self) -> None:
+        line = self.stage.connect(ALICE, host="192.0.2.2")
+        line.send(line.hello())
+        line.close()
+        for number in range(0x40, 0x40 + 25):
+            self.offend(Puppet(number), 1, "192.0.2.2")
+        self.assertEqual([ban.subject for ban in self.stage.bans], ["192.0.2.2"])
+
     def test_links_that_were_opened_in_advance_count_towards_the_limit(self) -> None:
         self.use_wrong_protocol()
         for line in [self.stage.meet(Puppet(0x40 + n), host=self.PROXY) for n in range(SHARED_VIOLATIONS_BURST + 2)]:
