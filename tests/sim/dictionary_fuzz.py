@@ -14,6 +14,7 @@ from collections import Counter
 
 from tests.nodes.dictionary.schedules import CONFIG, Schedule, entries_of, lacking
 from tests.sim.seed_runner import run_seeds
+from twisted_p2p.core.queries import directory_of
 from twisted_p2p.nodes.dictionary.lww_map import Entry, LwwMap
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
@@ -42,6 +43,7 @@ class KeeperSchedule(Schedule):
     def __init__(self, seed):
         super().__init__(seed)
         self.openers = {self.random.randrange(len(self.nodes))}
+        self.has_had_outage = False
 
     def step(self, what):
         is_application = what in ("write", "complete", "close")
@@ -60,6 +62,10 @@ class KeeperSchedule(Schedule):
         super().join(number)
         if self.random.random() < 0.3:
             self.openers.add(len(self.nodes) - 1)
+
+    def outage(self, number):
+        super().outage(number)
+        self.has_had_outage |= not self.running()
 
     def visit(self, number):
         """Let a script join through a peer, write without reading, and leave for good."""
@@ -85,14 +91,22 @@ class KeeperSchedule(Schedule):
         found = {self.nodes.index(node): copy_of(node) for node in self.running()}
         return {number: copy for number, copy in found.items() if copy is not None}
 
+    def find_lacking(self, number, copies):
+        """Return the keys of which another copy has a higher entry, or its peer has confirmed one.
+
+        Peers that have forgotten each other in an outage stay apart if their only contact leaves while they rejoin.
+        """
+        known = directory_of(self.nodes[number].shell.core).entries
+        others = [other for other in copies if self.nodes[other].peer in known or not self.has_had_outage]
+        expected = [entries for other in others for entries in (copies[other], self.confirmed[other])]
+        return sorted({key for entries in expected for key in lacking(entries, copies[number])})
+
     def check_convergence(self):
         """Wait until all copies are equal. Return how many there are."""
         for _ in range(QUIET_LIMIT // 20):
             self.network.advance(20)
-            copies, highest = self.copies(), {}
-            for entries in (*copies.values(), *(self.confirmed[number] for number in copies)):
-                highest |= {key: max(entry, highest.get(key, entry)) for key, entry in entries.items()}
-            missing = {number: keys for number, copy in copies.items() if (keys := lacking(highest, copy))}
+            copies = self.copies()
+            missing = {number: keys for number in copies if (keys := self.find_lacking(number, copies))}
             if not missing:
                 self.check_roots(copies)
                 return len(copies)
