@@ -124,7 +124,7 @@ class SlotTests(StreamCase):
 
     def test_worker_without_room_for_a_stream_is_asked_again_after_a_pause(self):
         self.patch(server, "MAX_STREAMS", 1)
-        self.serve(self.ann, "ann", [0, 1], concurrency=None)
+        self.serve(self.ann, "ann", [0, 1], concurrency=2)
         requests, answer = [], internals_of(self.ann).stream_server.answer
         self.ann.directs.set_internal_handler("p2p.stream", lambda request: requests.append(1) or answer(request))
         self.assertEqual(
@@ -176,6 +176,12 @@ class FailoverTests(StreamCase):
         self.ann.remove_callback(handler)
         self.serve(self.bob, "bob")
         self.assertEqual(self.all_of(self.open()), ["bob"] * 2)
+
+    def test_removal_of_the_last_handler_raises_no_handler_at_the_timeout(self):
+        handler = self.serve(self.ann, "ann")
+        self.all_of(self.open())
+        self.ann.remove_callback(handler)
+        self.assertRaises(NoHandler, self.all_of, self.open(timeout=0.5))
 
     def test_worker_whose_streams_break_after_the_first_item_is_ejected(self):
         self.serve(self.ann, "ann", [0, 0.01], error=AskError("Out of memory."))
