@@ -115,6 +115,31 @@ class HandoffTests(SynchronousTestCase):
         self.assert_finishes_after(LAN.leave_linger)
         self.assertEqual(self.stage.unsent, [])
 
+    def test_neighbour_is_queried_once_it_has_been_sent_everything_and_then_every_second(self) -> None:
+        self.line.take()
+        self.leave_with_backlog()
+        self.stage.pass_time(0.3)
+        self.assertEqual(len(self.line.take_kind(wire.Roots)), 1)
+        self.line.drain()
+        for seconds, queries in ((0.2, 1), (0.6, 0), (0.5, 1)):
+            self.stage.pass_time(seconds)
+            self.assertEqual(len(self.line.take_kind(wire.Roots)), queries)
+
+    def test_leaving_neighbour_is_not_queried_again_while_another_stays(self) -> None:
+        other = self.stage.befriend(Puppet(0x20))
+        other.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True, True))
+        self.leave_with_backlog()
+        self.stage.pass_time(0.1)
+        other.take()
+        self.stage.pass_time(3.5)
+        self.assertEqual(other.take_kind(wire.Roots), [])
+
+    def test_departure_of_a_peer_that_is_no_neighbour_causes_no_query(self) -> None:
+        visitor = self.stage.meet(Puppet(0x20))
+        self.stage.broadcast("a")
+        visitor.send(wire.Disconnect(visitor.puppet.record(2, "left")))
+        self.assertEqual(visitor.take_kind(wire.Roots), [])
+
     def test_queries_do_not_pile_up_on_a_slow_link(self) -> None:
         self.line.answers = False
         self.line.take()
@@ -185,6 +210,7 @@ class HandoffTests(SynchronousTestCase):
         self.stage.core.hurry_leave()
         self.stage.pass_time(0.06)
         self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(5, ENDED)))
+        self.assertFalse(self.stage.core.leaving.is_waiting)
         self.assertEqual(len(self.line.take_kind(wire.Disconnect)), 1)
 
     def test_hurried_departure_still_gets_half_a_second(self) -> None:
@@ -525,6 +551,23 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.server.send(wire.Disconnect(member.record(2, "left")))
         self.assertEqual(self.outcome_after(0.3), (True, 0))
 
+    def test_network_whose_other_members_have_all_left_is_complete(self) -> None:
+        _, dial = self.ask_member()
+        for line in (self.server, self.ann):
+            line.send(wire.Bye("leaving"))
+        self.stage.fail(dial)
+        self.assertEqual(self.outcome_after(0.2), (True, 0))
+        self.assertTrue(self.stage.core.leaving.is_acknowledged)
+
+    def test_neighbour_that_has_skipped_the_bundles_does_not_prevent_the_search(self) -> None:
+        newcomer = self.stage.befriend(Puppet(0x40))
+        self.stage.core.copies.holders[newcomer.puppet.peer].skipped[self.stream] = 4
+        self.server.answers = False
+        member = self.add_member()
+        self.stage.leave(is_volatile=True)
+        self.stage.pass_time(1.5)
+        self.assertIn(member.address, [(dial.host, dial.port) for dial in self.stage.take_dials()])
+
     def test_member_that_closes_a_slow_handshake_causes_a_warning_unless_it_is_leaving(self) -> None:
         for reason, discarded in (("leaving", 0), ("too-many", 3)):
             self.setUp()
@@ -657,6 +700,23 @@ class ResponseTests(SynchronousTestCase):
         self.assertFalse(self.stage.finished)
         self.stage.pass_time(0.4)
         self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(0, ALONE, 2)))
+
+    def test_response_that_finishes_just_before_the_acknowledgement_is_waited_for(self) -> None:
+        self.neighbour.answers = False
+        self.caller.congest()
+        self.stage.leave()
+        self.respond()
+        self.neighbour.send(wire.Pong(self.neighbour.take_kind(wire.Ping)[-1].n))
+        self.assertEqual(self.neighbour.take_kind(wire.Disconnect), [])
+        self.assertTrue(self.stage.core.leaving.is_acknowledged)
+
+    def test_responses_are_reported_even_if_no_neighbour_acknowledges(self) -> None:
+        self.neighbour.answers = False
+        self.caller.congest()
+        self.respond()
+        self.stage.leave()
+        self.stage.pass_time(LAN.leave_timeout + 0.1)
+        self.assertEqual((self.stage.finished, self.stage.unsent), (False, [UnsentAtLeave(0, "", 2)]))
 
     def test_responses_to_a_caller_that_has_stopped_are_not_reported(self) -> None:
         self.caller.congest()

@@ -113,6 +113,13 @@ class LeavingTests(SynchronousTestCase):
         self.acknowledge_departure(self.one)
         self.check_finished()
 
+    def test_neighbour_in_its_initial_sync_does_not_acknowledge_the_broadcasts(self) -> None:
+        stage = Stage()
+        stage.meet(Puppet(0x10), baseline=False).become_neighbour()
+        stage.leave()
+        stage.pass_time(1)
+        self.assertFalse(stage.finished)
+
     def test_departure_waits_while_all_links_are_congested(self) -> None:
         self.one.congest()
         self.two.congest()
