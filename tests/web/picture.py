@@ -24,8 +24,16 @@ from twisted_p2p import Network
 
 WARM_UP = 25.0
 """Seconds until the lists and charts have data to show."""
-ANIMATION_MIDPOINT = 0.35
-"""Seconds until a message's animation is halfway to the farthest peer."""
+ANIMATION_MIDPOINT = 350
+"""Milliseconds until a message's animation is halfway to the farthest peer."""
+FREEZE_TIME = """
+window.frozenAt = performance.now();
+performance.now = () => frozenAt;
+const nextFrame = requestAnimationFrame;
+requestAnimationFrame = draw => nextFrame(() => draw(frozenAt));
+0
+"""
+"""Stops the clock of the animations, which a busy machine would otherwise finish before the screenshot."""
 
 
 def show_broadcast(path: Path) -> None:
@@ -39,9 +47,11 @@ def show_broadcast(path: Path) -> None:
                 page = browser.open(address, width=1200, height=760)
                 time.sleep(WARM_UP)
                 page.run("document.getElementById('text').focus()")
+                page.run(FREEZE_TIME)
                 page.type("good morning, all")
                 page.wait("document.getElementById('lines').textContent.includes('delivered to')")
-                time.sleep(ANIMATION_MIDPOINT)
+                page.run(f"frozenAt += {ANIMATION_MIDPOINT}")
+                time.sleep(0.3)
                 page.save_screenshot(path)
         finally:
             running.terminate()
