@@ -10,18 +10,22 @@ from pathlib import Path
 
 from tests.nodes.folders.trees import apply_manifest, manifest_for, write_tree
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES, parse_batch
+from twisted_p2p.core.folders.differences import BlockPart
 from twisted_p2p.core.folders.manifest import EXTENDED_HEADER, HEADER, FolderManifest
 from twisted_p2p.errors import FileError
 
 CONTENTS = [b"", b"published"]
 LOCAL = {"mine": b"local file", "dir/mine": b"local file in a directory"}
 _ENTRIES = manifest_for({f"{number}": bytes(2**19 * (number % 2)) for number in range(8)}).entries
+_MANIFEST = FolderManifest.of(_ENTRIES).data
 
 
 def fuzz_folder(data: bytes) -> None:
     """Apply each part of the input, up to a form feed, as a manifest: as it is, as paths, and as links."""
     batch = parse_batch(_ENTRIES, data.decode("latin-1"))
     assert batch is None or sum(entry.size for entry in batch) <= MAX_BATCH_BYTES
+    blocks = BlockPart.parse(data.decode("latin-1"), len(_MANIFEST))
+    assert blocks is None or len(blocks.read(_MANIFEST)) == blocks.size <= 2**17
     with tempfile.TemporaryDirectory() as name:
         base = Path(name)
         target, outside = base / "target", base / "outside"
