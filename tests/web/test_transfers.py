@@ -88,6 +88,16 @@ class TransfersTests(SynchronousTestCase):
         (line,) = transfer_lines(self.overview.status())
         self.assertRegex(line, r"^fetch +film.mkv: \d+ % of 2.1 MB, stalled, no peer is sending$")
 
+    def test_fetch_is_not_stalled_while_data_arrives_that_is_not_reported_yet(self) -> None:
+        self.bob.set_upload_rate(200_000)
+        file = self.finish(self.bob.share(b"x" * 2**21))
+        self.start(file)
+        self.network.advance(1)
+        intercept(self.bob, lambda request: Deferred())
+        self.network.advance(IDLE_TIME + 3)
+        self.ann.serving.meter.count(self.bob.peer, 100, is_sent=False, file=file["file"])
+        self.assertEqual(self.activity(), ("receiving", 1, True))
+
     def test_fetch_of_a_folder_counts_its_large_files_until_the_holder_falls_silent(self) -> None:
         write_tree(self.folder, {"photos/large": b"x" * 2**21})
         self.bob.set_upload_rate(200_000)
@@ -121,6 +131,7 @@ class TransfersTests(SynchronousTestCase):
         self.assertTrue(folder["sent"] > 2**20 + 5 and folder["rate"] > file["rate"] > 0)
         self.assertEqual([file["name"], file["sent"], file["size"]], ["notes", 5, 5])
         self.assertNotIn("private-place", str(self.get()))
+        self.assertNotIn("path", folder | file)
         self.network.advance(2 * IDLE_TIME)
         figures = self.overview.figures.to_json()
         self.assertEqual((self.get()["uploads"], sum(figures["down"])), ([], 0))

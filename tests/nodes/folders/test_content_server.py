@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from tests.nodes.folders.trees import finish, write_tree
-from twisted_p2p.core.folders.batches import batch_name
+from twisted_p2p.core.folders.batches import INVENTORY, batch_name
 from twisted_p2p.nodes.files.disk_threads import DiskThreadPool
 from twisted_p2p.nodes.folders.content_server import FolderOffers
 from twisted_p2p.nodes.folders.errors import FolderIncomplete
@@ -91,6 +91,13 @@ class FolderOffersTests(SynchronousTestCase):
             for pause, is_partial in (0, False), (1, True):
                 self.clock.advance(pause)
                 self.assertEqual(self.result(self.offers.is_partial(file)), is_partial)
+
+    def test_inventory_of_eight_entries_has_one_byte_and_the_flag(self):
+        file = self.hold({name: name.encode() for name in "abcdefgh"}).offer.manifest.id
+        (self.root / "a" / "b").unlink()
+        self.assertTrue(self.result(self.offers.is_partial(file)))
+        part = self.offers.find_batch(file, INVENTORY)
+        self.assertEqual((part.size, self.successResultOf(part.read(0, 9))), (2, b"\xfd\x00"))
 
     def test_failure_to_save_a_published_folder_is_logged_once_and_cleared_by_a_success(self):
         def fail(held):
