@@ -10,6 +10,7 @@ from tests.nodes.dictionary.cluster import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.log.test_reader import UnreadableLog
 from twisted_p2p import DataDirError, Gap, LogDamaged
+from twisted_p2p.core.actions import Bundle
 from twisted_p2p.nodes.dictionary import keeper, log_follower, log_indexer, merge_rounds, passive_copies
 from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import WRITES_LOST
@@ -367,6 +368,16 @@ class MemoryTests(KeepingCase):
         )
         self.assertEqual((self.read("unknown"), self.read()), (({}, {}), ({"ann": 1}, {})))
         self.assertEqual([batch.count for batch in read], [1])
+
+    def test_size_of_the_marked_writes_is_estimated(self):
+        """It decides whether a copy is loaded to reply to "who"."""
+        self.write(**dict.fromkeys("abcd", "x" * 98))
+        self.network.advance(1)
+        self.assertEqual(internals_of(self.server).indexer.keeper.find("d").marked_size, 4 * (300 + 100))
+
+    def test_unreadable_bundle_has_no_writes_while_a_dictionary_is_open(self):
+        bundle = Bundle("a" * 64, 1, 1, b'["p2p.dictionary.d"]', 1, False)
+        self.assertEqual(log_follower.writes_by_topic([bundle], {"p2p.dictionary.d"}), {})
 
     def test_one_expired_write_among_many_is_reported(self):
         keys = dict.fromkeys((f"key {number}" for number in range(100)), 1)
