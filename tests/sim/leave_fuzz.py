@@ -115,7 +115,7 @@ def _inject(world: World, step: FaultStep, leavers: list[SimPeer], others: list[
     """Inject a fault. The first peer stays, and keeps running unless all that stay restart."""
     rng = random.Random(step.chance)
     victim = rng.choice(others[1:] or [None])
-    if step.what == "newcomer":
+    if step.what == "newcomer" and world.running:
         world.newcomer(rng.choice(world.running), others[0])
     elif step.what == "talker":
         for number in range(100):
