@@ -8,7 +8,15 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from tests.fuzz.choices import Choices
-from twisted_p2p.net.piece_links import LINE_MAX, MAX_IGNORED_LINES, MAX_QUEUED_REQUESTS, READY, PieceLink, ServedPart
+from twisted_p2p.net.piece_links import (
+    LINE_MAX,
+    MAX_IGNORED_LINES,
+    MAX_QUEUED_REQUESTS,
+    READY,
+    DownloadLink,
+    ServedPart,
+    UploadLink,
+)
 
 FILE = "f" * 64
 SIZES = (0, 1, 5, 300, 2_000)
@@ -92,14 +100,15 @@ def play(stream: bytes, cut: int, wanted: list[int] | None, waits: bool) -> tupl
         Whether the link has ended, and its output: the bytes written, or the parts received.
     """
     transport, got = Transport(), bytearray()
-    link = PieceLink("a" * 64, transport, Clock(), find if wanted is None else None, waits)
+    ends = "a" * 64, transport, Clock()
+    link = UploadLink(*ends, find) if wanted is None else DownloadLink(*ends, waits)
     for number, size in enumerate(wanted or []):
         link.get(FILE, number, size).addCallbacks(got.extend, lambda _: None)
     CountingBytes.copied = 0
     for begin in range(0, len(stream), cut):
         link.on_data(CountingBytes(stream[begin : begin + cut]))
         assert len(link._line) <= LINE_MAX + 1, "more than one line is buffered"
-        assert len(link._incoming_requests) <= MAX_QUEUED_REQUESTS, "too many requests are queued"
+        assert wanted is not None or len(link._incoming_requests) <= MAX_QUEUED_REQUESTS, "too many requests are queued"
         assert link._ignored_lines <= MAX_IGNORED_LINES or link.has_ended, "the link tolerates unlimited unknown lines"
     assert CountingBytes.copied <= len(stream), f"{CountingBytes.copied} bytes were copied for {len(stream)} received"
     assert transport.is_aborted == link.has_ended

@@ -33,9 +33,10 @@ from twisted_p2p.net.piece_links import (
     RESPONSE_TIMEOUT,
     UNUSED_TIMEOUT,
     Declined,
-    PieceLink,
+    DownloadLink,
     PieceLinks,
     ServedPart,
+    UploadLink,
 )
 
 FILE = "f" * 64
@@ -69,8 +70,8 @@ class Pair:
     ) -> None:
         self.clock, self.parts = clock or Clock(), parts
         self.up, self.down = Wire(), Wire()
-        self.downloader = PieceLink("g", self.up, self.clock, waits_for_ready=waits_for_ready)
-        self.uploader = self.down.end = PieceLink("a", self.down, self.clock, self.find, rate_limiter=rate_limiter)
+        self.downloader = DownloadLink("g", self.up, self.clock, waits_for_ready=waits_for_ready)
+        self.uploader = self.down.end = UploadLink("a", self.down, self.clock, self.find, rate_limiter=rate_limiter)
 
     def find(self, file: str, part: int | str) -> ServedPart | None:
         data = self.parts.get(part) if file == FILE else None
@@ -237,7 +238,7 @@ class PieceLinkTests(SynchronousTestCase):
         """Requests for other parts do not count as use."""
         reports = list[bool]()
         pair = Pair({0: b"abc", "held": b"x"})
-        pair.uploader = PieceLink("a", pair.down, pair.clock, pair.find, report_unused=reports.append)
+        pair.uploader = UploadLink("a", pair.down, pair.clock, pair.find, report_unused=reports.append)
         for _ in range(3):
             pair.clock.advance(UNUSED_TIMEOUT - 1)
             pair.downloader.get(FILE, 0, 3)
@@ -278,7 +279,7 @@ class PieceLinkTests(SynchronousTestCase):
     def test_link_throttled_by_our_rate_limit_is_not_reported_unused(self) -> None:
         reports, clock = list[bool](), Clock()
         part = ServedPart(3_000, lambda begin, most: succeed(bytes(most)))
-        uploader = PieceLink("a", Wire(), clock, lambda *_: part, False, UploadLimit(clock, 100), reports.append)
+        uploader = UploadLink("a", Wire(), clock, lambda *_: part, UploadLimit(clock, 100), reports.append)
         uploader.on_data(b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode())
         clock.pump([1.0] * 15)
         self.assertEqual((reports, uploader.has_ended), ([], False))
@@ -427,7 +428,7 @@ class DeclineTests(SynchronousTestCase):
         self.clock, ledger = Clock(), UploadLedger()
         self.first, self.second = pairs = [Pair({0: b"abc"}, clock=self.clock) for _ in range(2)]
         for peer, pair in zip("ab", pairs, strict=True):
-            pair.uploader = PieceLink(peer, pair.down, self.clock, pair.find, ledger=ledger)
+            pair.uploader = UploadLink(peer, pair.down, self.clock, pair.find, ledger=ledger)
         self.first.downloader.get(FILE, 0, 3, is_patient=True)
         self.first.uploader.on_data(self.first.up.written)
         self.first.up.written = b""
