@@ -17,9 +17,11 @@ from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.files.ledger import UploadLedger
 from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT
+from twisted_p2p.core.files.upload_queue import CROWD_SIZE, UploadQueue
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
 from twisted_p2p.net.file_traffic import UploadLimit
 from twisted_p2p.net.piece_links import (
+    BUSY_TIMEOUT,
     BYTES_PER_ACK,
     CHUNK_SIZE,
     DISK_TIMEOUT,
@@ -27,15 +29,18 @@ from twisted_p2p.net.piece_links import (
     LINE_MAX,
     MAX_IGNORED_LINES,
     MAX_QUEUED_REQUESTS,
+    MAX_UNQUEUED_SIZE,
     MIN_REQUEST_WINDOW,
     OPEN_TIMEOUT,
     READY,
     RESPONSE_TIMEOUT,
+    TURN_TIMEOUT,
     UNUSED_TIMEOUT,
     Declined,
     DownloadLink,
     PieceLinks,
     ServedPart,
+    UploaderBusy,
     UploadLink,
 )
 
@@ -468,6 +473,63 @@ class DeclineTests(SynchronousTestCase):
         self.clock.advance(2)
         self.second.downloader.on_data(b'{"title":"#GIVEN","bytes":3}\nabc')
         self.assertEqual((self.successResultOf(asked), self.second.up.written.count(b"\n")), (b"abc", 1))
+
+
+class TurnTests(SynchronousTestCase):
+    """Two downloaders of a crowded uploader, whose piece for the first is under way."""
+
+    def setUp(self) -> None:
+        self.clock, self.piece, ledger = Clock(), bytes(CHUNK_SIZE), UploadLedger()
+        self.queue = UploadQueue(lambda: CROWD_SIZE)
+        parts: Any = {0: self.piece, 1: self.piece, 2: bytes(MAX_UNQUEUED_SIZE)}
+        self.first, self.second = pairs = [Pair(parts, clock=self.clock) for _ in range(2)]
+        for peer, pair in zip("ab", pairs, strict=True):
+            pair.uploader = UploadLink(peer, pair.down, self.clock, pair.find, ledger=ledger, queue=self.queue)
+        self.first.downloader.get(FILE, 0, CHUNK_SIZE, is_patient=True).addErrback(lambda _: None)
+        self.first.uploader.on_data(self.first.up.written)
+        self.first.up.written = b""
+
+    def ask(self, part: int = 1, is_patient: bool | None = False) -> Any:
+        asked = self.second.downloader.get(FILE, part, len(self.second.parts[part]), is_patient=is_patient)
+        self.second.exchange()
+        return asked
+
+    def test_request_waits_until_the_other_piece_is_acknowledged_or_lost(self) -> None:
+        for is_lost in False, True:
+            self.setUp()
+            asked = self.ask()
+            self.clock.advance(1)
+            self.assertNoResult(asked)
+            (self.first.uploader.end if is_lost else self.first.exchange)()
+            self.second.exchange()
+            self.assertTrue(self.successResultOf(asked) == self.piece)
+
+    def test_downloader_that_is_always_turned_away_finally_stops_waiting(self) -> None:
+        self.patch(UploadQueue, "has_room", lambda queue, now: False)
+        for _ in range(1 + round(BUSY_TIMEOUT / TURN_TIMEOUT)):
+            asked = self.ask()
+            self.clock.advance(TURN_TIMEOUT)
+            self.second.exchange()
+            self.failureResultOf(asked, UploaderBusy)
+        self.successResultOf(self.ask())
+        self.assertNoResult(self.ask())
+
+    def test_small_parts_declines_and_older_releases_do_not_wait(self) -> None:
+        self.successResultOf(self.ask(2))
+        self.assertIs(self.failureResultOf(self.ask(0, is_patient=True)).type, Declined)
+        self.second.uploader.on_data(b'{"title":"#PIECE","file":"%b","part":1,"patient":false}\n' % FILE.encode())
+        self.assertTrue(self.second.down.written.endswith(self.piece))
+
+    def test_busy_response_to_a_request_that_may_not_wait_counts_as_a_missing_part(self) -> None:
+        asked = self.second.downloader.get(FILE, 0, 3, is_patient=True)
+        self.second.downloader.on_data(b'{"title":"#GIVEN","bytes":0,"busy":true}\n')
+        self.failureResultOf(asked, AskError)
+
+    def test_link_that_ends_while_it_waits_leaves_no_timer(self) -> None:
+        before = {*self.clock.getDelayedCalls()}
+        self.ask()
+        self.second.uploader.end()
+        self.assertLessEqual({*self.clock.getDelayedCalls()}, before)
 
 
 class PieceLinkOpeningTests(SynchronousTestCase):

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import attrs
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim import swarms
 from tests.sim.swarm_cases import CASES, KBIT, Case, Line, film
-from tests.sim.swarm_fuzz import Swarm, generate_plan, play
+from tests.sim.swarm_fuzz import GONE, SLOW_DISK, Swarm, generate_plan, play
 from twisted_p2p.core.files.manifest import Manifest
+from twisted_p2p.nodes.files.fetching import FileDownload
+from twisted_p2p.nodes.files.piece_requests import DiskBacklog
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 
 
@@ -50,6 +53,20 @@ class SwarmFuzzTests(SynchronousTestCase):
                 super().run()
 
         self.assertEqual(self.checks_that_fail(plan_with(), Abandoned), {"incomplete"})
+
+    def test_checker_reports_a_fetch_that_outlasts_its_timeout(self) -> None:
+        self.assertEqual(self.checks_that_fail(plan_with(GONE)), set())
+
+        async def wait_forever(download: FileDownload) -> None:
+            await Deferred()
+
+        self.patch(FileDownload, "_enforce_timeout", wait_forever)
+        self.assertIn("endless", self.checks_that_fail(plan_with(GONE)))
+
+    def test_checker_reports_data_that_piles_up_before_a_slow_disk(self) -> None:
+        self.assertEqual(self.checks_that_fail(plan_with(SLOW_DISK)), set())
+        self.patch(DiskBacklog, "is_full", lambda backlog, destination: False)
+        self.assertEqual(self.checks_that_fail(plan_with(SLOW_DISK)), {"disk backlog"})
 
     def test_checker_reports_content_that_is_downloaded_twice(self) -> None:
         class Repeating(Swarm):

@@ -15,6 +15,8 @@ KBIT = 125
 """Bytes per second in one kbit/s."""
 BLOCK_SIZE = 2**18
 """The piece size of the files in these cases."""
+LATE_HOLDER_DELAY = 0.5
+"""The seconds for which a late holder is cut off."""
 MODIFIED = 1_500_000_000
 """The modification time of new files. It is fixed, because a folder's id depends on it."""
 
@@ -39,6 +41,7 @@ class Case:
         loss: The fraction of packets that each direction of a receiver's line loses.
         publisher_leaves: Whether the publisher is cut off once the receivers together have every piece.
         is_last_isolated: Whether the last receiver can reach only the publisher.
+        is_last_holder_late: Whether the last holder is cut off at the start, and so replies last.
     """
 
     files: Mapping[str, int]
@@ -48,6 +51,7 @@ class Case:
     loss: float = 0.0
     publisher_leaves: bool = False
     is_last_isolated: bool = False
+    is_last_holder_late: bool = False
 
     @property
     def size(self) -> int:
@@ -95,12 +99,17 @@ CASES = {
     "flash": Case(film(16 * MIB), [Line(4000)], [Line(4000)] * 7),
     "home": Case(film(12 * MIB), [Line(2000, 10_000)], [Line(2000, 10_000)] * 7),
     "thin": Case(film(4 * MIB), [Line(1000, 5000)], [Line(10_000)] * 7),
+    "classroom": Case(film(4 * MIB), [Line(1000, 16_000)], [Line(1000, 16_000)] * 16),
+    "slow-downlinks": Case(film(3 * MIB), [Line(100_000)], [Line(1000)] * 12),
     "folder": Case(project(), [Line(8000)], [Line(8000)] * 5, rtt=0.08),
     "photos": Case(photos(10), [Line(8000)], [Line(8000)] * 5, rtt=0.08),
     "lossy": Case(film(4 * MIB), [Line(50_000)], [Line(10_000)], rtt=0.12, loss=0.015),
     "leave": Case(film(12 * MIB), [Line(12_000)], [Line(3000, 15_000)] * 7, publisher_leaves=True),
     "slow-holder": Case(film(16 * MIB), [Line(64, 1000), *[Line(4000)] * 3], [Line(20_000)]),
     "slow-holder-photos": Case(photos(24), [Line(64, 1000), *[Line(20_000)] * 2], [Line(40_000)]),
+    "hidden-server": Case(
+        film(24 * MIB), [*[Line(1000, 20_000)] * 11, Line(100_000)], [Line(100_000)], is_last_holder_late=True
+    ),
     "bloat": Case(film(6 * MIB), [Line(2000, 10_000, queue=1.0)], [Line(20_000)]),
     "distant-photos": Case({f"p{n:02}.jpg": 1_100_000 for n in range(16)}, [Line(8000)], [Line(8000)] * 5, rtt=0.3),
     "server": Case(photos(12), [Line(100_000)], [Line(2000, 20_000)] * 4),

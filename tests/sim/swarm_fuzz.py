@@ -1,7 +1,8 @@
 """Distribute a file, a folder or an update of a folder, while holders are slow, leave, restart or lie.
 
 A peer leaves or starts to lie only once the honest peers that stay have all content between them, so every fetch must
-succeed. In an update, the receivers start with different older versions.
+succeed, unless the content disappears for good: then it must end. In an update, the receivers start with different
+older versions.
 """
 
 from __future__ import annotations
@@ -12,22 +13,29 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from math import inf
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import attrs
 from twisted.internet.defer import Deferred
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.python.failure import Failure
 
+from tests.sim.conditions.transfers import SlowDisks
 from tests.sim.piece_hosts import PieceHost, PieceWorld
 from tests.sim.seed_runner import run_seeds
-from tests.sim.swarm_cases import BLOCK_SIZE, MODIFIED, Line, differing_files, random_contents, write_files
+from tests.sim.swarm_cases import BLOCK_SIZE, KBIT, MODIFIED, Line, differing_files, random_contents, write_files
 from tests.sim.swarms import JOIN_TIME, shape, stop_all, wait_for
+from twisted_p2p import FolderIncomplete, NoAnswer
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.files import piece_selector, upload_queue
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
 from twisted_p2p.net.raw_chunks import pack
+from twisted_p2p.nodes.files import piece_requests
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
@@ -40,8 +48,18 @@ SPELLS = ("slow spell", "restart", "new address")
 DEPARTURES = ("leaves", "vanishes", "corrupts", "corrupts some", "withholds", "garbles", "stalls")
 """The faults after which a peer's content no longer counts."""
 ALL_LEAVE = "all holders vanish"
-STEP, TIME_LIMIT = 0.5, 900.0
-"""The seconds between two checks of the pending faults, and the seconds that all fetches may take."""
+GONE = "content disappears"
+THROTTLED, SLOW_DISK, CROWDED = CONDITIONS = "throttled holder", "slow disk", "crowd rules"
+"""What holds from the start. The plans are small, so the disk backlog and the size of a crowd are scaled down."""
+DISK_RATE, DISK_BACKLOG, CROWD_SIZE = 100_000, BLOCK_SIZE, 2
+STEP = 0.5
+"""The seconds between two checks of the pending faults."""
+LINE_FACTOR, SECONDS_PER_FAULT, LONGEST_SPELL = 3, 60.0, 120.0
+"""The fetches may take this multiple of the time for sending each receiver its own copy, plus these seconds for the
+start and for each fault, plus the slow spells.
+"""
+TIMEOUT, TIMEOUT_SLACK = 60.0, 45.0
+"""The timeout of a fetch, and the seconds by which it may be late. Progress does not show a repeated piece."""
 SURPLUS_SHARE, SURPLUS_BLOCKS, BLOCKS_PER_FAULT, IDLE_RATE = 0.1, 1, 2, 1_000
 """What the average receiver may download beyond its need: a share of that need, some blocks, further blocks for each
 fault, and bytes per second for the network's other traffic.
@@ -64,8 +82,11 @@ def generate_plan(seed: int) -> FaultPlan:
     steps = [FaultStep(round(rng.uniform(0, 6), 2), what, rng.getrandbits(32)) for what in names]
     steps += [FaultStep(0.0, ALL_LEAVE, 0)] * (has_fast_publisher(seed) or rng.random() < 0.15)
     latency, at_home = rng.choice(((0.002, 0.003), (0.02, 0.021), (0.06, 0.065))), rng.choice((0.0, 0.0, 0.0, 0.4))
+    peers = rng.randint(5 if has_fast_publisher(seed) else 3, 7)
+    steps += [FaultStep(0.0, what, rng.getrandbits(32)) for what in CONDITIONS if rng.random() < 0.3]
+    steps += [FaultStep(round(rng.uniform(1, 8), 2), GONE, rng.getrandbits(32))] * (rng.random() < 0.2)
     timed = tuple(sorted(steps, key=lambda step: step.at))
-    return FaultPlan(seed, rng.randint(5 if has_fast_publisher(seed) else 3, 7), LAN, latency, 0.0, 0.0, timed, at_home)
+    return FaultPlan(seed, peers, LAN, latency, 0.0, 0.0, timed, at_home)
 
 
 def draw_versions(kind: str, rng: random.Random) -> list[Contents]:
@@ -118,6 +139,8 @@ class Swarm:
         reliable: The peers that have not left, and do not lie.
         results: The result of each receiver's fetch, once it has ended.
         active: The receivers whose current fetch has reported progress, and therefore has the hashes of the content.
+        advanced: For each receiver, the bytes that its current fetch has, and when they last grew.
+        overdue: The receivers whose fetch has outlasted its timeout since the content has disappeared.
     """
 
     def __init__(self, plan: FaultPlan, world: PieceWorld, root: Path) -> None:
@@ -139,6 +162,10 @@ class Swarm:
         self.descriptor: Any = None
         self.began = 0.0
         self.moved_at: dict[PieceHost, float] = {}
+        self.disks = SlowDisks(world)
+        self.gone_at = inf
+        self.advanced: dict[PieceHost, tuple[int, float]] = {}
+        self.overdue = set[PieceHost]()
 
     def folder(self, host: PieceHost) -> Path:
         return self.root / host.name / "share"
@@ -148,7 +175,14 @@ class Swarm:
 
     def fetch(self, host: PieceHost) -> Deferred[Any]:
         options: Any = {} if self.kind == "file" else {"delete": True, "max_delete": 100}
-        return host.node.fetch(self.descriptor, self.path(host), progress=lambda _: self.active.add(host), **options)
+        self.advanced[host] = 0, self.world.now
+
+        def on_progress(progress: Any) -> None:
+            self.active.add(host)
+            if progress.done > self.advanced[host][0]:
+                self.advanced[host] = progress.done, self.world.now
+
+        return host.node.fetch(self.descriptor, self.path(host), timeout=TIMEOUT, progress=on_progress, **options)
 
     def prepare(self) -> None:
         """Give the holders the last version and the receivers their older ones, and then limit the lines."""
@@ -178,9 +212,27 @@ class Swarm:
         self.packed, self.world.on_write = 0, self._count_packed
         for host in self.receivers:
             world.callLater(self.rng.choice((0, 0, 0, 2, 6)), self.start_fetch, host, host.lives)
-        while len(self.results) < len(self.receivers) and world.now < self.began + TIME_LIMIT:
+        seconds = 0.0
+        while len(self.results) < len(self.receivers) and world.now <= self.began + seconds:
             pending = [step for step in pending if world.now < self.began + step.at or not self.inject(step)]
             world.run(STEP)
+            seconds = max(seconds, self.time_limit())
+            for host, (_, advanced_at) in self.advanced.items():
+                is_running = host in self.receivers and host.running and host not in self.results
+                if is_running and world.now > max(advanced_at, self.gone_at) + TIMEOUT + TIMEOUT_SLACK:
+                    self.overdue.add(host)
+
+    def time_limit(self) -> float:
+        """Return the seconds that all fetches may take, given the peers that are still reliable."""
+        uplinks = [self.lines[host].up for host in self.holders if host in self.reliable]
+        # Behind NAT, any peer may be the relay.
+        others = self.hosts if self.plan.at_home else self.receivers
+        rate = KBIT * min(max(uplinks, default=inf), *(self.lines[host].up for host in others))
+        size = sum(map(len, self.versions[-1].values()))
+        seconds = LINE_FACTOR * size * (len(self.receivers) / rate + self.happened[SLOW_DISK] / DISK_RATE)
+        faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))
+        seconds += SECONDS_PER_FAULT * (1 + faults) + LONGEST_SPELL * self.happened["slow spell"]
+        return seconds + (TIMEOUT + TIMEOUT_SLACK) * self.happened[GONE]
 
     def start_fetch(self, host: PieceHost, life: int) -> None:
         def on_end(result: Any) -> None:
@@ -195,8 +247,14 @@ class Swarm:
     def inject(self, step: FaultStep) -> bool:
         """Inject a fault, or return False if it must wait."""
         rng = random.Random(step.chance)
+        if step.what in CONDITIONS:
+            self._set_condition(step.what, rng)
+            return True
         if not all(host.running for host in self.reliable):
             return False
+        if step.what == GONE:
+            self._remove_content(rng)
+            return True
         if step.what in SPELLS:
             return self._begin_spell(step.what, rng)
         # A receiver must finish its fetch, so it lies only on its piece links.
@@ -212,6 +270,25 @@ class Swarm:
             self.happened[step.what] += 1
         self.happened["no complete holder stays"] += not any(map(self._is_complete, staying))
         return True
+
+    def _set_condition(self, what: str, rng: random.Random) -> None:
+        if what == SLOW_DISK:
+            self.disks.slow_down(rng.choice(self.receivers), DISK_RATE)
+        elif what == THROTTLED:
+            if self.holders[0] not in self.reliable or self.holders[-1] not in self.reliable[1:]:
+                return
+            self.holders[-1].node.set_upload_rate(rng.choice((1024, 1024, 20_480)))
+            self.reliable.remove(self.holders[-1])
+        self.happened[what] += 1
+
+    def _remove_content(self, rng: random.Random) -> None:
+        """Let every peer that has a complete copy leave or vanish, whatever the others have."""
+        for host in filter(self._is_complete, self.hosts):
+            if host.running:
+                self._depart(rng.choice(("leaves", "vanishes")), host, rng)
+        self.reliable = [host for host in self.reliable if not self._is_complete(host)]
+        self.gone_at = self.world.now
+        self.happened[GONE] += 1
 
     def _is_complete(self, host: PieceHost) -> bool:
         return host in self.holders or not isinstance(self.results.get(host, Failure(KeyError())), Failure)
@@ -230,10 +307,12 @@ class Swarm:
         return held >= marks_in(self.versions[-1].values()).keys()
 
     def _begin_spell(self, what: str, rng: random.Random) -> bool:
+        if not self.reliable:
+            return True
         world, host = self.world, rng.choice(self.reliable)
         if what == "slow spell":
             shape(world, host, rng.choice(SLOW_LINES))
-            world.callLater(rng.choice((10, 40, 120)), shape, world, host, self.lines[host])
+            world.callLater(rng.choice((10, 40, LONGEST_SPELL)), shape, world, host, self.lines[host])
         elif what == "new address":
             if host in world.routers.public_ips or self.plan.at_home:
                 return True
@@ -289,12 +368,29 @@ class Swarm:
         return found
 
     def incomplete(self) -> list[str]:
-        """Check that every fetch has succeeded."""
+        """Check that every fetch has succeeded, or has timed out if the content has disappeared."""
         results = {host: self.results.get(host) for host in self.receivers if not self._is_complete(host)}
         return [
             f"incomplete: the fetch of {host.name} " + ("has not ended" if end is None else f"failed: {end.value!r}")
             for host, end in results.items()
+            if end is None or not (self.happened[GONE] and end.check(NoAnswer, FolderIncomplete))
         ]
+
+    def endless(self) -> list[str]:
+        """Check that each fetch has ended within its timeout after its last new byte."""
+        return [
+            f"endless: the fetch of {host.name} outlasted its timeout" for host in self.hosts if host in self.overdue
+        ]
+
+    def disk_backlog(self) -> list[str]:
+        """Check that no more has waited for a disk than the limit, and what was already requested at that limit."""
+        found = list[str]()
+        for host, peak in self.disks.peak_backlog.items():
+            allowed = DISK_BACKLOG + KBIT * self.lines[host].down + BLOCK_SIZE * (len(self.hosts) + 1)
+            found += [f"disk backlog: {peak:,.0f} bytes waited at {host.name}, of {allowed:,} allowed"] * (
+                peak > allowed
+            )
+        return found
 
     def _count_packed(self, action: WriteLines) -> None:
         """Count what sockets save by sending Base64 as raw chunks. The simulator sends it as text."""
@@ -311,7 +407,7 @@ class Swarm:
             had = marks_in(reused if self.older[host] >= 0 else ())
             needed += sum(size for mark, size in wanted.items() if mark not in had)
         got = sum(self.world.lines[host].down.payload - host.relayed for host in self.receivers) - self.packed
-        faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))
+        faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE, GONE, THROTTLED))
         each = BLOCK_SIZE * (SURPLUS_BLOCKS + BLOCKS_PER_FAULT * faults) + IDLE_RATE * (self.world.now - self.began)
         allowed = round((1 + SURPLUS_SHARE) * needed + each * len(self.receivers))
         # Each file and each batch is verified by itself, so a corrupting holder can spoil each of them once.
@@ -334,12 +430,20 @@ def _alter_reads(host: PieceHost, alter: Callable[[bytes], object]) -> None:
 
 def _play_and_check(plan: FaultPlan, swarm_class: type[Swarm]) -> FuzzResult:
     world = PieceWorld(plan.seed, latency=plan.latency, at_home=plan.at_home)
-    with tempfile.TemporaryDirectory(prefix="p2p-swarm-") as root:
+    with tempfile.TemporaryDirectory(prefix="p2p-swarm-") as root, ExitStack() as patches:
+        names = {step.what for step in plan.steps}
+        if SLOW_DISK in names:
+            patches.enter_context(patch.object(piece_requests, "MAX_DISK_BACKLOG", DISK_BACKLOG))
+        if CROWDED in names:
+            for module in piece_selector, upload_queue:
+                patches.enter_context(patch.object(module, "CROWD_SIZE", CROWD_SIZE))
         try:
             swarm = swarm_class(plan, world, Path(root))
+            patches.enter_context(swarm.disks.counting_writes())
             swarm.prepare()
             swarm.run()
-            found = swarm.wrong_bytes() + swarm.incomplete() + swarm.duplicates()
+            found = swarm.wrong_bytes() + swarm.incomplete() + swarm.endless()
+            found += swarm.duplicates() + swarm.disk_backlog()
         finally:
             stop_all(world)
     return FuzzResult(plan, found, swarm.happened, world.events)

@@ -22,6 +22,7 @@ from tests.sim.piece_hosts import PieceHost, PieceWorld
 from tests.sim.swarm_cases import (
     CASES,
     KBIT,
+    LATE_HOLDER_DELAY,
     Case,
     Line,
     differing_files,
@@ -100,6 +101,9 @@ def _distribute(case: Case, world: Any, root: Path) -> Outcome:
 
     for line in world.lines.values():
         line.up.payload = line.down.payload = 0
+    if case.is_last_holder_late:
+        world.unplug(holders[-1])
+        world.callLater(LATE_HOLDER_DELAY, world.plug, holders[-1])
     began, ends = world.now, dict[PieceHost, tuple[float, Any]]()
     for host in receivers:
         fetch = host.node.fetch(descriptors[0], paths[host])

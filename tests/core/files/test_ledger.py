@@ -23,6 +23,10 @@ class UploadLedgerTests(SynchronousTestCase):
             self.ledger.on_delivered(self.copy, took)
             self.assertEqual([self.ledger.is_reserved(PART, "b", now) for now in (until - 0.1, until)], [True, False])
 
+    def test_part_is_reserved_three_times_as_long_in_a_crowd(self):
+        self.ledger.on_delivered(self.copy, 1, is_crowded=True)
+        self.assertEqual([self.ledger.is_reserved(PART, "b", now) for now in (6.9, 7)], [True, False])
+
     def test_second_copy_is_a_first_copy_only_after_a_long_time(self):
         self.ledger.on_delivered(self.copy, 1)
         self.assertIsNone(self.ledger.on_started(PART, "b", 100))

@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.core.files.piece_selector import MAX_BAD_PIECES, SLOW_PIECE_TIMEOUT, PieceProposer, PieceSelector
 from twisted_p2p.core.files.pipeline import Pipeline
+from twisted_p2p.core.files.upload_queue import CROWD_SIZE
 
 
 class PieceSelectorCase(SynchronousTestCase):
@@ -43,6 +44,16 @@ class PieceSelectorTests(PieceSelectorCase):
         self.assertEqual(sorted(chosen), [*range(10)])
         self.assertIsNone(self.choose("a", SLOW_PIECE_TIMEOUT / 2))
         self.assertIn(self.choose("a", SLOW_PIECE_TIMEOUT), chosen[1::2])
+
+    def test_holder_must_be_slower_in_a_crowd_before_a_second_one_is_asked(self):
+        for others, piece_time, expected in (CROWD_SIZE - 2, 7, 0), (CROWD_SIZE - 1, 13, None), (CROWD_SIZE - 1, 15, 0):
+            self.setUp()
+            for number in range(others):
+                self.swarm.set_holder(f"{number}", 1, is_downloader=True)
+            self.measure("0", piece_time)
+            self.measure("1", 1)
+            self.choose("0")
+            self.assertEqual(self.choose("1"), expected)
 
     def test_holder_is_dispensable_once_its_missing_pieces_are_available_elsewhere(self):
         self.swarm.set_holder("a", 0b111)
@@ -133,6 +144,13 @@ class DeclineTests(PieceSelectorCase):
                 self.swarm.on_declined(request, now, pause=1)
                 now += 1
             self.assertEqual(now, expected)
+
+    def test_busy_holder_releases_the_piece_and_is_not_made_to_repeat_one(self):
+        self.swarm.set_holder("a", 1)
+        self.swarm.on_declined(self.request("a"), 0, pause=1)
+        demand = self.request("a", 9)
+        self.swarm.on_busy(demand)
+        self.assertEqual((demand.is_patient, self.request("a", 9).is_patient), (False, True))
 
     def test_holder_may_decline_only_a_limited_number_of_missing_pieces(self):
         self.swarm = PieceSelector(100, random.Random(1))

@@ -12,7 +12,7 @@ from tests.nodes.coroutines import started
 from twisted_p2p.core.files.piece_selector import SLOW_PIECE_TIMEOUT
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.files.holder_candidates import HUGE_FILE_SIZE, MAX_WASTED_TRANSFERS, NO_DATA, HolderCandidates
-from twisted_p2p.nodes.files.jobs import MAX_ACTIVE_HOLDERS, Holding, LookupReply
+from twisted_p2p.nodes.files.jobs import MAX_CONNECTED_HOLDERS, Holding, LookupReply
 from twisted_p2p.nodes.files.lookup_batches import FilePolls
 from twisted_p2p.nodes.files.serving import MORE, MORE_MAX
 from twisted_p2p.nodes.pull.jobs import BadReply, NotHeld, Unavailable
@@ -118,7 +118,7 @@ class HolderCandidatesTests(SynchronousTestCase):
         self.assertEqual(self.holders.usable(), ["huge"])
 
     def test_slowest_holder_is_evicted_only_if_it_has_stalled_and_all_slots_are_in_use(self):
-        peers = [f"{number}" for number in range(MAX_ACTIVE_HOLDERS)]
+        peers = [f"{number}" for number in range(MAX_CONNECTED_HOLDERS)]
         for count, delay, evicted in (-1, 0, set()), (None, -0.5, set()), (None, 0, {"1"}):
             self.setUp()
             self.clock.advance(100)

@@ -14,8 +14,9 @@ from tests.nodes.files.peers import fake_reader
 from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, bits_to_bytes
 from twisted_p2p.core.files.piece_selector import MAX_BAD_PIECES, PieceSelector
 from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT, Pipeline
+from twisted_p2p.core.files.upload_queue import CROWD_SIZE
 from twisted_p2p.errors import AskError, PeerLost
-from twisted_p2p.net.piece_links import Declined
+from twisted_p2p.net.piece_links import Declined, UploaderBusy
 from twisted_p2p.nodes.files.fetching import _HolderPieces
 from twisted_p2p.nodes.files.part_readers import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piece_requests import (
@@ -135,6 +136,26 @@ class LaneTests(SynchronousTestCase):
         self.held = ALL
         self.clock.pump([0.125] * 6)
         self.assertGreater(len(self.open), 0)
+
+    def test_busy_holder_is_asked_again_only_after_the_others_have_had_their_chance(self):
+        self.start(count=1)
+        self.open.popitem()[0].errback(UploaderBusy())
+        self.assertEqual(self.open, {})
+        self.clock.advance(0.125)
+        self.assertEqual(len(self.open), 1)
+
+    def test_bitmaps_are_polled_less_and_less_often_in_a_crowd(self):
+        self.held = 0
+        requester = requester_for(self.clock, self.reader, COUNT, is_whole=False)
+        for number in range(CROWD_SIZE):
+            requester.selector.set_holder(f"{number}", 0, is_downloader=True)
+        started(self, requester.run())
+        counts = []
+        for seconds in 3, 17, 20:
+            self.bitmaps.clear()
+            self.clock.pump([0.125] * 8 * seconds)
+            counts.append(len(self.bitmaps))
+        self.assertEqual((counts[0], counts[2]), (4, 8))
 
     def test_declined_piece_is_requested_again_and_finally_demanded(self):
         running = self.start(count=1)

@@ -82,11 +82,16 @@ def fluid_rate(holders: list[Line], receivers: list[Line]) -> float:
 
 
 class SlowDisks:
-    """Delays the results of a host's disk tasks by the time that their writes take. Reads take no time."""
+    """Delays the results of a host's disk tasks by the time that their writes take. Reads take no time.
+
+    Attributes:
+        peak_backlog: The most bytes that have waited for each slow disk at once.
+    """
 
     def __init__(self, world: PieceWorld) -> None:
         self._world = world
         self._written = 0
+        self.peak_backlog: dict[PieceHost, float] = {}
 
     @contextmanager
     def counting_writes(self) -> Iterator[None]:
@@ -117,6 +122,7 @@ class SlowDisks:
             if not any(writes):
                 return result
             free_at = max(free_at, self._world.now) + sum(writes) / rate
+            self.peak_backlog[host] = max(self.peak_backlog.get(host, 0), (free_at - self._world.now) * rate)
             delayed: Deferred[Any] = Deferred(lambda _: None)
             self._world.at(free_at, lambda: delayed.called or delayed.callback(result))
             return delayed

@@ -10,6 +10,8 @@ from twisted_p2p.core.bounded_dict import put_bounded
 
 MAX_RESERVATION = 10.0
 """After its delivery, a first copy gets twice its transfer time to spread, but at most this many seconds."""
+_CROWD_FACTOR = 3
+"""It gets this multiple of that time if it must spread through a crowd."""
 _MEMORY = 120.0
 """Seconds after which a piece counts as unsent again, because the peers that it reached may have gone."""
 _MAX_COPIES = 10_000
@@ -46,9 +48,10 @@ class UploadLedger:
         put_bounded(self._copies, part, copy := FirstCopy(part, peer, now), _MAX_COPIES)
         return copy
 
-    def on_delivered(self, copy: FirstCopy, now: float) -> None:
+    def on_delivered(self, copy: FirstCopy, now: float, is_crowded: bool = False) -> None:
         """Record that the downloader has acknowledged a first copy."""
-        copy.reserved_until = now + min(MAX_RESERVATION, 2 * (now - copy.started_at))
+        seconds = min(MAX_RESERVATION, 2 * (now - copy.started_at))
+        copy.reserved_until = now + seconds * (_CROWD_FACTOR if is_crowded else 1)
 
     def on_lost(self, copy: FirstCopy) -> None:
         """Forget a first copy whose link has ended before it was acknowledged."""
