@@ -1,4 +1,4 @@
-"""Files and folders travel between current peers and a peer of 1.5.0: directly, through a relay and through a proxy."""
+"""Files and folders travel between current peers and an older one: directly, through a relay and through a proxy."""
 
 from __future__ import annotations
 
@@ -16,7 +16,6 @@ from tests.live.processes import Peers, Process
 from tests.nodes.folders.trees import read_tree, write_tree
 from tests.released import RELEASES, unpack
 
-RELEASE = next(each for each in RELEASES if each.name == "1.5.0")
 PROGRAM = """
 import json, sys
 from twisted_p2p import Network
@@ -25,7 +24,7 @@ settings, seed = json.loads(sys.argv[1]), json.loads(sys.argv[2])
 with Network(**settings, genesis=not seed) as peer:
     if seed:
         peer.join_network(*seed)
-    print("joined; is current:", hasattr(peer, "set_upload_rate"))
+    print("joined with", sys.modules["twisted_p2p"].__file__)
     for line in sys.stdin:
         method, *arguments = json.loads(line)
         print(arguments[-1], json.dumps(getattr(peer, method)(*arguments), default=str))
@@ -66,13 +65,16 @@ def transfer(source: Path, publisher: Process, *receivers: Process) -> None:
         assert read(copy) == read(source)
 
 
-@pytest.mark.parametrize("prepare", [direct, relay, http_proxy])
+@pytest.mark.parametrize(
+    ("version", "prepare"), [("1.6.0", direct), ("1.5.0", direct), ("1.5.0", relay), ("1.5.0", http_proxy)]
+)
 def test_files_and_folders_travel_in_both_directions(
-    peers: Peers, tmp_path: Path, prepare: Callable[[NatLab, Peers], Layout]
+    peers: Peers, tmp_path: Path, version: str, prepare: Callable[[NatLab, Peers], Layout]
 ) -> None:
     if why_not := available():
         pytest.skip(why_not)
-    rng, code = random.Random(0), unpack(RELEASE / "code.tar.xz", tmp_path / "code")
+    release = next(each for each in RELEASES if each.name == version)
+    rng, code = random.Random(0), unpack(release / "code.tar.xz", tmp_path / "code")
     with NatLab(public=2, machines=[1, 1]) as lab:
         layout, nodes = prepare(lab, peers), list[Process]()
         for host, settings, seed, environment in (
@@ -82,7 +84,7 @@ def test_files_and_folders_travel_in_both_directions(
         ):
             program = sys.executable, "-c", PROGRAM, json.dumps(settings), json.dumps(seed)
             nodes.append(peers.process(*host.command, "env", *environment, *program))
-            nodes[-1].wait_output(f"joined; is current: {not environment}")
+            nodes[-1].wait_output(f"joined with {code if environment else ''}")
         server, new, old = nodes
         # The server is no receiver of the clients, because they would then not need a route to each other.
         for number, route in enumerate([(new, old), (old, new), (server, old, new)]):

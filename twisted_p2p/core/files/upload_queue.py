@@ -38,7 +38,7 @@ _MIN_PIECE_TIME = 0.25
 
 
 @attrs.define(eq=False, repr=False)
-class _Upload:
+class _SentPiece:
     """A piece that is not acknowledged yet, or was acknowledged recently."""
 
     response: int
@@ -56,7 +56,7 @@ class QueuedLink:
     """
 
     on_turn: Callable[[], object]
-    uploads: deque[_Upload] = attrs.field(factory=deque)
+    uploads: deque[_SentPiece] = attrs.field(factory=deque)
     best_rate: float = 0.0
     served_at: float = -inf
     is_waiting: bool = False
@@ -76,7 +76,7 @@ class UploadQueue:
     """The highest total rate since the holder last had no links, in bytes per second."""
     _best_rate: float = 0.0
     """The same for a single piece."""
-    _recent: deque[_Upload] = attrs.field(factory=lambda: deque(maxlen=_RECENT_PIECES))
+    _recent: deque[_SentPiece] = attrs.field(factory=lambda: deque(maxlen=_RECENT_PIECES))
 
     def add(self, on_turn: Callable[[], object]) -> QueuedLink:
         """Register a link."""
@@ -122,7 +122,7 @@ class UploadQueue:
     def on_started(self, link: QueuedLink, response: int, size: int, now: float) -> None:
         """Record that a link has begun its response with the number `response`."""
         link.served_at = now
-        link.uploads.append(_Upload(response, size, now))
+        link.uploads.append(_SentPiece(response, size, now))
 
     def on_acknowledged(self, link: QueuedLink, responses: int, now: float) -> None:
         """Record that so many responses of a link are complete."""
