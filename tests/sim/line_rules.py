@@ -91,7 +91,7 @@ RULES = {
     "probe": Rule("slow-first-neighbour", Uplink, "probe", _no),
     "standing": Rule("camera", LinkFlow, "standing_seconds", _no),
     "first-push": Rule("short-blocks", sender, "QUIET_FACTOR", inf),
-    "origin-pause": Rule("returning-sender", pull, "ORIGIN_PAUSE", 0.0),
+    "origin-pause": Rule("slow-miner", pull, "ORIGIN_PAUSE", 0.0),
     "first-copy": Rule("catch-up", LinkFlow, "sent_until", lambda *_: inf),
     "ranges": Rule("slow-holder", LinkFlow, "pulls", False, (BundleSender, "_count_upload")),
     "wait-for-line": Rule("photos", LinkQueues, "is_receiving", _no),
