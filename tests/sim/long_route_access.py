@@ -104,12 +104,13 @@ class RouteAccessTests(SynchronousTestCase):
         self.network.advance(6)
         return any(each.link and each.peer == node.id for each in handed)
 
-    def check(
-        self, server: Node, client: Node, bystander: Node, has_piece_links: bool, has_groups: bool = True
-    ) -> None:
-        """Check that each rule stops all uses of the server by the client, also those that were under way."""
+    def check(self, server: Node, client: Node, bystander: Node, has_piece_links: bool, is_honest: bool = True) -> None:
+        """Check that each rule stops all uses of the server by the client, also those that were under way.
+
+        Groups and polls have only the address in the client's record, so they are checked only if that `is_honest`.
+        """
         groups = {}
-        for node in (server, bystander, client) if has_groups else ():
+        for node in (server, bystander, client) if is_honest else ():
             groups[node] = node.group("room")
             groups[node].on_direct(lambda request: 1)
             groups[node].startService()
@@ -122,12 +123,14 @@ class RouteAccessTests(SynchronousTestCase):
             works = {
                 "request": self.succeeds(lambda: node.ask(server.id, 0, timeout=10)),
                 "file": self.succeeds(lambda: node.fetch(file, timeout=10)),
-                "group": has_groups and self.succeeds(lambda: groups[node].ask(server.id, 0, timeout=10)),
+                "group": is_honest and self.succeeds(lambda: groups[node].ask(server.id, 0, timeout=10)),
+                "poll": is_honest and server.id in self.network.result(node.ask_all(0)),
+                "group poll": is_honest and server.id in self.network.result(groups[node].ask_all(0)),
                 "piece link": has_piece_links and self.gets_piece_link(node, server),
             }
             return {use for use in works if works[use]}
 
-        expected = {"request", "file", *["group"] * has_groups, *["piece link"] * has_piece_links}
+        expected = {"request", "file", *["group", "poll", "group poll"] * is_honest, *["piece link"] * has_piece_links}
         for name, apply in self.rules(server, client).items():
             self.network.advance(45)
             self.assertEqual(uses(client), expected, f"before: {name}")
@@ -164,9 +167,9 @@ class RouteAccessTests(SynchronousTestCase):
 
     def test_path_from_a_client_that_advertises_a_false_address(self) -> None:
         server = self.add_server_beyond(2)
-        self.check(server, self.add(FALSE_ADDRESS), self.add(BYSTANDER), has_piece_links=False, has_groups=False)
+        self.check(server, self.add(FALSE_ADDRESS), self.add(BYSTANDER), has_piece_links=False, is_honest=False)
 
     def test_relay_of_a_client_that_advertises_a_false_address(self) -> None:
         self.zones = {SERVER: 1, FALSE_ADDRESS: -1}
         server = self.add(SERVER, True)
-        self.check(server, self.add(FALSE_ADDRESS), self.add(BYSTANDER), has_piece_links=True, has_groups=False)
+        self.check(server, self.add(FALSE_ADDRESS), self.add(BYSTANDER), has_piece_links=True, is_honest=False)
