@@ -176,6 +176,24 @@ class LaneTests(SynchronousTestCase):
         self.clock.pump([0.25] * 8)
         self.assertEqual((reports, len(self.open)), ([1], 1))
 
+    def test_download_that_waits_only_to_poll_a_bitmap_reports_no_progress(self):
+        reports, pipeline = [], self.reader.pipeline
+        self.reader.on_bytes = lambda: reports.append(1)
+        self.start(held=0)
+        other = pipeline.add("a", 0, MIN_PIECE_SIZE, self.clock.seconds())
+        for _ in range(8):
+            pipeline.on_bytes(other, 1, self.clock.seconds())
+            self.clock.advance(0.25)
+        self.assertEqual(reports, [])
+
+    def test_bytes_of_a_piece_that_another_holder_has_delivered_are_no_progress(self):
+        requester = requester_for(self.clock, self.reader, 2)
+        started(self, requester.run())
+        [on_bytes] = self.open.values()
+        self.assertIs(on_bytes(1), True)
+        requester.selector.held = 0b11 & ~requester.selector.unrequested
+        self.assertIs(on_bytes(1), False)
+
     def test_cancelled_download_leaves_its_room_to_the_next(self):
         first, _ = self.start(), self.start(count=1)
         first.cancel()
@@ -272,6 +290,11 @@ class PartReaderTests(SynchronousTestCase):
 
     def test_bitmap_is_no_progress(self):
         self.successResultOf(self.get(self.reader(), HELD, 5))
+        self.assertEqual(self.arrivals, [])
+
+    def test_bytes_that_the_requester_no_longer_needs_are_no_progress(self):
+        self.size = 5
+        self.successResultOf(Deferred.fromCoroutine(self.reader().get(0, 5, lambda count: False)))
         self.assertEqual(self.arrivals, [])
 
     def test_block_of_another_length_is_invalid(self):
