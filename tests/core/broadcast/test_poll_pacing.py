@@ -40,13 +40,17 @@ class PollPacerTests(SynchronousTestCase):
             self.pacer.on_finished(str(number), is_late, ends_at)
 
     def test_backlog_after_a_loss_takes_half_of_the_spare_time_but_is_at_least_one_poll(self):
-        for seconds, room in (0.55, 5), (0.7, 4), (1.2, 2), (2, 1), (4, 1):
+        for seconds, room in (0.56, 4), (0.7, 4), (1.2, 2), (2, 1), (4, 1):
             self.setUp()
             self.overload(seconds)
             self.assertEqual(self.room(), room, seconds)
 
     def test_slow_responses_without_a_loss_are_not_paced(self):
         self.overload(0.49)
+        self.assertIsNone(self.room())
+
+    def test_single_loss_is_not_paced(self):
+        self.overload(0.55)
         self.assertIsNone(self.room())
 
     def test_poll_that_ends_promptly_without_a_response_is_no_loss(self):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from twisted.internet.defer import gatherResults
+from twisted.internet.defer import Deferred, gatherResults
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -46,6 +46,21 @@ class BatchTests(SynchronousTestCase):
         counts, took = self.finish(self.begin((3, None), (3, None)))
         self.assertEqual(set(counts), {2})
         self.assertLess(took, 21)
+
+    def test_job_that_exceeds_the_timeout_does_not_slow_two_callers_of_a_concurrent_handler(self):
+        network = MemoryNetwork()
+        caller, worker = network.node(), network.node()
+        worker.on_direct(lambda request: deferLater(network.clock(worker), request.value, list))
+        network.settle()
+
+        async def call(jobs):
+            for seconds in jobs:
+                await caller.ask_all(seconds)
+
+        began = network.world.now
+        loops = [Deferred.fromCoroutine(call([first, *[3] * 10])) for first in (4, 6)]
+        network.result(gatherResults(loops), 100)
+        self.assertLess(network.world.now - began, 5 + 10 * 3 + 1)
 
     def test_paced_batch_delays_neither_other_topics_nor_lookups(self):
         batch = self.begin((2, 1), (2, 1))
