@@ -106,6 +106,15 @@ class SlotTests(StreamCase):
         self.assertEqual([self.first_of(self.open(timeout=1)) for _ in range(2)], [0, 0])
         self.assert_all_free()
 
+    def test_restarted_caller_gets_the_slot_that_its_earlier_run_held(self):
+        self.ann.on_direct(lambda request: count(), "jobs", concurrency=1)
+        unread = self.open()
+        self.first_of(unread)
+        self.network.advance(1)
+        self.network.kill(self.caller)
+        self.caller = self.network.restart(self.caller)
+        self.assertEqual(self.first_of(self.open(timeout=5)), 0)
+
     def test_cancellation_at_any_moment_before_the_first_item_frees_the_slot(self):
         self.ann.on_direct(lambda request: count(), "jobs", concurrency=1)
         self.first_of(self.open())
