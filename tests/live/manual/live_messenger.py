@@ -71,6 +71,10 @@ def test_message_and_tick_pass_through_an_older_peer_that_cannot_read_them(lab, 
     assert re.findall(r"from ann \S+ (.*)", bob.stdout) == ["see you", "the code is swordfish", "see you"]
 
     server.stop()
+    ann = start("ann", lab.public[1])
+    ann.say("@bob the server is down")
+    ann.wait_output("the server is down")
+
     stored = b"".join(path.read_bytes() for path in (tmp_path / "server").rglob("*") if path.is_file())
     assert f'"{server.find("message")[0]["topic"]}"'.encode() in stored
     # Bytes values are stored as Base64, in which the text could have any of three alignments.
