@@ -1,11 +1,15 @@
 """Tests for persisting dictionary entries."""
 
+import contextlib
 import sqlite3
+import sys
 from pathlib import Path
+from unittest import skipIf
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import DataDirError
+from twisted_p2p.store import auxiliary_db
 from twisted_p2p.store.dictionary_db import READ_BATCH_SIZE, DictionaryDatabase
 
 
@@ -38,6 +42,40 @@ class DictionaryDatabaseTests(SynchronousTestCase):
         self.assertEqual([kept.cursor(name) for name in "def"], [8, 5, 0])
         self.assertEqual([*kept.read("e")], [])
         self.assertEqual(kept.names(), ["d", "e"])
+
+    def make_half_empty_file_of_an_earlier_release(self) -> None:
+        for name in "de":
+            self.kept.store(name, [(0, str(number), 1, "a" * 64, bytes(4_000)) for number in range(50)], 1)
+        self.kept.close()
+        with contextlib.closing(sqlite3.connect(self.path)) as connection:
+            connection.executescript("PRAGMA auto_vacuum = NONE; VACUUM")
+        self.again().remove("e")
+        self.addCleanup(self.again().close)
+
+    def test_large_file_of_an_earlier_release_is_not_rewritten(self) -> None:
+        """That would block the reactor until the other peers declare this one failed."""
+        self.make_half_empty_file_of_an_earlier_release()
+        size = self.path.stat().st_size
+        limit = self.patch(auxiliary_db, "REWRITE_MAX", size // 4)
+        self.kept.shrink(0)
+        self.assertEqual(self.path.stat().st_size, size)
+        limit.restore()
+        self.kept.shrink(0)
+        self.assertLess(self.path.stat().st_size, 0.6 * size)
+
+    @skipIf(sys.platform == "win32", "Windows has no limit on file sizes.")
+    def test_shrinking_that_fills_the_disk_returns_the_space(self) -> None:
+        """Otherwise the log could not be written either, and the peer would stay suspended."""
+        import resource
+
+        self.make_half_empty_file_of_an_earlier_release()
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.setrlimit(resource.RLIMIT_FSIZE, (100_000, limits[1]))
+        try:
+            self.assertRaises(DataDirError, self.kept.shrink, 0)
+        finally:
+            resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+        self.assertEqual((Path(f"{self.path}-wal").stat().st_size, sum(map(len, self.kept.read("d")))), (0, 50))
 
     def test_failed_store_changes_neither_entries_nor_cursor(self) -> None:
         self.kept.store("d", [], 1)
