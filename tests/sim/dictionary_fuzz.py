@@ -14,7 +14,6 @@ from collections import Counter
 
 from tests.nodes.dictionary.schedules import CONFIG, Schedule, entries_of, lacking
 from tests.sim.seed_runner import run_seeds
-from twisted_p2p.core.queries import directory_of
 from twisted_p2p.nodes.dictionary.lww_map import Entry, LwwMap
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
@@ -94,10 +93,10 @@ class KeeperSchedule(Schedule):
     def find_lacking(self, number, copies):
         """Return the keys of which another copy has a higher entry, or its peer has confirmed one.
 
-        Peers that have forgotten each other in an outage stay apart if their only contact leaves while they rejoin.
+        After an outage of days, all peers join anew. That needs a member, and the last one may have left.
         """
-        known = directory_of(self.nodes[number].shell.core).entries
-        others = [other for other in copies if self.nodes[other].peer in known or not self.has_had_outage]
+        joined = [each for each in copies if self.nodes[each].shell.core.baseline.is_ready or not self.has_had_outage]
+        others = joined if number in joined else [number]
         expected = [entries for other in others for entries in (copies[other], self.confirmed[other])]
         return sorted({key for entries in expected for key in lacking(entries, copies[number])})
 
