@@ -466,6 +466,15 @@ class BystanderTests(KeepingCase):
         copy, skipped = self.complete(self.network.restart(self.holder))
         self.assertEqual((len(copy), skipped, len(served)), (80, {}, 1))
 
+    def test_unreachable_one_is_skipped_if_its_sample_has_nothing_new(self):
+        self.network.result(self.holder.stopService())
+        reader, far = self.join(), self.others[0]
+        self.network.partition([reader], [far])
+        self.network.advance(5)
+        self.patch(merge_rounds, "FRUITLESS_MAX", 10)
+        copy, skipped = self.complete(reader)
+        self.assertEqual((len(copy), [*skipped]), (80, [far.peer]))
+
     def test_their_parts_are_merged_without_a_holder(self):
         self.network.result(self.holder.stopService())
         self.network.result(self.server.stopService())
