@@ -1,7 +1,7 @@
 """Finds the blocks of a manifest that any earlier version has too, from checksums that a holder sends.
 
 As in zsync, the receiver does the search, so the holder needs no history. Instead of a rolling checksum, each block
-names the line in which it begins. Only the blocks that are not found are split further, so an edit costs about 1 kB.
+names the line in which it begins. Only the blocks that are not found are split further, so edits cost a few kB each.
 The checksums are only hints: the manifest's piece hashes verify the result.
 """
 
@@ -22,6 +22,8 @@ BLOCK_SIZES = MIN_PIECE_SIZE, 2**13, 2**9
 """The sizes of the blocks in each round of the search, in bytes."""
 _MAX_BLOCKS, _MAX_REPLY_BYTES, _MAX_COVERED_BYTES = 4_096, 2**17, 2**25
 """The limits of one request, which bound the holder's work."""
+_FEW_BLOCKS = 1_024
+"""The checksums of so many blocks fit in TCP's initial window, and so take no longer than those of fewer blocks."""
 _SUM = struct.Struct(">HII")
 """The offset of a block in its first line, and the CRC-32 of that line and of the block."""
 _MAX_REACH = 2**16 - 1
@@ -98,6 +100,12 @@ class BlockSearch:
     write: Callable[[int, bytes], object]
     block_size: int
     missing: list[int]
+
+    def block_sizes(self) -> tuple[int, ...]:
+        """Return the block size of each round. If little is missing, the first rounds would only cost round trips."""
+        missing_bytes = min(self.size, len(self.missing) * self.block_size)
+        skipped = sum(missing_bytes <= _FEW_BLOCKS * size for size in BLOCK_SIZES[1:])
+        return BLOCK_SIZES[skipped:]
 
     def split(self, block_size: int) -> None:
         """Divide the missing blocks into smaller ones."""
