@@ -99,6 +99,18 @@ class FolderOffersTests(SynchronousTestCase):
         part = self.offers.find_batch(file, INVENTORY)
         self.assertEqual((part.size, self.successResultOf(part.read(0, 9))), (2, b"\xfd\x00"))
 
+    def test_repeated_inventory_does_not_visit_the_entries_again(self):
+        class Unvisited(list):
+            __iter__ = None
+
+        held = self.hold({name: name.encode() for name in "ab"})
+        file = held.offer.manifest.id
+        (self.root / "a" / "b").unlink()
+        self.assertTrue(self.result(self.offers.is_partial(file)))
+        first = self.successResultOf(self.offers.find_batch(file, INVENTORY).read(0, 2))
+        object.__setattr__(held.manifest, "entries", Unvisited(held.manifest.entries))
+        self.assertEqual(self.successResultOf(self.offers.find_batch(file, INVENTORY).read(0, 2)), first)
+
     def test_failure_to_save_a_published_folder_is_logged_once_and_cleared_by_a_success(self):
         def fail(held):
             raise OSError("No space")
