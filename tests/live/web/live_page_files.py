@@ -14,6 +14,10 @@ from twisted_p2p import FileError, Network
 
 MARKUP = "<img src=x onerror=alert(1)>"
 FITS = "(box => box.scrollWidth <= box.clientWidth)(document.getElementById('files'))"
+PROBLEMS = """import("/static/reasons.js").then(({findProblems}) => {
+    const fetches = ["receiving", "stalled", "following"].map(activity => ({activity}));
+    return findProblems({peers: new Map()}, {warnings: [], fetches}, 0).map(({title}) => title);
+})"""
 
 
 @pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
@@ -45,6 +49,7 @@ def test_files_tab_follows_a_limited_transfer_and_shows_names_as_text(tmp_path: 
             assert page.run(FITS)
             page.wait(r"/kB\/s from 1 peer · \d+ \w+ left/.test(document.getElementById('fetches').textContent)")
             assert "file download" in page.text and "broadcast latency" not in page.text
+        assert page.run(PROBLEMS) == ["A fetch has stalled"]
         sender = browser.open(holder.open_page())
         sender.run("document.getElementById('tab-files').click()")
         sender.wait("document.getElementById('uploads').textContent.includes('of 33.6 MB sent')")

@@ -49,6 +49,11 @@ function codesOf(peer) {
 /** Return the problems as {title, text, isBad}, starting with those of the local peer. */
 export function findProblems(network, status, now) {
   const own = (status?.warnings ?? []).map(({ text, do: advice }) => ({ title: text, text: advice, isBad: true }));
+  const stalled = (status?.fetches ?? []).filter(({ activity }) => activity === "stalled").length;
+  if (stalled) {
+    const title = stalled > 1 ? `${stalled} fetches have stalled` : "A fetch has stalled";
+    own.push({ title, text: "No peer is sending. The Files tab has the details." });
+  }
   const others = [...network.peers.values()].filter(peer => peer !== network.me);
   const gone = others.filter(peer => peer.state === "gone");
   const found = [...group(others.filter(peer => peer.state === "look"), codesOf)].map(([code, peers]) => {
