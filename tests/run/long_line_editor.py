@@ -49,7 +49,8 @@ class KeyTests(SynchronousTestCase):
         prefixed = [prefix + key for prefix in "\x1b\x18" for key in [*printable, "\x00", "\x18", "\x19", "\x1d"]]
         # Ctrl-Q inserts the next key literally. The terminal takes it for flow control.
         keys = [key for key in [*ANSI_SEQUENCES, *REPORTS, *prefixed] if key != "\x11"]
-        for key, lines in zip(keys, self.entered(*([f"one two{key}\rnext\r"] for key in keys)), strict=True):
+        # Enter arrives as a line feed, unless the terminal's ICRNL flag is off.
+        for key, lines in zip(keys, self.entered(*([f"one two{key}\nnext\r"] for key in keys)), strict=True):
             self.assertEqual(lines[-1:], ["next"], repr(key))
         for key, lines in zip(keys, self.entered(*([f"one two{key}x next\r"] for key in keys)), strict=True):
             self.assertIn(" next", "".join(lines), repr(key))
