@@ -115,6 +115,22 @@ class HandoffTests(SynchronousTestCase):
         self.assert_finishes_after(LAN.leave_linger)
         self.assertEqual(self.stage.unsent, [])
 
+    def test_neighbour_is_not_queried_once_the_departure_is_announced(self) -> None:
+        self.line.answers = False
+        self.stage.leave(is_volatile=True)
+        self.line.send(wire.Pong(self.line.take_kind(wire.Ping)[-1].n))
+        self.assertEqual(len(self.line.take_kind(wire.Disconnect)), 1)
+        self.stage.pass_time(2)
+        self.assertEqual((self.stage.finished, self.line.take_kind(wire.Roots)), (False, []))
+
+    def test_peer_that_has_not_joined_does_not_look_for_a_member_to_notify(self) -> None:
+        stage = Stage(joined=False)
+        stage.perform(stage.core.join([Puppet(0x20).address], stage.now))
+        stage.take_dials()
+        stage.core.membership.merge([Puppet(0x10).record()])
+        stage.leave()
+        self.assertEqual((stage.finished, stage.take_dials()), (True, []))
+
     def test_neighbour_is_queried_once_it_has_been_sent_everything_and_then_every_second(self) -> None:
         self.line.take()
         self.leave_with_backlog()
@@ -404,6 +420,19 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.server.send(wire.Positions([(*self.stream, 4)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
 
+    def test_bundles_that_have_left_the_log_are_not_waited_for(self) -> None:
+        for has_later_bundle in (False, True):
+            self.setUp()
+            self.stage.leave(is_volatile=True)
+            self.assertEqual(self.outcome_after(1), (False, 0))
+            if has_later_bundle:
+                self.ann.send_lines(self.ann.puppet.bundle(4))
+                self.stage.log.expire(self.stage.now + CONFIG.retention_age - 0.5)
+            else:
+                self.stage.log.forget(self.stream)
+            self.server.send(wire.Positions([(*self.stream, 1)], []))
+            self.assertEqual(self.outcome_after(0.2), (True, 0))
+
     def test_leaving_neighbour_does_not_confirm_our_bundles(self) -> None:
         self.server.send(wire.Positions([(*self.stream, 4)], []))
         self.stage.broadcast("ours")
@@ -642,6 +671,26 @@ class FrozenNeighbourTests(SynchronousTestCase):
         self.stage.pass_time(0.3)
         self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(1, ALONE)))
 
+    def leave_after_long_silence(self) -> None:
+        self.line.send(wire.JoinedInNetwork(Puppet(0x20).record()))
+        self.stage.broadcast("a")
+        self.prepare(LAN.leave_timeout + LAN.ping_timeout)
+        self.stage.leave(is_volatile=True)
+
+    def test_dial_gets_half_a_second_however_long_the_groups_took_to_leave(self) -> None:
+        self.leave_after_long_silence()
+        self.stage.pass_time(0.4)
+        self.assertFalse(self.stage.finished)
+        self.stage.pass_time(0.2)
+        self.assertEqual((self.stage.finished, self.stage.unsent[-1]), (True, UnsentAtLeave(1, ALONE)))
+
+    def test_silence_while_the_groups_left_does_not_shorten_the_wait_for_a_new_neighbour(self) -> None:
+        self.leave_after_long_silence()
+        line = self.stage.befriend(Puppet(0x30), (*self.stage.core.eager_push.own, 1))
+        line.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, leaving=True))
+        self.stage.pass_time(LAN.ping_timeout)
+        self.assertFalse(self.stage.finished)
+
     def test_neighbour_that_responded_while_the_groups_left_gets_the_whole_wait(self) -> None:
         self.line.answers = True
         self.prepare(20)
@@ -709,6 +758,15 @@ class ResponseTests(SynchronousTestCase):
         self.neighbour.send(wire.Pong(self.neighbour.take_kind(wire.Ping)[-1].n))
         self.assertEqual(self.neighbour.take_kind(wire.Disconnect), [])
         self.assertTrue(self.stage.core.leaving.is_acknowledged)
+
+    def test_only_a_connected_neighbour_that_has_answered_a_query_confirms_the_handoff(self) -> None:
+        self.stage.befriend(Puppet(0x30)).answers = False
+        self.caller.congest()
+        self.respond()
+        self.stage.leave(is_volatile=True)
+        self.assertTrue(self.stage.core.leaving.is_acknowledged)
+        self.neighbour.close()
+        self.assertFalse(self.stage.core.leaving.is_acknowledged)
 
     def test_responses_are_reported_even_if_no_neighbour_acknowledges(self) -> None:
         self.neighbour.answers = False

@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from tests.threaded.test_asyncio_callbacks import TIMEOUT, Reactor
+from twisted_p2p import AskError
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.threaded.asyncio_callbacks import LOOP_CHECK_INTERVAL, THREAD_CHECK_INTERVAL, LoopCaller
@@ -37,6 +38,11 @@ class LoopCallerWaitTests(SynchronousTestCase):
 
     def ask(self, function: Callable[[Direct], Any]) -> Any:
         return self.caller.answer(Callback(function), Direct(1, "a", "", 0.0, True))
+
+    def test_request_is_refused_if_the_loop_was_closed_with_a_wake_up_pending(self) -> None:
+        self.ask(self.called.append)
+        self.loop.close()
+        self.assertRaises(AskError, self.ask, self.called.append)
 
     def test_callback_still_runs_after_the_stop_while_its_loop_is_open(self) -> None:
         self.is_over = True

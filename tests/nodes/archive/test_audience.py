@@ -119,6 +119,15 @@ class MainNetworkOfGroupTests(AudienceCase):
         group = self.join(self.elsewhere(b"a" * 32))
         self.assertEqual((self.archive(group).is_withheld(), group.info.private), (False, False))
 
+    def test_audience_is_not_recorded_until_the_main_network_has_joined(self) -> None:
+        group = self.join(self.ann)
+        unjoined = self.patch(self.ann.shell.core.join_state, "member_since", None)
+        writer = self.archive(group)
+        self.assertEqual((writer.is_withheld(), self.sql("SELECT audience FROM p2p_archive")), (True, [None]))
+        unjoined.restore()
+        self.network.advance(10)
+        self.assertEqual(self.sql("SELECT audience FROM p2p_archive"), ["main:public"])
+
     def test_history_is_served_only_under_the_founder_of_the_main_network(self) -> None:
         line = self.ann.invite(name="dan")
         self.fill(self.join(self.ann))

@@ -253,6 +253,19 @@ class DiskTests(KeepingCase):
         self.assertEqual(self.read(), ({"ann": 1, "bob": 2}, {}))
         self.assertEqual((database.losses, database.names(), self.stored()), (1, [], ["d", "e"]))
 
+    def test_loaded_copy_gets_the_writes_that_have_left_the_log_from_the_store(self):
+        self.patch(passive_copies.PassiveCopies, "unload_idle", lambda _: None)
+        self.write(ann=1)
+        self.network.advance(1)
+        before = self.network.result(self.ask("who"))
+        self.write(bob=2)
+        self.expire()
+        self.assertEqual(len(self.server.dictionaries._passive), 1)
+        updated = self.network.result(self.ask("who"))
+        self.server.dictionaries._passive.unload("d")
+        self.assertEqual(updated, self.network.result(self.ask("who")))
+        self.assertNotEqual(updated, before)
+
     def test_loaded_copies_are_limited(self):
         self.patch(passive_copies, "LOADED_MAX", 2)
         for name in "abc":
