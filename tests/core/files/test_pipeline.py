@@ -41,6 +41,13 @@ class PipelineTests(SynchronousTestCase):
         self.assertEqual(self.pipeline.time_left(request, 0.5), 0)
         self.pipeline.on_bytes(request, 250, 1)
         self.assertApproximates(self.pipeline.time_left(request, 1), 19, 0.01)
+        self.pipeline.on_bytes(request, 500, 2)
+        self.assertApproximates(self.pipeline.time_left(request, 2), 18, 0.01)
+
+    def test_request_behind_other_data_has_no_estimate_before_its_first_byte(self):
+        request = self.pipeline.add("a", 0, 10_000, 0)
+        self.pipeline.on_bytes(request, 0, 2)
+        self.assertEqual(self.pipeline.time_left(request, 2), 0)
 
     def test_rate_follows_the_line_and_ignores_time_without_requests(self):
         self.assertEqual((self.pipeline.rate, self.pipeline.time_for(1)), (0, None))
