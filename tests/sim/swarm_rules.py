@@ -50,7 +50,6 @@ RULES = {
     "crowd-declines": Rule("classroom", ledger, "_CROWD_FACTOR", 1, traffic="copies"),
     "wide-uplink": Rule("slow-downlinks", upload_queue.UploadQueue, "_is_wide", False),
     "probing": Rule("slow-downlinks", upload_queue, "_PROBING_PIECES", 0),
-    "spare-capacity": Rule("slow-downlinks", upload_queue.UploadQueue, "has_spare_capacity", False),
 }
 
 

@@ -53,7 +53,7 @@ class UploadQueueTests(SynchronousTestCase):
         self.send([0], 10)
         self.now += 50
         self.send([1, 2], 20)
-        self.assertEqual((self.fill(first=1), self.queue.has_spare_capacity), (2, False))
+        self.assertEqual(self.fill(first=1), 2)
 
     def test_fast_uplink_carries_enough_pieces_to_bridge_late_acknowledgements(self):
         self.send([0], 0.0625)
@@ -66,12 +66,8 @@ class UploadQueueTests(SynchronousTestCase):
         self.assertEqual(self.fill(), 2)
 
     def test_uplink_is_wide_if_three_pieces_do_not_slow_each_other(self):
-        for seconds, has_spare_capacity in (1, False), (2, True):
-            self.setUp()
-            self.send([0, 1, 2], seconds)
-            self.assertEqual((self.fill(), self.queue.has_spare_capacity), ("all", has_spare_capacity))
-        self.peers -= 1
-        self.assertFalse(self.queue.has_spare_capacity)
+        self.send([0, 1, 2], 2)
+        self.assertEqual(self.fill(), "all")
 
     def test_uplink_that_may_be_wide_is_probed_only_at_the_start(self):
         for pieces, room in (4, 6), (5, 3):

@@ -31,8 +31,6 @@ _SLOW_FACTOR = 3
 """A link is slow if the fastest is so many times as fast. Sharing the uplink explains a smaller difference."""
 _ASSUMED_RATE = 125_000.0
 """The bytes per second that are assumed before the first measurement."""
-_SLOW_DOWNLINK_RATE = 250_000.0
-"""Below these bytes per second, the rate of a piece cannot be explained by the round trip."""
 _MIN_PIECE_TIME = 0.25
 """The seconds that a piece is assumed to be under way at least, because acknowledgements queue behind other traffic."""
 
@@ -99,11 +97,6 @@ class UploadQueue:
     @property
     def _is_wide(self) -> bool:
         return self._capacity > _WIDE_FACTOR * self._best_rate
-
-    @property
-    def has_spare_capacity(self) -> bool:
-        """Whether a crowd is limited by its own slow downlinks, so that repeating a piece costs no time."""
-        return self._is_wide and self._best_rate < _SLOW_DOWNLINK_RATE and self.count_peers() >= CROWD_SIZE
 
     def has_room(self, now: float) -> bool:
         """Return whether another piece may start. The first one travels alone, which measures the uplink."""
