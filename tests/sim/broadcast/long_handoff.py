@@ -44,6 +44,20 @@ class LeaversTests(SynchronousTestCase):
             leave_together(self.world, site, 2)
             self.assert_delivered(site)
 
+    def test_last_peer_of_a_site_that_is_cut_off_reports_what_a_server_may_lack_that_was_never_its_neighbour(self):
+        server, site = self.network(14)
+        last = next(peer for peer in site if server.peer not in peer.core.overlay.active)
+        first = [peer for peer in site if peer is not last]
+        broadcast_from(first[:1], 7)
+        self.world.run(LAN.paused_timeout + 5)
+        self.world.partition([server], site)
+        broadcast_from(first[:1], 3)
+        self.world.run(0.5)
+        for peer in first:
+            leave_together(self.world, [peer])
+        leave_together(self.world, [last])
+        self.assertEqual((len(server.received), reported([last])), (7, 3))
+
     def test_peer_that_joins_meanwhile_does_not_confirm_what_it_has_skipped(self):
         server, [sender, helper] = self.network(3, rate=32_000)
         broadcast_from([sender], 10, "x" * 50_000)
