@@ -164,7 +164,8 @@ def play(plan: FaultPlan, world_class: type[World] = _World) -> FuzzResult:
         # While the others are down, several leavers cannot tell that from the stop of the whole network.
         is_ambiguous = RESTART in names and len(leavers) > 1
         found += unsettled or ([] if is_ambiguous else departed_validity(world, leavers))
-    elif took >= LAN.leave_timeout + LAN.ping_timeout:  # the first timeout that would end a circular wait
+    elif took >= LAN.leave_timeout + LAN.ping_timeout and any(peer.core.leaving.handoff.failure for peer in leavers):
+        # That is the first timeout that would end a circular wait. Without a timeout, the lines were just slow.
         found.append(f"circular wait: leaving took {took:.1f} s")
     found += unreported_losses(world, leavers)
     if reported(leavers) and not any(name in FAULTS for name in names):
