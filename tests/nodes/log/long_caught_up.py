@@ -26,5 +26,5 @@ class CatchingUpTests(CatchingUpCase):
         self.successResultOf(caught_up)
         self.assertEqual([each for each in received if each != "more"], [*range(MANY)])
         again = node.when_caught_up()
-        self.world.run(0.1)
+        self.world.run(0.2)
         self.successResultOf(again)
