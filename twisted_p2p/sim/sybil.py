@@ -80,6 +80,10 @@ class SybilPeer:
                 self._handshakes.pop(action.link, None)
                 world.close(connection, as_peer, action.link)
 
+    def refuses_host(self, host: str) -> bool:
+        """Return False: an attacker accepts every connection."""
+        return False
+
     def link_up(
         self, number: int, dial: int | None, now: float, host: str = "", ports: tuple[int, int] = (0, 0)
     ) -> Actions:
