@@ -254,7 +254,8 @@ class UplinkTests(RoutesCase):
                 broadcast_from([sender])
                 broadcast_from([sender], count, "x" * size)
                 broadcast_from([sender])
-                self.world.run(4.5 * HOP)
+                # A holder that declines a request for a large message costs a further round trip or two.
+                self.world.run((4.5 if size < ROUTED_MAX else 8.5) * HOP)
                 self.assertEqual(
                     {peer.core.positions.of(sender.stream) for peer in self.members}, {len(sender.sent) + 1}
                 )
@@ -262,7 +263,7 @@ class UplinkTests(RoutesCase):
             if size < ROUTED_MAX:
                 self.assertLess(sender.traffic.bytes_out - before, 2 * 3 * count * (size + 400))
             else:
-                # On unlimited lines, all pull from the origin. The range repeats the small message that was pushed.
+                # Each receiver's range repeats the small message that was pushed.
                 waste[WASTE.index("duplicate")] += 3 * (len(self.members) - 1)
             self.assertEqual((hops_to_last(self.world, [sender]), self.counts(*WASTE)), ([1], waste))
             self.assert_tree_is_intact()
