@@ -339,7 +339,7 @@ class HandoffTests(SynchronousTestCase):
 
 
 class GiveUpTests(SynchronousTestCase):
-    def test_table(self) -> None:
+    def test_each_outlook_gives_its_reason_or_keeps_waiting(self) -> None:
         waiting = Outlook(
             waited=0,
             idle=0,

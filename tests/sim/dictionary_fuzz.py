@@ -93,7 +93,7 @@ class KeeperSchedule(Schedule):
     def find_lacking(self, number, copies):
         """Return the keys of which another copy has a higher entry, or its peer has confirmed one.
 
-        After an outage of days, all peers join anew. That needs a member, and the last one may have left.
+        After an outage of days, all peers join again. That needs a member, and the last one may have left.
         """
         joined = [each for each in copies if self.nodes[each].shell.core.baseline.is_ready or not self.has_had_outage]
         others = joined if number in joined else [number]

@@ -25,7 +25,7 @@ from twisted_p2p.store.partial_downloads import PartFile
 
 FACTOR, SLACK, ROUND_TRIPS = 2, 4.0, 20
 """A transfer may take this multiple of its bound, plus these seconds and round trips."""
-PATIENCE = 4
+TIME_LIMIT_FACTOR = 4
 """The multiple of the allowed time after which a transfer counts as unfinished."""
 PERCENT_WORSE = 5
 TARGET_SECONDS, MAX_TOTAL_BYTES = 30, 64 * MIB
@@ -230,7 +230,7 @@ class TransferRun:
         for host in self.churning:
             world.callLater(self._churn_after, self._churn, host, item)
         while unfinished := [host for host in self.staying if host not in self._results]:
-            if world.now > began + PATIENCE * self.allowed:
+            if world.now > began + TIME_LIMIT_FACTOR * self.allowed:
                 raise CaseFailed(f"{len(unfinished)} fetches are unfinished after {world.now - began:.0f} s")
             world.run(POLL_INTERVAL)
         for host in self.staying:

@@ -118,7 +118,7 @@ class UploadQueue:
         link.uploads.append(_SentPiece(response, size, now))
 
     def on_acknowledged(self, link: QueuedLink, responses: int, now: float) -> None:
-        """Record that so many responses of a link are complete."""
+        """Record that the first `responses` responses of a link are complete."""
         while link.uploads and link.uploads[0].response <= responses:
             upload = link.uploads.popleft()
             if now > upload.started_at:

@@ -23,7 +23,7 @@ BLOCK_SIZES = MIN_PIECE_SIZE, 2**13, 2**9
 _MAX_BLOCKS, _MAX_REPLY_BYTES, _MAX_COVERED_BYTES = 4_096, 2**17, 2**25
 """The limits of one request, which bound the holder's work."""
 _FEW_BLOCKS = 1_024
-"""The checksums of so many blocks fit in TCP's initial window, and so take no longer than those of fewer blocks."""
+"""The checksums of this many blocks fit in TCP's initial window, and so take no longer than those of fewer blocks."""
 _SUM = struct.Struct(">HII")
 """The offset of a block in its first line, and the CRC-32 of that line and of the block."""
 _MAX_REACH = 2**16 - 1
