@@ -352,6 +352,12 @@ class LargeBlockRecipeTests(SynchronousTestCase):
         self.network.advance(1)
         self.assertEqual(self.blocks, [(self.header_for(body), body)])
 
+    def test_block_with_equal_parts_arrives_once(self) -> None:
+        body = bytes(360_000)
+        self.recipe.broadcast_block(self.miner, self.header_for(body), body)
+        self.network.advance(1)
+        self.assertEqual([data == body for _, data in self.blocks], [True])
+
     def test_part_of_the_largest_block_fits_the_default_message_limit(self) -> None:
         part = self.recipe.Part(self.header_for(b""), [SHOP] * 64, self.recipe.split(bytes(300_000))[0])
         self.network.result(self.miner.broadcast(part, topic="other"))
