@@ -7,10 +7,11 @@ from statistics import mean
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim import line_cases as cases
-from tests.sim.blocks import MBIT, Workload, bound, flood, simulate, summarise
+from tests.sim.blocks import DELAY, MBIT, Workload, bound, flood, simulate, summarise
 from tests.sim.line_rules import CASES, RULES, compare
 from twisted_p2p.sim.hostile import make_hostile
-from twisted_p2p.sim.scenario_helpers import broadcast_from
+from twisted_p2p.sim.scenario_helpers import broadcast_from, build
+from twisted_p2p.sim.world import World
 
 
 class BlockTests(SynchronousTestCase):
@@ -51,6 +52,17 @@ class StreamTests(SynchronousTestCase):
 
     def test_viewer_with_a_slow_uplink_does_not_delay_the_others(self) -> None:
         self.assertLess(CASES["slow-viewer"](1).seconds, 0.3)
+
+    def test_viewers_that_read_a_whole_range_at_once_get_no_second_copy(self) -> None:
+        world = World(1, latency=(DELAY, DELAY))  # Without access lines, each write arrives as one read.
+        build(world, 4)
+        world.run(10)
+        for _ in range(20):
+            broadcast_from(world.peers[:1], 1, "x" * 40_000)
+            world.run(0.1)
+        self.assertLess(cases.wait_for(world, world.peers[:1], world.peers), 0.2)
+        world.run(1)
+        self.assertEqual(sum(peer.core.turn.counts["duplicate"] for peer in world.peers), 0)
 
 
 class BacklogTests(SynchronousTestCase):
