@@ -65,6 +65,23 @@ class SwarmFaultTests(SynchronousTestCase):
         self.world.run(8)
         self.successResultOf(fetch)
 
+    def test_fetch_does_not_time_out_behind_a_duplicate_piece_from_a_throttled_publisher(self):
+        publisher, early, late = self.launch(Line(20_000), 200_000), *(self.launch(Line(20_000)) for _ in range(2))
+        item, reports = self.share(publisher, random_contents({"film": 2 * MIB})), []
+        [interrupted] = self.fetch([early], item, progress=reports.append)
+        self.assertTrue(self.world.run_until(lambda: reports and reports[-1].done >= 7 * MIB // 4, 30))
+        interrupted.cancel()
+        self.failureResultOf(interrupted)
+        publisher.node.set_upload_rate(12_000)
+        self.world.run(5)
+        # `late` requests a piece from the publisher, and then gets it from `early`, which lacks only one other.
+        fetches = self.fetch([late], item, timeout=10)
+        self.world.run(2)
+        fetches += self.fetch([early], item)
+        self.assertTrue(self.world.run_until(lambda: all(fetch.called for fetch in fetches), 120))
+        for fetch in fetches:
+            self.successResultOf(fetch)
+
     def test_publisher_does_not_relay_its_own_content_past_its_upload_limit(self):
         publisher, receivers = self.launch(Line(10_000), 100_000), [self.launch(Line(10_000)) for _ in range(2)]
         self.world.partition(receivers[:1], receivers[1:])

@@ -181,6 +181,7 @@ class Swarm:
             self.active.add(host)
             if progress.done > self.advanced[host][0]:
                 self.advanced[host] = progress.done, self.world.now
+                self.overdue.discard(host)  # The new data has waited behind a duplicate.
 
         return host.node.fetch(self.descriptor, self.path(host), timeout=TIMEOUT, progress=on_progress, **options)
 

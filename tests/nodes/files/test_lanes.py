@@ -186,12 +186,14 @@ class LaneTests(SynchronousTestCase):
             self.clock.advance(0.25)
         self.assertEqual(reports, [])
 
-    def test_bytes_of_a_piece_that_another_holder_has_delivered_are_no_progress(self):
+    def test_bytes_of_a_duplicate_piece_are_progress_only_while_the_holder_has_a_missing_one(self):
         requester = requester_for(self.clock, self.reader, 2)
         started(self, requester.run())
         [on_bytes] = self.open.values()
         self.assertIs(on_bytes(1), True)
         requester.selector.held = 0b11 & ~requester.selector.unrequested
+        self.assertIs(on_bytes(1), True)
+        requester.selector.set_holder(requester.peer, requester.selector.held)
         self.assertIs(on_bytes(1), False)
 
     def test_cancelled_download_leaves_its_room_to_the_next(self):
