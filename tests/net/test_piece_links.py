@@ -520,6 +520,16 @@ class TurnTests(SynchronousTestCase):
         self.second.uploader.on_data(b'{"title":"#PIECE","file":"%b","part":1,"patient":false}\n' % FILE.encode())
         self.assertTrue(self.second.down.written.endswith(self.piece))
 
+    def test_pieces_for_older_releases_do_not_take_the_turns_of_other_downloaders(self) -> None:
+        self.first.uploader.end()
+        self.second.uploader.on_data(b'{"title":"#PIECE","file":"%b","part":1,"patient":false}\n' % FILE.encode())
+        self.assertTrue(self.queue.has_room(self.clock.seconds()))
+
+    def test_underused_uplink_does_not_decline(self) -> None:
+        self.patch(UploadQueue, "has_room", lambda queue, now: True)
+        self.patch(UploadQueue, "is_underused", lambda queue, now: True)
+        self.assertTrue(self.successResultOf(self.ask(0, is_patient=True)) == self.piece)
+
     def test_busy_response_to_a_request_that_may_not_wait_counts_as_a_missing_part(self) -> None:
         asked = self.second.downloader.get(FILE, 0, 3, is_patient=True)
         self.second.downloader.on_data(b'{"title":"#GIVEN","bytes":0,"busy":true}\n')

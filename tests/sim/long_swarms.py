@@ -33,6 +33,21 @@ class LineModelTests(SynchronousTestCase):
         self.assertEqual(swarms.play(case, seed=1), swarms.play(case, seed=1))
 
 
+class FastSeederTests(SynchronousTestCase):
+    """A crowd whose seeder could serve every receiver at the rate of its downlink."""
+
+    def assert_time_within(self, factor: float, name: str) -> None:
+        outcome = swarms.play(CASES[name])
+        self.assertEqual(outcome.errors, [])
+        self.assertLess(max(outcome.times), factor * CASES[name].bound)
+
+    def test_unequal_downlinks_are_not_taken_for_a_slow_uplink(self) -> None:
+        self.assert_time_within(2, "unequal-downlinks")
+
+    def test_last_pieces_do_not_wait_at_busy_peers_while_the_seeder_is_idle(self) -> None:
+        self.assert_time_within(1.8, "fast-seeder")
+
+
 class SwarmFuzzTests(SynchronousTestCase):
     def test_first_seeds_keep_the_invariants(self) -> None:
         self.assertEqual({seed: found for seed in range(6) if (found := play(generate_plan(seed)).violations)}, {})

@@ -101,6 +101,10 @@ CASES = {
     "thin": Case(film(4 * MIB), [Line(1000, 5000)], [Line(10_000)] * 7),
     "classroom": Case(film(4 * MIB), [Line(1000, 16_000)], [Line(1000, 16_000)] * 16),
     "slow-downlinks": Case(film(3 * MIB), [Line(100_000)], [Line(1000)] * 12),
+    "unequal-downlinks": Case(
+        film(6 * MIB), [Line(100_000)], [Line(500, 1000 * mbit) for mbit in (4, 3, 8, 5, 3.5, 6, 3, 7, 4, 3)]
+    ),
+    "fast-seeder": Case(film(6 * MIB), [Line(100_000)], [Line(1000, 16_000)] * 12),
     "folder": Case(project(), [Line(8000)], [Line(8000)] * 5, rtt=0.08),
     "photos": Case(photos(10), [Line(8000)], [Line(8000)] * 5, rtt=0.08),
     "lossy": Case(film(4 * MIB), [Line(50_000)], [Line(10_000)], rtt=0.12, loss=0.015),

@@ -49,7 +49,9 @@ RULES = {
     "crowd-polls": Rule("classroom", piece_requests, "_MAX_CROWD_SLOWDOWN", 1, traffic="surplus"),
     "crowd-declines": Rule("classroom", ledger, "_CROWD_FACTOR", 1, traffic="copies"),
     "wide-uplink": Rule("slow-downlinks", upload_queue.UploadQueue, "_is_wide", False),
-    "probing": Rule("slow-downlinks", upload_queue, "_PROBING_PIECES", 0),
+    "probing": Rule("unequal-downlinks", upload_queue, "_PROBE_OVERBOOKING", 1.5),
+    "spare-uplink": Rule("slow-downlinks", upload_queue.UploadQueue, "is_underused", lambda *_: False),
+    "spare-seeder": Rule("fast-seeder", PieceSelector, "_has_spare_capacity", lambda *_: False),
 }
 
 

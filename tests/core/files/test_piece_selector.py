@@ -55,6 +55,36 @@ class PieceSelectorTests(PieceSelectorCase):
             self.choose("0")
             self.assertEqual(self.choose("1"), expected)
 
+    def test_seeder_that_has_never_been_busy_is_asked_as_readily_in_a_crowd(self):
+        for was_busy, expected in (False, 0), (True, None):
+            self.setUp()
+            for number in range(CROWD_SIZE):
+                self.swarm.set_holder(f"{number}", 1, is_downloader=True)
+            self.swarm.set_holder("seeder", 1)
+            if was_busy:
+                self.swarm.on_busy(self.request("seeder"))
+            self.measure("0", 7)
+            self.measure("seeder", 1)
+            self.choose("0")
+            self.assertEqual(self.choose("seeder"), expected)
+
+    def test_idle_seeder_takes_over_a_piece_that_waits_for_its_second_turn(self):
+        self.swarm.set_holder("seeder", 0b10)
+        for peer in "ab":
+            self.swarm.set_holder(peer, 0b10, is_downloader=True)
+        first = self.request("a")
+        self.assertIsNone(self.choose("seeder"))
+        self.swarm.on_busy(first)
+        self.request("a")
+        self.assertEqual([self.choose("b"), self.choose("seeder")], [None, 1])
+
+    def test_idle_seeder_leaves_a_piece_that_has_had_its_second_turn(self):
+        self.swarm.set_holder("seeder", 1)
+        self.swarm.set_holder("a", 1, is_downloader=True)
+        self.swarm.on_busy(self.request("a"))
+        self.pipelines["a"].on_bytes(self.request("a"), 1, 0)
+        self.assertIsNone(self.choose("seeder"))
+
     def test_holder_is_dispensable_once_its_missing_pieces_are_available_elsewhere(self):
         self.swarm.set_holder("a", 0b111)
         self.swarm.set_holder("b", 0b001)

@@ -30,6 +30,11 @@ class UploadQueueTests(SynchronousTestCase):
         for number in numbers:
             self.queue.on_acknowledged(self.links[number], 1, self.now)
 
+    def measure(self, seconds):
+        """Send the first piece, and the probe that follows it, on an uplink that takes `seconds` for each."""
+        self.send([0], seconds)
+        self.send([7, 8, 9], 3 * seconds)
+
     def fill(self, first=10):
         """Start pieces on further links while there is room, and return their number."""
         for number in range(first, len(self.links)):
@@ -50,32 +55,69 @@ class UploadQueueTests(SynchronousTestCase):
         self.assertEqual(self.fill(11), 1)
 
     def test_uplink_that_one_downloader_fills_carries_two_pieces_at_a_time(self):
-        self.send([0], 10)
+        self.measure(10)
         self.now += 50
         self.send([1, 2], 20)
         self.assertEqual(self.fill(first=1), 2)
 
     def test_fast_uplink_carries_enough_pieces_to_bridge_late_acknowledgements(self):
-        self.send([0], 0.0625)
+        self.measure(0.0625)
         self.assertEqual(self.fill(), 6)
 
     def test_slow_downloader_occupies_only_its_share(self):
-        self.send([0], 2)
         self.send([1], 20)
+        self.measure(2)
+        self.send([2, 3], 4)
         self.start(1)
         self.assertEqual(self.fill(), 2)
 
-    def test_uplink_is_wide_if_three_pieces_do_not_slow_each_other(self):
-        self.send([0, 1, 2], 2)
-        self.assertEqual(self.fill(), "all")
-
-    def test_uplink_that_may_be_wide_is_probed_only_at_the_start(self):
-        for pieces, room in (4, 6), (5, 3):
+    def test_uplink_is_wide_if_two_pieces_hardly_slow_each_other(self):
+        for seconds, is_wide in (2.25, True), (2.3, False):
             self.setUp()
-            for number in range(pieces - 2):
-                self.send([number], 2)
-            self.send([8, 9], 2)
+            self.send([0], 2)
+            self.send([1, 2], seconds)
+            self.assertEqual(self.fill() == "all", is_wide)
+
+    def test_first_measurement_is_followed_by_a_probe_of_three_pieces(self):
+        self.send([0], 2)
+        self.assertEqual(self.fill(), 3)
+
+    def test_probe_lasts_until_a_piece_that_it_has_started_is_acknowledged(self):
+        self.start(1)
+        self.send([0], 2)
+        self.now += 2
+        self.queue.on_acknowledged(self.links[1], 1, self.now)
+        self.assertEqual(self.fill(), 3)
+
+    def test_probe_is_repeated_if_the_capacity_has_grown_by_half(self):
+        for seconds, room in (2.6, 5), (2.7, 3):
+            self.setUp()
+            self.send([0], 2)
+            self.send([1, 2], seconds)
             self.assertEqual(self.fill(), room)
+
+    def test_probe_is_repeated_after_32_pieces(self):
+        for pieces, room in (32, 2), (33, 3), (34, 2):
+            self.setUp()
+            for _ in range(pieces):
+                self.send([0], 2)
+            self.assertEqual(self.fill(), room)
+
+    def test_downloaders_that_are_slower_than_the_first_get_more_turns(self):
+        self.send([0], 1)
+        self.send([1, 2, 3], 5)
+        self.assertEqual(self.fill(), 4)
+
+    def test_only_a_wide_uplink_in_a_crowd_is_underused(self):
+        self.send([0], 2)
+        self.assertFalse(self.queue.is_underused(self.now))
+        self.send([1, 2], 2)
+        self.assertTrue(self.queue.is_underused(self.now))
+        self.peers -= 1
+        self.assertFalse(self.queue.is_underused(self.now))
+        self.peers += 1
+        self.fill()
+        self.assertFalse(self.queue.is_underused(self.now))
 
     def test_pieces_that_end_together_do_not_overstate_the_capacity(self):
         self.send([0], 2)
@@ -85,7 +127,7 @@ class UploadQueueTests(SynchronousTestCase):
         self.send([4], 2)
         for number in 1, 2, 3:
             self.queue.on_acknowledged(self.links[number], 1, self.now)
-        self.assertEqual(self.fill(), 2)
+        self.assertTrue(self.queue.is_active)
 
     def test_waiting_link_that_was_served_longest_ago_has_the_next_turn(self):
         for number in 2, 0, 1:

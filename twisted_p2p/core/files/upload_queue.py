@@ -3,13 +3,18 @@
 An uplink that is divided among 16 downloaders completes no piece until it completes 16. The queue instead starts only
 as many pieces as fill the uplink. It measures that capacity, and each downloader's rate, from acknowledgements. A slow
 or silent downloader therefore occupies only its share.
+
+Slow downlinks look like a slow uplink. As in BBR (Cardwell et al., ACM Queue 2016), the queue therefore probes: it
+starts more pieces for one round, and repeats that while the total rate grows.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from math import inf
+from statistics import median_high
 
 import attrs
 
@@ -19,16 +24,20 @@ need not wait for a measurement.
 """
 _OVERBOOKING = 1.5
 """Pieces start while their expected rates add up to less than this multiple of the capacity. The excess bridges the
-wait for acknowledgements, and discovers further capacity.
+wait for acknowledgements.
 """
-_WIDE_FACTOR = 2.7
+_SPEED_UP = 2.0
+"""A piece is expected to reach this multiple of an earlier rate, which may have been limited by sharing. It exceeds
+`_OVERBOOKING`, so a full uplink returns to two pieces at a time.
+"""
+_PROBE_OVERBOOKING = 3.0
+"""The overbooking during a probe. It exceeds `_SPEED_UP`, so that any spare capacity shows."""
+_PROBE_GROWTH, _PROBE_INTERVAL = 1.5, 32
+"""The next probe is due when the capacity has grown by this factor, or after this many pieces."""
+_WIDE_FACTOR = 1.75
 """An uplink is wide if it has carried this multiple of the rate of its fastest piece. It then needs no queue."""
-_PROBING_FACTOR, _PROBING_PIECES, _PROBING_OVERBOOKING = 1.7, 4, 3.0
-"""An uplink that has carried this multiple within its first so many pieces may be wide, and is overbooked further."""
-_RECENT_PIECES = 64
-"""The number of acknowledged pieces from which the capacity is measured."""
-_SLOW_FACTOR = 3
-"""A link is slow if the fastest is so many times as fast. Sharing the uplink explains a smaller difference."""
+_RECENT_PIECES, _TYPICAL_PIECES = 64, 3
+"""The numbers of acknowledged pieces from which the capacity is measured, and the typical rate of one piece."""
 _ASSUMED_RATE = 125_000.0
 """The bytes per second that are assumed before the first measurement."""
 _MIN_PIECE_TIME = 0.25
@@ -42,6 +51,11 @@ class _SentPiece:
     response: int
     size: int
     started_at: float
+    ended_at: float = inf
+
+    @property
+    def rate(self) -> float:
+        return self.size / (self.ended_at - self.started_at)
 
 
 @attrs.define(eq=False, repr=False)
@@ -61,6 +75,46 @@ class QueuedLink:
 
 
 @attrs.define(eq=False, repr=False)
+class _Measurements:
+    """What the acknowledgements have shown since the holder last had no links. Rates are in bytes per second.
+
+    Attributes:
+        capacity: The highest total rate.
+        best_rate: The highest rate of a single piece.
+        probe_began_at: The start of the running probe, which ends when a piece that it has started is acknowledged.
+    """
+
+    capacity: float = 0.0
+    best_rate: float = 0.0
+    probe_began_at: float | None = None
+    _probed_capacity: float = 0.0
+    _pieces_since_probe: int = 0
+    _recent: deque[_SentPiece] = attrs.field(factory=lambda: deque(maxlen=_RECENT_PIECES))
+
+    @property
+    def typical_rate(self) -> float:
+        """The median rate of the latest pieces, or infinity before the first."""
+        return median_high([piece.rate for piece in islice(reversed(self._recent), _TYPICAL_PIECES)] or [inf])
+
+    def add(self, piece: _SentPiece) -> None:
+        """Take samples from an acknowledged piece, and begin or end a probe."""
+        self._recent.append(piece)
+        self.best_rate = max(self.best_rate, piece.rate)
+        # Each period counts only the pieces that lie wholly within it, so that no sample overstates the capacity.
+        delivered = 0
+        for each in sorted(self._recent, key=lambda each: -each.started_at):
+            delivered += each.size
+            self.capacity = max(self.capacity, delivered / (piece.ended_at - each.started_at))
+        self._pieces_since_probe += 1
+        if self.capacity > _PROBE_GROWTH * self._probed_capacity or self._pieces_since_probe >= _PROBE_INTERVAL:
+            self.probe_began_at = piece.ended_at
+            self._probed_capacity = self.capacity
+            self._pieces_since_probe = 0
+        elif self.probe_began_at is not None and piece.started_at >= self.probe_began_at:
+            self.probe_began_at = None
+
+
+@attrs.define(eq=False, repr=False)
 class UploadQueue:
     """The links on which one holder uploads. The link that was served longest ago has the next turn.
 
@@ -70,11 +124,7 @@ class UploadQueue:
 
     count_peers: Callable[[], int] = int
     _links: list[QueuedLink] = attrs.field(factory=list)
-    _capacity: float = 0.0
-    """The highest total rate since the holder last had no links, in bytes per second."""
-    _best_rate: float = 0.0
-    """The same for a single piece."""
-    _recent: deque[_SentPiece] = attrs.field(factory=lambda: deque(maxlen=_RECENT_PIECES))
+    _measured: _Measurements = attrs.field(factory=_Measurements)
 
     def add(self, on_turn: Callable[[], object]) -> QueuedLink:
         """Register a link."""
@@ -85,8 +135,7 @@ class UploadQueue:
         """Forget a link that has ended, and pass its share on."""
         self._links.remove(link)
         if not self._links:
-            self._capacity = self._best_rate = 0.0
-            self._recent.clear()
+            self._measured = _Measurements()
         self._give_turns(now)
 
     @property
@@ -96,21 +145,27 @@ class UploadQueue:
 
     @property
     def _is_wide(self) -> bool:
-        return self._capacity > _WIDE_FACTOR * self._best_rate
+        return self._measured.capacity > _WIDE_FACTOR * self._measured.best_rate
 
     def has_room(self, now: float) -> bool:
         """Return whether another piece may start. The first one travels alone, which measures the uplink."""
-        if not self.is_active:
-            return True
-        fastest = self._best_rate or _ASSUMED_RATE
+        return not (self.is_active and self._is_full(now))
+
+    def is_underused(self, now: float) -> bool:
+        """Return whether a crowd leaves part of a wide uplink idle, so that a repeated piece delays no other."""
+        return self._is_wide and self.count_peers() >= CROWD_SIZE and not self._is_full(now)
+
+    def _is_full(self, now: float) -> bool:
+        measured = self._measured
+        expected = min(measured.best_rate or _ASSUMED_RATE, _SPEED_UP * measured.typical_rate)
         booked = 0.0
         for link in self._links:
-            rate = link.best_rate if 0 < link.best_rate * _SLOW_FACTOR < fastest else fastest
+            rate = min(expected, _SPEED_UP * link.best_rate or inf)
             for upload in link.uploads:
                 # An overdue piece counts less and less.
                 booked += min(rate, 2 * upload.size / max(now - upload.started_at, 2 * _MIN_PIECE_TIME))
-        is_probing = len(self._recent) <= _PROBING_PIECES and self._capacity > _PROBING_FACTOR * fastest
-        return booked < (self._capacity * (_PROBING_OVERBOOKING if is_probing else _OVERBOOKING) or _ASSUMED_RATE)
+        overbooking = _OVERBOOKING if measured.probe_began_at is None else _PROBE_OVERBOOKING
+        return booked >= (measured.capacity * overbooking or _ASSUMED_RATE)
 
     def on_started(self, link: QueuedLink, response: int, size: int, now: float) -> None:
         """Record that a link has begun its response with the number `response`."""
@@ -122,14 +177,9 @@ class UploadQueue:
         while link.uploads and link.uploads[0].response <= responses:
             upload = link.uploads.popleft()
             if now > upload.started_at:
-                link.best_rate = max(link.best_rate, upload.size / (now - upload.started_at))
-                self._recent.append(upload)
-        self._best_rate = max(self._best_rate, link.best_rate)
-        # Each period counts only the pieces that lie wholly within it, so that no sample overstates the capacity.
-        delivered = 0
-        for upload in sorted(self._recent, key=lambda each: -each.started_at):
-            delivered += upload.size
-            self._capacity = max(self._capacity, delivered / (now - upload.started_at))
+                upload.ended_at = now
+                link.best_rate = max(link.best_rate, upload.rate)
+                self._measured.add(upload)
         self._give_turns(now)
 
     def _give_turns(self, now: float) -> None:
