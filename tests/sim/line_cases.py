@@ -162,7 +162,7 @@ def far_backlog(seed: int, count: int = 200) -> Cost:
 def series(
     seed: int,
     rates: Sequence[float],
-    size: int,
+    size: int | range,
     count: int,
     every: float,
     delay: float = DELAY,
@@ -172,6 +172,7 @@ def series(
     """The last peer broadcasts at regular intervals. The time is the mean until the last peer has a message.
 
     Args:
+        size: The bytes of each message, or the range from which they are drawn.
         downlink: The least Mbit/s of every downlink.
     """
     world = formed_world(seed, rates, delay)
@@ -181,8 +182,10 @@ def series(
     *viewers, sender = world.peers
     began = world.now
     first = sender.core.positions.of(sender.stream)
+    rng = random.Random(seed)
     for number in range(count):
-        world.callLater(number * every, broadcast_from, [sender], 1, "x" * size)
+        text = "x" * (size if isinstance(size, int) else rng.choice(size))
+        world.callLater(number * every, broadcast_from, [sender], 1, text)
     delays = []
     for number in range(count):
         while min(peer.core.positions.of(sender.stream) for peer in viewers) <= first + number:

@@ -84,6 +84,12 @@ class BacklogTests(SynchronousTestCase):
         self.assertLess(cases.block_during_catch_up(1).seconds, 4)
 
 
+class MixedStreamTests(SynchronousTestCase):
+    def test_stream_of_short_and_long_bundles_does_not_lag(self) -> None:
+        cost = cases.series(1, rates=[100] * 5, size=range(10_000, 70_000), count=160, every=0.05, delay=0.075)
+        self.assertLess(cost.seconds, 0.4)
+
+
 class RuleTableTests(SynchronousTestCase):
     def test_every_rule_names_something_that_exists(self) -> None:
         for rule in RULES.values():
