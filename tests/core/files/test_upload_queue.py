@@ -78,6 +78,12 @@ class UploadQueueTests(SynchronousTestCase):
             self.send([1, 2], seconds)
             self.assertEqual(self.fill() == "all", is_wide)
 
+    def test_slow_uplink_is_not_wide_because_its_first_pieces_have_shared_it(self):
+        self.peers -= 1
+        self.send(range(3), 6)
+        self.peers += 1
+        self.assertEqual([self.queue.is_active, self.fill()], [True, 3])
+
     def test_first_measurement_is_followed_by_a_probe_of_three_pieces(self):
         self.send([0], 2)
         self.assertEqual(self.fill(), 3)

@@ -35,7 +35,7 @@ _PROBE_OVERBOOKING = 3.0
 _PROBE_GROWTH, _PROBE_INTERVAL = 1.5, 32
 """The next probe is due when the capacity has grown by this factor, or after this many pieces."""
 _WIDE_FACTOR = 1.75
-"""An uplink is wide if it has carried this multiple of the rate of its fastest piece. It then needs no queue."""
+"""An uplink is wide if it has carried this multiple of the rate of a lone piece. It then needs no queue."""
 _RECENT_PIECES, _TYPICAL_PIECES = 64, 3
 """The numbers of acknowledged pieces from which the capacity is measured, and the typical rate of one piece."""
 _ASSUMED_RATE = 125_000.0
@@ -82,14 +82,24 @@ class _Measurements:
         capacity: The highest total rate.
         best_rate: The highest rate of a single piece.
         probe_began_at: The start of the running probe, which ends when a piece that it has started is acknowledged.
+        probed_capacity: The capacity from which growth counts.
     """
 
     capacity: float = 0.0
     best_rate: float = 0.0
     probe_began_at: float | None = None
-    _probed_capacity: float = 0.0
+    probed_capacity: float = 0.0
     _pieces_since_probe: int = 0
     _recent: deque[_SentPiece] = attrs.field(factory=lambda: deque(maxlen=_RECENT_PIECES))
+
+    @property
+    def lone_rate(self) -> float:
+        """The rate that a piece would reach alone.
+
+        On a slow uplink, the first pieces understate it: they share the line with handshakes, or with each other before
+        the crowd is complete. So up to `_ASSUMED_RATE`, a single downloader is assumed to fill the uplink.
+        """
+        return max(self.best_rate, min(self.capacity, _ASSUMED_RATE))
 
     @property
     def typical_rate(self) -> float:
@@ -106,9 +116,9 @@ class _Measurements:
             delivered += each.size
             self.capacity = max(self.capacity, delivered / (piece.ended_at - each.started_at))
         self._pieces_since_probe += 1
-        if self.capacity > _PROBE_GROWTH * self._probed_capacity or self._pieces_since_probe >= _PROBE_INTERVAL:
+        if self.capacity > _PROBE_GROWTH * self.probed_capacity or self._pieces_since_probe >= _PROBE_INTERVAL:
             self.probe_began_at = piece.ended_at
-            self._probed_capacity = self.capacity
+            self.probed_capacity = self.capacity
             self._pieces_since_probe = 0
         elif self.probe_began_at is not None and piece.started_at >= self.probe_began_at:
             self.probe_began_at = None
@@ -145,7 +155,7 @@ class UploadQueue:
 
     @property
     def _is_wide(self) -> bool:
-        return self._measured.capacity > _WIDE_FACTOR * self._measured.best_rate
+        return self._measured.capacity > _WIDE_FACTOR * self._measured.lone_rate
 
     def has_room(self, now: float) -> bool:
         """Return whether another piece may start. The first one travels alone, which measures the uplink."""
@@ -157,7 +167,7 @@ class UploadQueue:
 
     def _is_full(self, now: float) -> bool:
         measured = self._measured
-        expected = min(measured.best_rate or _ASSUMED_RATE, _SPEED_UP * measured.typical_rate)
+        expected = min(measured.lone_rate or _ASSUMED_RATE, _SPEED_UP * measured.typical_rate)
         booked = 0.0
         for link in self._links:
             rate = min(expected, _SPEED_UP * link.best_rate or inf)
@@ -169,6 +179,9 @@ class UploadQueue:
 
     def on_started(self, link: QueuedLink, response: int, size: int, now: float) -> None:
         """Record that a link has begun its response with the number `response`."""
+        if not self._measured.capacity and self.count_peers() < CROWD_SIZE:
+            # Until the pieces that began without turns have ended, the samples of a slow uplink only appear to grow.
+            self._measured.probed_capacity = _ASSUMED_RATE
         link.served_at = now
         link.uploads.append(_SentPiece(response, size, now))
 
