@@ -28,9 +28,9 @@ from pathlib import Path
 import attrs
 
 from tests.bench.lines import median_of, table
-from tests.bench.meters import commit, enter_network_namespace, machine
+from tests.bench.meters import enter_network_namespace, machine, revision
 from tests.bench.peers.workers import Worker
-from tests.bench.results.report import Row, format_ratio, in_order, write
+from tests.bench.results.report import Row, in_order, ratio_with_range, rounds_of, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
 from tests.bench.versions import checkout
 from tests.live import netlab
@@ -120,7 +120,8 @@ def report(rows: Sequence[Row], ours: str, rival: str, third: str) -> str:
         seconds = [median_of(rows, "last_fast", case=case, system=each) for each in (ours, rival, third)]
         copies = [round(median_of(rows, "copies", case=case, system=each), 2) for each in (ours, rival)]
         delays = [round(median_of(rows, "transactions", case=case, system=each), 2) for each in (ours, rival)]
-        lines.append([f"`{case}`", *seconds[:2], format_ratio(seconds[0] / seconds[1]), seconds[2], *copies, *delays])
+        ratio = ratio_with_range(*(rounds_of(rows, "last_fast", case=case, system=each) for each in (ours, rival)))
+        lines.append([f"`{case}`", *seconds[:2], ratio, seconds[2], *copies, *delays])
     return table([*head, "transactions, s", f"transactions, {rival}"], *lines)
 
 
@@ -185,14 +186,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if any(row["missing"] for row in rows if row["system"] in (OURS, SIMULATED)):
         print("Deliveries are missing, so the figures are invalid.", file=sys.stderr)
         return 1
-    revision = f"version {options.version}" if options.version else f"commit {commit(ROOT)}"
+    measured = f"version {options.version}" if options.version else revision(ROOT)
     parts = {
         "blocks-sockets": ([row for row in rows if is_real(row["case"])], (OURS, GOSSIPSUB, SIMULATED)),
         "blocks": ([row for row in rows if not is_real(row["case"])], (SIMULATED, FLOOD, BOUND)),
     }
     footers = {
-        "blocks-sockets": f"{options.rounds} rounds, {revision}, {machine()}. js-libp2p's GossipSub 14.1.2.",
-        "blocks": f"{options.rounds} seeds, commit {commit(ROOT)}.",
+        "blocks-sockets": f"{options.rounds} rounds, {measured}, {machine()}. js-libp2p's GossipSub 14.1.2.",
+        "blocks": f"{options.rounds} seeds, {revision(ROOT)}.",
     }
     for mark, (mine, systems) in reversed(parts.items()):
         if mine:

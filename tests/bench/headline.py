@@ -25,9 +25,9 @@ from pathlib import Path
 import attrs
 
 from tests.bench.broker import NOT_INSTALLED, is_nats_installed, nats_versions
-from tests.bench.meters import commit, enter_network_namespace, machine
+from tests.bench.meters import enter_network_namespace, machine, revision
 from tests.bench.network import Network
-from tests.bench.results.report import Row, figure, format_ratio, medians_of, spread, write
+from tests.bench.results.report import Row, figure, medians_of, ratio_with_range, rounds_of, spread, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
 from tests.bench.scenarios import SCENARIOS, Load
 from tests.bench.systems import System
@@ -76,19 +76,20 @@ class Table:
         head = ["measurement", LABELS[OURS], *(title for other in self.others for title in (LABELS[other], "ratio"))]
         lines = [head, ["---"] * len(head)]
         for title, (scenario, name) in self.lines.items():
-            cells, ours = [title], medians_of(rows, scenario, OURS)[name]
+            cells = [title]
+            ours = rounds_of(rows, name, scenario=scenario, system=OURS)
             for system in (OURS, *self.others):
                 value = medians_of(rows, scenario, system)[name]
                 cells.append(f"{figure(value)} ±{spread(rows, scenario, system, name) * 50:.0f} %")
                 if system != OURS:
-                    cells.append(format_ratio(ours / value) if value else "–")
+                    cells.append(ratio_with_range(ours, rounds_of(rows, name, scenario=scenario, system=system)))
             if (scenario, name) in self.linked:
                 cells[1] = NATS_LINK
             lines.append(cells)
         return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-# Over loopback, the 99th percentile of the latency varies too much between rounds to support a ratio.
+# Over loopback, the 99th percentile of the latency varies too much between rounds to support a ratio. No table has it.
 NATS_LINES = {
     "bulk: deliveries per second": ("one", "a_second"),
     "bulk: CPU per delivery, µs": ("one", "cpu_us"),
@@ -110,11 +111,7 @@ RELAY_LINES = {
 TABLES = {
     "relay": Table((BARE,), RELAY_LINES, linked=NATS_LINES.values()),
     "nats": Table((JETSTREAM, CORE_NATS, ZENOH), NATS_LINES),
-    "delay": Table(
-        (JETSTREAM,),
-        {"median latency, ms": ("turns", "p50_ms"), "99th percentile, ms": ("turns", "p99_ms")},
-        has_delay=True,
-    ),
+    "delay": Table((JETSTREAM,), {"median latency, ms": ("turns", "p50_ms")}, has_delay=True),
 }
 """The tables, by the name of their markers in the documents."""
 
@@ -181,7 +178,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     options = parse(arguments)
     if not enter_network_namespace():
         print("Cannot create a network namespace; wire bytes include all loopback traffic.", file=sys.stderr)
-    load, revision = Load(messages=options.messages, steady=options.steady), commit(ROOT)
+    load = Load(messages=options.messages, steady=options.steady)
+    measured = revision(ROOT)
     tables = available_tables(options.tables)
     rows: list[Row] = []
     texts: dict[str, str] = {}
@@ -196,7 +194,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for name, table in tables.items():
         versions = f" {nats_versions()}." if JETSTREAM in table.others else ""
         versions += f" eclipse-zenoh {version('eclipse-zenoh')}." if ZENOH in table.others else ""
-        texts[name] = f"{table.format(rows)}\n\n{options.peers} peers, {rounds}, commit {revision}, {machine()}."
+        texts[name] = f"{table.format(rows)}\n\n{options.peers} peers, {rounds}, {measured}, {machine()}."
         texts[name] += versions
     print("\n\n".join(f"**{name}**\n\n{text}" for name, text in texts.items()))
     require_steady(options, {title: each for table in tables.values() for title, each in table.samples(rows).items()})

@@ -31,10 +31,10 @@ from statistics import median
 import attrs
 
 from tests.bench.broker import NOT_INSTALLED, is_nats_installed, nats_versions
-from tests.bench.meters import commit, enter_network_namespace, machine, machine_seconds
+from tests.bench.meters import enter_network_namespace, machine, machine_seconds, revision
 from tests.bench.network import Network
 from tests.bench.peers.workers import due_times
-from tests.bench.results.report import Row, figure, format_ratio, in_order, write
+from tests.bench.results.report import Row, figure, format_ratio, in_order, ratio_with_range, rounds_of, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
 from tests.bench.systems import System
 from tests.bench.versions import checkout
@@ -260,7 +260,11 @@ def load_tables(rows: Sequence[Row]) -> tuple[str, str]:
 
     curve = [[f"{load * 100:g} %", round(at("offered", load)[0]), *at("delivered", load)] for load in loads]
     peaks = [max(median_of(rows, "delivered", system=system, load=load) for load in loads) for system in systems]
-    ours = peaks[systems.index(OURS)] if OURS in systems else math.nan
+    peak_rounds = {
+        system: max((rounds_of(rows, "delivered", system=system, load=load) for load in loads), key=median)
+        for system in systems
+    }
+    ours = peak_rounds.get(OURS, [])
     # A limited server sends every client's copy through one uplink.
     doubled = [2 / rows[0]["peers"] if system == NATS_LIMITED else 2 for system in systems]
     overloaded = [
@@ -268,7 +272,7 @@ def load_tables(rows: Sequence[Row]) -> tuple[str, str]:
     ]
     summary: list[Sequence[str | float]] = [
         ["peak deliveries per second", *peaks],
-        ["ratio", *(format_ratio(ratio(ours, peak)) for peak in peaks)],
+        ["ratio", *("–" if each == OURS else ratio_with_range(ours, peak_rounds[each]) for each in systems)],
     ]
     costs: list[Sequence[str | float]] = [
         ["delivered at twice the system's capacity, divided by its peak", *map(ratio, overloaded, peaks)]
@@ -388,7 +392,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the benchmark and print the tables. Return 1 if twisted_p2p repeated or reordered a message."""
     options = parse(arguments)
     enter_network_namespace()
-    revision = f"version {options.version}" if options.version else f"commit {commit(ROOT)}"
+    measured = f"version {options.version}" if options.version else revision(ROOT)
     rows: list[Row] = []
     busy_before, total_before = machine_seconds()
     with tempfile.TemporaryDirectory() as folder:
@@ -402,7 +406,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     busy, total = machine_seconds()
     rounds = f"{options.rounds} rounds" if options.rounds > 1 else "1 round"
     method = (
-        f"{rounds}, {revision}, {machine()}. The cores were {(busy - busy_before) / (total - total_before):.0%} busy."
+        f"{rounds}, {measured}, {machine()}. The cores were {(busy - busy_before) / (total - total_before):.0%} busy."
     )
     keys = ("part", "system", "load", "are_others_limited")
     require_steady(options, samples_of(rows, keys, ("delivered", "clear_s", "seconds")))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import configparser
 import os
 import re
 import subprocess
@@ -68,6 +69,15 @@ def commit(folder: Path) -> str:
     command = ["git", "describe", "--always", "--abbrev=12", "--exclude=*", "--dirty=+"]
     found = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     return found.stdout.strip() or "unknown"
+
+
+def revision(folder: Path) -> str:
+    """Return "release VERSION" for a checkout without news fragments, and otherwise "commit ID"."""
+    if any(folder.glob("docs/newsfragments/*.*.md")):
+        return f"commit {commit(folder)}"
+    settings = configparser.ConfigParser()
+    settings.read(folder / "setup.cfg", encoding="utf-8")
+    return f"release {settings['metadata']['version']}"
 
 
 def enter_network_namespace() -> bool:

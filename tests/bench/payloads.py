@@ -25,7 +25,7 @@ from tests.bench.broker import NOT_INSTALLED, is_nats_installed, nats_versions
 from tests.bench.meters import enter_network_namespace, machine
 from tests.bench.network import Network
 from tests.bench.overtaking import shape
-from tests.bench.results.report import figure, format_ratio, write
+from tests.bench.results.report import figure, ratio_with_range, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady
 from tests.bench.scenarios import PUBLISHER, Load, warm
 from tests.bench.systems import System
@@ -69,11 +69,7 @@ def line(title: str, name: str, rounds: list[list[Any]]) -> str:
     nats, *others = ([row[name] for row in rows] for rows in rounds)
     cells = [f"{title}: {FIGURES[name]}", figure(median(nats))]
     for values in others:
-        ratios = sorted(ours / theirs for ours, theirs in zip(values, nats, strict=True))
-        cells += (
-            figure(median(values)),
-            "{} ({} to {})".format(*map(format_ratio, (median(ratios), ratios[0], ratios[-1]))),
-        )
+        cells += figure(median(values)), ratio_with_range(values, nats)
     return f"| {' | '.join(cells)} |"
 
 

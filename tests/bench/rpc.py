@@ -27,9 +27,9 @@ from statistics import median
 from typing import NamedTuple
 
 from tests.bench.broker import NOT_INSTALLED, Broker, is_nats_installed, nats_versions
-from tests.bench.meters import commit, enter_network_namespace, machine, process_seconds
+from tests.bench.meters import enter_network_namespace, machine, process_seconds, revision
 from tests.bench.peers.workers import Worker
-from tests.bench.results.report import figure, format_ratio, write
+from tests.bench.results.report import figure, ratio_with_range, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady
 from tests.bench.versions import ROOT, checkout
 
@@ -122,8 +122,7 @@ def measure(cases: Sequence[Case], trees: dict[str, str], options: argparse.Name
 
 def ratio(samples: Sequence[Sample], baseline: Sequence[Sample]) -> str:
     """Return the median and the range of the rounds' ratios of two rates."""
-    ratios = sorted(one.per_second / other.per_second for one, other in zip(samples, baseline, strict=True))
-    return f"{format_ratio(median(ratios))} ({format_ratio(ratios[0])}–{format_ratio(ratios[-1])})"
+    return ratio_with_range([each.per_second for each in samples], [each.per_second for each in baseline])
 
 
 def cells(samples: Sequence[Sample], baseline: Sequence[Sample] = ()) -> list[str]:
@@ -196,7 +195,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     """Run the benchmark, and print or write the tables."""
     options = parse(arguments)
     enter_network_namespace()
-    parts, revision = [], commit(ROOT)
+    parts = []
+    measured = revision(ROOT)
     with tempfile.TemporaryDirectory() as folder:
         trees = {version: checkout(version, Path(folder, str(n))) for n, version in enumerate(options.versions)}
         if cases := [ROWS[name] for name in options.rows if name != SUSTAINED]:
@@ -205,7 +205,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             samples = measure([SHORT_RUN, LONG_RUN], trees, options)
             parts.append(markdown(sustained_table(samples, [*trees], options.scale)))
     rounds = f"{options.rounds} rounds" if options.rounds > 1 else "1 round"
-    text = "\n\n".join([*parts, f"{rounds}, commit {revision}, {machine()}. {nats_versions()}."])
+    text = "\n\n".join([*parts, f"{rounds}, {measured}, {machine()}. {nats_versions()}."])
     print(text)
     if options.write:
         write(options.write, text)

@@ -87,7 +87,7 @@ class DrawTests(SynchronousTestCase):
         self.assertEqual({"queue=fair", "nat=symmetric", "jitter=0.5", *expected} - drawn, set())
 
     def test_default_run_meets_each_kind_of_condition(self) -> None:
-        self.assert_drawn(BroadcastCase, "group=True", "older=1.4.0", "work=outbox", "work=chatter")
+        self.assert_drawn(BroadcastCase, "group=True", "older=1.4.0", "work=outbox", "work=chatter", "varying=True")
         self.assert_drawn(TransferCase, "receivers=30", "disk=0.25", "churn=arrive", "churn=vanish", "throttled=1024")
 
     def test_fluid_rate_is_the_tightest_of_seeding_sharing_and_downlinks(self) -> None:

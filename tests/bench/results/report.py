@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
 
+from tests.bench.meters import machine
 from tests.pages.wrapping import wrapped
 
 Row = dict[str, Any]
@@ -66,6 +68,22 @@ def format_ratio(value: float) -> str:
     if math.isnan(value):
         return "–"
     return f"{value:.2f}" if round(value, 2) < 1 else f"{value:.1f}" if round(value, 1) < 10 else f"{value:,.0f}"
+
+
+def ratio_with_range(ours: Sequence[float], theirs: Sequence[float]) -> str:
+    """Format the median and the range of the rounds' ratios. If the range includes 1, the result is a tie."""
+    if not (ours and theirs and all(theirs)):
+        return "–"
+    ratios = sorted(one / other for one, other in zip(ours, theirs, strict=True))
+    if len(ratios) == 1:
+        return format_ratio(ratios[0])
+    middle = "tie" if ratios[0] <= 1 <= ratios[-1] else format_ratio(median(ratios))
+    return f"{middle} ({format_ratio(ratios[0])}–{format_ratio(ratios[-1])})"
+
+
+def rounds_of(rows: Sequence[Row], name: str, **conditions: object) -> list[float]:
+    """Return a measurement of each row that has the given values, in the order of the rounds."""
+    return [row[name] for row in rows if conditions.items() <= row.items()]
 
 
 def tables(rows: Sequence[Row], baseline: str) -> str:
@@ -127,6 +145,8 @@ def _pairs(rows: Sequence[Row], scenario: str, first: str, second: str) -> list[
 def write(place: str, text: str) -> None:
     """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document.
 
+    The description of this machine is left out if the document's introduction already has it.
+
     Args:
         place: PATH:NAME. The path is the document, or a folder in which exactly one page has these markers.
     """
@@ -141,6 +161,8 @@ def write(place: str, text: str) -> None:
     _, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{path} has no markers for {mark}")
+    if sys.platform == "linux" and machine() in " ".join(before.partition("\n## ")[0].split()):
+        text = text.replace(f", {machine()}", "")
     path.write_text(f"{before}{begin}\n{wrapped(text).strip()}\n\n{end}{after}", encoding="utf-8")
 
 

@@ -5,16 +5,19 @@ from __future__ import annotations
 import argparse
 import io
 import math
+import sys
 from contextlib import redirect_stderr
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.bench import footprint, headline, swarm
+from tests.bench.meters import machine
 from tests.bench.network import percentile
 from tests.bench.results.ledger import Ledger, text
-from tests.bench.results.report import comparison, format_ratio, medians_of, spread, tables, write
+from tests.bench.results.report import comparison, format_ratio, medians_of, ratio_with_range, spread, tables, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of, spread_percent
 from tests.bench.systems import System
 
@@ -80,6 +83,11 @@ class ReportTests(SynchronousTestCase):
         ratios = [format_ratio(value) for value in (0.623, 0.996, 1.594, 9.97, 61.39, math.nan)]
         self.assertEqual(ratios, ["0.62", "1.0", "1.6", "10", "61", "–"])
 
+    def test_ratio_pairs_the_rounds_and_is_a_tie_if_they_disagree(self) -> None:
+        self.assertEqual(ratio_with_range([1, 6, 7], [2, 10, 10]), "0.60 (0.50–0.70)")
+        self.assertEqual(ratio_with_range([9, 12, 13], [10, 10, 10]), "tie (0.90–1.3)")
+        self.assertEqual([ratio_with_range([3], other) for other in ([2], [0], [])], ["1.5", "–", "–"])
+
     def test_table_shows_the_ratio_to_the_baseline(self) -> None:
         self.assertIn("| ours | 4 (2.0) | 50 % |", tables(ROWS, "bare"))
 
@@ -99,6 +107,15 @@ class ReportTests(SynchronousTestCase):
                 page.read_text(encoding="utf-8"), "before\n<!-- this: begin -->\n\nnew\n\n<!-- this: end -->\nafter\n"
             )
             self.assertRaises(ValueError, write, f"{page}:that", "new\n")
+
+    @skipUnless(sys.platform == "linux", "The benchmarks need Linux.")
+    def test_write_names_the_machine_unless_the_introduction_does(self) -> None:
+        with TemporaryDirectory() as folder:
+            page = Path(folder) / "page.md"
+            for introduction in "Figures.", f"Figures from {machine()}.":
+                page.write_text(f"{introduction}\n## A\n<!-- a: begin -->\n<!-- a: end -->\n", encoding="utf-8")
+                write(f"{page}:a", f"3 rounds, {machine()}.")
+                self.assertEqual(" ".join(page.read_text(encoding="utf-8").split()).count(machine()), 1)
 
     def test_write_to_a_folder_needs_exactly_one_page_with_the_markers(self) -> None:
         with TemporaryDirectory() as folder:
@@ -160,11 +177,13 @@ class HeadlineTests(SynchronousTestCase):
 
     def test_table_shows_medians_half_ranges_and_our_figure_divided_by_the_other(self) -> None:
         table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")})
-        self.assertEqual(table.format(ROWS).splitlines()[-1], "| CPU | 4 ±25 % | 2 ±25 % | 2.0 |")
+        self.assertEqual(table.format(ROWS).splitlines()[-1], "| CPU | 4 ±25 % | 2 ±25 % | tie (1.0–2.5) |")
 
     def test_figure_that_another_table_shows_becomes_a_link(self) -> None:
         table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")}, linked=[("one", "cpu_us")])
-        self.assertEqual(table.format(ROWS).splitlines()[-1], f"| CPU | {headline.NATS_LINK} | 2 ±25 % | 2.0 |")
+        self.assertEqual(
+            table.format(ROWS).splitlines()[-1], f"| CPU | {headline.NATS_LINK} | 2 ±25 % | tie (1.0–2.5) |"
+        )
 
     def test_spread_is_checked_only_for_the_figures_that_a_table_shows(self) -> None:
         table = headline.Table((), {"CPU": ("one", "cpu_us")})

@@ -23,6 +23,8 @@ STREAM_SECONDS, MAX_RATE = 10, 10
 """The duration of a stream, and the most messages per second."""
 MAX_TOTAL_BYTES = 24e6
 """The most that all receivers of a case get together, which limits its CPU time."""
+MAX_VARIED_SIZE = 100_000
+"""Larger messages vary less, to stay below `message_max`."""
 JOIN_TIMEOUT, DELIVERY_TIMEOUT = 120, 300
 PERCENTILE = 0.95
 _MESSAGE = b'{"id":"%064d","time":0.0,"values":["%b"]}'
@@ -39,6 +41,7 @@ class BroadcastCase:
         load: The fraction of the lines' capacity that a stream or chatter uses.
         group: Whether the messages are sent in a group of all peers.
         older: The release that every third peer runs, whichever version is measured, or "".
+        varying: Whether `size` is only the mean, as for the frames of a video.
     """
 
     environment: Environment
@@ -48,6 +51,7 @@ class BroadcastCase:
     load: float = 0.1
     group: bool = False
     older: str = ""
+    varying: bool = False
 
     @classmethod
     def draw(cls, seed: int) -> BroadcastCase:
@@ -62,6 +66,7 @@ class BroadcastCase:
             load=rng.choice([0.03, 0.1, 0.25]),
             group=rng.random() < 0.2 and work in LIVE_WORK,
             older=rng.choice(OLDER_RELEASES) if rng.random() < 0.2 else "",
+            varying=rng.random() < 0.3 and work != "block",
         )
 
 
@@ -182,8 +187,11 @@ class BroadcastRun:
         return delays[int(PERCENTILE * len(delays))]
 
     def _send_in_turn(self, senders: list[SimPeer], count: int, interval: float) -> None:
+        rng = random.Random(count)  # Every version gets the same sizes.
         for number in range(count):
-            self.deliveries.send(senders[number % len(senders)], self.case.size)
+            factor = rng.uniform(0.75, 1.25) if self.case.size > MAX_VARIED_SIZE else rng.uniform(0.25, 1.75)
+            size = int(factor * self.case.size) if self.case.varying else self.case.size
+            self.deliveries.send(senders[number % len(senders)], size)
             if interval:
                 self.world.run(interval)
 
