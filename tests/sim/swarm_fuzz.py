@@ -66,6 +66,8 @@ fault, and bytes per second for the network's other traffic.
 """
 MOVE_TIME = 30.0
 """The seconds after which a peer's new address is known. Until then, some other peer must stay where it is."""
+REJOIN_TIME = 30.0
+"""The seconds after which a restarted peer fetches although it has not joined. All other peers may have gone."""
 _MARK_SIZE = 16
 
 Contents = dict[str, bytes]
@@ -336,7 +338,14 @@ class Swarm:
     def _restart(self, host: PieceHost) -> None:
         host.restart()
         life = host.lives
-        host.node.when_ready().addCallbacks(lambda _: self.start_fetch(host, life), lambda _: None)
+        self.advanced.pop(host, None)
+
+        def fetch_once() -> None:
+            if host not in self.advanced:
+                self.start_fetch(host, life)
+
+        host.node.when_ready().addCallbacks(lambda _: fetch_once(), lambda _: None)
+        self.world.callLater(REJOIN_TIME, fetch_once)
 
     def _depart(self, what: str, host: PieceHost, rng: random.Random) -> None:
         if what == "leaves":
