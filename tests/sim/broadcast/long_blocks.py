@@ -8,6 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim import line_cases as cases
 from tests.sim.blocks import DELAY, MBIT, Workload, bound, flood, simulate, summarise
+from tests.sim.conditions.broadcasts import BroadcastCase, measure
+from tests.sim.conditions.environments import Environment
+from tests.sim.conditions.versions import CHECKOUT
 from tests.sim.line_rules import CASES, RULES, compare
 from twisted_p2p.sim.hostile import make_hostile
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
@@ -84,7 +87,12 @@ class BacklogTests(SynchronousTestCase):
         self.assertLess(cases.block_during_catch_up(1).seconds, 4)
 
 
-class MixedStreamTests(SynchronousTestCase):
+class PathChoiceTests(SynchronousTestCase):
+    def test_stream_is_pulled_on_slow_uplinks_with_short_round_trips(self) -> None:
+        environment = Environment(lines="adsl", delay=0.001, queue="fair")
+        case = BroadcastCase(environment, "stream", peers=6, size=100_000, load=0.25)
+        self.assertLess(measure(case, 0, CHECKOUT), 6)
+
     def test_stream_of_short_and_long_bundles_does_not_lag(self) -> None:
         cost = cases.series(1, rates=[100] * 5, size=range(10_000, 70_000), count=160, every=0.05, delay=0.075)
         self.assertLess(cost.seconds, 0.4)
