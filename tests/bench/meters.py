@@ -73,7 +73,8 @@ def commit(folder: Path) -> str:
 
 def revision(folder: Path) -> str:
     """Return "release VERSION" for a checkout without news fragments, and otherwise "commit ID"."""
-    if any(folder.glob("docs/newsfragments/*.*.md")):
+    news = folder / "docs/newsfragments"
+    if not news.is_dir() or any(news.glob("*.*.md")):
         return f"commit {commit(folder)}"
     settings = configparser.ConfigParser()
     settings.read(folder / "setup.cfg", encoding="utf-8")

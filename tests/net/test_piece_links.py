@@ -525,6 +525,14 @@ class TurnTests(SynchronousTestCase):
         self.second.uploader.on_data(b'{"title":"#PIECE","file":"%b","part":1,"patient":false}\n' % FILE.encode())
         self.assertTrue(self.queue.has_room(self.clock.seconds()))
 
+    def test_downloader_that_never_acknowledges_leaves_a_bounded_record(self) -> None:
+        self.patch(UploadQueue, "has_room", lambda queue, now: True)
+        self.second.parts[3] = b"x"
+        for _ in range(3 * MAX_QUEUED_REQUESTS):
+            request = b'{"title":"#PIECE","file":"%b","part":3,"patient":false,"queue":true}\n' % FILE.encode()
+            self.second.uploader.on_data(request)
+        self.assertEqual(len(self.second.uploader._place.uploads), 2 * MAX_QUEUED_REQUESTS)
+
     def test_underused_uplink_does_not_decline(self) -> None:
         self.patch(UploadQueue, "has_room", lambda queue, now: True)
         self.patch(UploadQueue, "is_underused", lambda queue, now: True)

@@ -49,7 +49,7 @@ class BackpressureTests(PullCase):
         for _ in range(100):
             self.stage.broadcast("small")
         self.assertEqual(self.stage.core.unsent(), 0)
-        self.stage.broadcast(TEXT)
+        self.stage.broadcast(2 * TEXT)  # A shorter one would follow the small ones on the shared tree.
         self.assertEqual(self.stage.core.unsent(), 1)
 
     def test_bundle_that_only_its_header_makes_long_is_unsent(self) -> None:

@@ -76,7 +76,8 @@ class PieceSelectorTests(PieceSelectorCase):
         self.assertIsNone(self.choose("seeder"))
         self.swarm.on_busy(first)
         self.request("a")
-        self.assertEqual([self.choose("b"), self.choose("seeder")], [None, 1])
+        self.swarm.set_holder("second seeder", 0b10)
+        self.assertEqual([*map(self.choose, ("b", "seeder", "second seeder"))], [None, 1, None])
 
     def test_idle_seeder_leaves_a_piece_that_has_had_its_second_turn(self):
         self.swarm.set_holder("seeder", 1)

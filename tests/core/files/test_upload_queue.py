@@ -103,7 +103,7 @@ class UploadQueueTests(SynchronousTestCase):
             self.assertEqual(self.fill(), room)
 
     def test_probe_is_repeated_after_32_pieces(self):
-        for pieces, room in (32, 2), (33, 3), (34, 2):
+        for pieces, room in (17, 2), (32, 2), (33, 3), (34, 2):
             self.setUp()
             for _ in range(pieces):
                 self.send([0], 2)
