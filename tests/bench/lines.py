@@ -234,7 +234,7 @@ def measure_backlog(setup: Setup, are_others_limited: bool) -> list[Row]:
 
 def median_of(rows: Sequence[Row], name: str, **conditions: object) -> float:
     """Return the median of a measurement over the rows with the given values, or NaN if there are none."""
-    values = [row[name] for row in rows if conditions.items() <= row.items() and not math.isnan(row[name])]
+    values = [value for value in rounds_of(rows, name, **conditions) if not math.isnan(value)]
     return float(median(values)) if values else math.nan
 
 

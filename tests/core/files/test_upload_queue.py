@@ -84,6 +84,23 @@ class UploadQueueTests(SynchronousTestCase):
         self.peers += 1
         self.assertEqual([self.queue.is_active, self.fill()], [True, 3])
 
+    def test_piece_in_a_small_swarm_does_not_restart_the_probing(self):
+        self.measure(0.5)
+        self.peers -= 1
+        self.send([0], 0.5)
+        self.peers += 1
+        self.assertEqual(self.fill(), 3)  # A probe would start five.
+
+    def test_larger_crowd_takes_turns_too(self):
+        self.peers *= 2
+        self.assertEqual(self.fill(), 1)
+
+    def test_probe_ends_with_a_piece_that_has_started_later(self):
+        self.send([0], 2)
+        self.now += 1
+        self.send([1], 2)
+        self.assertEqual(self.fill(), 2)
+
     def test_first_measurement_is_followed_by_a_probe_of_three_pieces(self):
         self.send([0], 2)
         self.assertEqual(self.fill(), 3)

@@ -151,7 +151,11 @@ class UploadQueue:
     @property
     def is_active(self) -> bool:
         """Whether a crowd shares an uplink that a single downloader can nearly fill."""
-        return not self._is_wide and self.count_peers() >= CROWD_SIZE
+        return not self._is_wide and self._is_crowded
+
+    @property
+    def _is_crowded(self) -> bool:
+        return self.count_peers() >= CROWD_SIZE
 
     @property
     def _is_wide(self) -> bool:
@@ -163,7 +167,7 @@ class UploadQueue:
 
     def is_underused(self, now: float) -> bool:
         """Return whether a crowd leaves part of a wide uplink idle, so that a repeated piece delays no other."""
-        return self._is_wide and self.count_peers() >= CROWD_SIZE and not self._is_full(now)
+        return self._is_wide and self._is_crowded and not self._is_full(now)
 
     def _is_full(self, now: float) -> bool:
         measured = self._measured
@@ -179,7 +183,7 @@ class UploadQueue:
 
     def on_started(self, link: QueuedLink, response: int, size: int, now: float) -> None:
         """Record that a link has begun its response with the number `response`."""
-        if not self._measured.capacity and self.count_peers() < CROWD_SIZE:
+        if not (self._measured.capacity or self._is_crowded):
             # Until the pieces that began without turns have ended, the samples of a slow uplink only appear to grow.
             self._measured.probed_capacity = _ASSUMED_RATE
         link.served_at = now
