@@ -93,3 +93,33 @@ class SwarmFaultTests(SynchronousTestCase):
         self.assertLess(line.payload / (self.world.now - began), 115_000)
         for fetch in fetches:
             self.successResultOf(fetch)
+
+
+class HiddenHolderTests(SynchronousTestCase):
+    """A publicly reachable peer fetches from a holder behind NAT. Their relay has a tenth of their bandwidth."""
+
+    def setUp(self):
+        self.world = make_world(0, 0.04)
+        self.addCleanup(stop_all, self.world)
+        self.relay = self.world.launch(address=("30.0.0.1", 5050))
+        self.receiver = self.world.launch(address=("30.1.0.1", 5050))
+        self.holder = self.world.launch(home="20.0.0.1")
+        for host, rate in (self.relay, 2000), (self.receiver, 20_000), (self.holder, 20_000):
+            shape(self.world, host, Line(rate))
+
+    def fetch(self):
+        """Return the seconds that the transfer takes."""
+        self.world.run(JOIN_TIME)
+        [content] = random_contents({"film": 2 * MIB}).values()
+        item, began = wait_for(self.world, self.holder.node.share(content)), self.world.now
+        self.assertEqual(wait_for(self.world, self.receiver.node.fetch(item)), content)
+        return self.world.now - began
+
+    def test_holder_dials_the_receiver_and_the_relay_carries_nothing(self):
+        self.assertLess(self.fetch(), 2)
+        self.assertEqual(self.relay.relayed, 0)
+
+    def test_holder_whose_dial_is_blocked_soon_uses_a_relay_circuit(self):
+        self.world.cut(self.holder, self.receiver)
+        self.assertLess(self.fetch(), 12)
+        self.assertGreater(self.relay.relayed, 2 * MIB)

@@ -10,10 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import PeerAway
 from twisted_p2p.nodes.files.link_pool import (
+    DIAL_ROUND_TRIPS,
     LINGER_TIME,
     MAX_DEDICATED_LINKS,
     MAX_LINKLESS_FETCHES,
     MAX_SHARED_LINK_FILE_SIZE,
+    MIN_DIAL_WAIT,
     SMALL_FILE_SIZE,
     PieceLinkPool,
 )
@@ -156,3 +158,50 @@ class PieceLinkPoolTests(SynchronousTestCase):
         self.assertIs(self.successResultOf(self.fetch("b", 1)), link)
         self.clock.advance(LINGER_TIME)
         self.assertEqual((link.has_ended, link.proposals), (False, {}))
+
+
+class HiddenHolderTests(SynchronousTestCase):
+    """The holder is behind NAT and has a relay, and the local peer is publicly reachable."""
+
+    def setUp(self):
+        self.clock, self.reply, self.opening = Clock(), Deferred(), {}
+        pool = PieceLinkPool(self.clock, self, lambda *_: self.reply, lambda peer: True, lambda peer: True)
+        pool.acquire(PEER)
+        self.link = Deferred.fromCoroutine(pool.open(PEER, "f", None))
+
+    def open(self, peer, is_dialled):
+        self.opening["ours" if is_dialled else "theirs"] = opening = Deferred()
+        return opening
+
+    def assert_falls_back_after(self, seconds):
+        self.clock.advance(seconds - 0.125)
+        self.assertEqual([*self.opening], ["theirs"])
+        self.clock.advance(0.125)
+        self.assert_uses("ours")
+
+    def assert_uses(self, dial):
+        self.opening[dial].callback(link := FakePieceLink())
+        self.assertIs(self.successResultOf(self.link), link)
+        self.assertEqual(self.clock.getDelayedCalls(), [])
+
+    def test_holder_that_dials_is_not_dialled(self):
+        self.reply.callback(True)
+        self.assert_uses("theirs")
+        self.assertNotIn("ours", self.opening)
+
+    def test_holder_that_declines_is_dialled_at_once(self):
+        self.reply.callback(False)
+        self.assert_uses("ours")
+
+    def test_holder_that_does_not_reply_is_dialled(self):
+        self.reply.errback(PeerAway())
+        self.assert_uses("ours")
+
+    def test_near_holder_has_the_minimum_time_to_dial(self):
+        self.reply.callback(True)
+        self.assert_falls_back_after(MIN_DIAL_WAIT)
+
+    def test_distant_holder_has_some_round_trips_to_dial(self):
+        self.clock.advance(0.5)
+        self.reply.callback(True)
+        self.assert_falls_back_after(DIAL_ROUND_TRIPS * 0.5)
