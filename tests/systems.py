@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import importlib.util
 import os
+import sqlite3
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -52,6 +54,25 @@ def fail_writes(case: SynchronousTestCase) -> Callable[[], None]:
         raise OSError(errno.ENOSPC, "No space left on device")
 
     return case.patch(machine, "write", write).restore
+
+
+def skip_fsync(case: SynchronousTestCase) -> None:
+    """Turn off fsync, also in SQLite, until the test ends. For tests whose subject is not durability."""
+    connect = sqlite3.connect
+
+    def keep_sync_off(action: int, name: str | None, value: str | None, *_: object) -> int:
+        is_change = action == sqlite3.SQLITE_PRAGMA and name == "synchronous" and value is not None
+        return sqlite3.SQLITE_IGNORE if is_change else sqlite3.SQLITE_OK
+
+    def connect_without_sync(*arguments: Any, **options: Any) -> sqlite3.Connection:
+        database: sqlite3.Connection = connect(*arguments, **options)
+        with contextlib.suppress(sqlite3.DatabaseError):  # the caller must find a damaged file by itself
+            database.execute("PRAGMA synchronous = OFF")
+            database.set_authorizer(keep_sync_off)
+        return database
+
+    case.patch(sqlite3, "connect", connect_without_sync)
+    case.patch(disk, "sync", os.fstat)  # still fails for a closed descriptor
 
 
 def is_importable_here(module: str) -> bool:

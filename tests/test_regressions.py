@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import attrs
 from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -133,23 +134,25 @@ class GroupingTests(SynchronousTestCase):
 class UnreadResponseTests(SynchronousTestCase):
     """Responses to a peer that sends requests but does not read are bounded."""
 
+    config = attrs.evolve(LAN, control_max=2 * LAN.line_max)
+
     def test_repeated_directory_requests_buffer_only_a_few_pages(self) -> None:
-        stage = Stage()
+        stage = Stage(self.config)
         for number in range(1, 0x7F):
             stage.core.membership.merge([Puppet(number).record()])
         line = stage.meet(Puppet(0xF0), baseline=False)
         line.congest()
         line.send(*[wire.GiveNodesInNetwork()] * 1000)
-        self.assertLess(sum(map(len, line.written)), LAN.control_max + LAN.line_max)
+        self.assertLess(sum(map(len, line.written)), self.config.control_max + self.config.line_max)
 
     def test_repeated_digest_requests_buffer_only_a_few_pages(self) -> None:
-        stage = Stage()
+        stage = Stage(self.config)
         for number in range(1, 0x7F):
             stage.core.membership.merge([Puppet(number).record()])
         line = stage.meet(Puppet(0xF0), baseline=False)
         line.congest()
         line.send(*[wire.Digest("nodes", {})] * 1000)
-        self.assertLess(sum(map(len, line.written)), LAN.control_max + LAN.line_max)
+        self.assertLess(sum(map(len, line.written)), self.config.control_max + self.config.line_max)
 
 
 class HugeNumberTests(SynchronousTestCase):

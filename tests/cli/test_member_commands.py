@@ -8,11 +8,10 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.cli.test_entrypoint import MemoryControlClient
+from tests.cli.test_entrypoint import PARSER, MemoryControlClient
 from tests.cli.test_progress_bar import Terminal
 from tests.nodes.members.club import Club
 from twisted_p2p.cli.client import RequestRejected
-from twisted_p2p.cli.entrypoint import make_parser
 from twisted_p2p.cli.join_diagnosis import check_only, valid_invitation_steps
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind
@@ -47,7 +46,7 @@ class MemberCommandCase(SynchronousTestCase):
         screen = Screen(out, err, io.BytesIO() if typed is None else Keyboard(typed), TerminalColours(False))
         overview = NodeOverview(self.club[at], self.club.world.seconds)
         overview.findings.check()
-        options = make_parser().parse_args(words)
+        options = PARSER.parse_args(words)
         try:
             return int(options.task(self.client(self.club.network, overview), screen, options))
         finally:

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Transport, Wire
-from tests.systems import write_secret
+from tests.systems import skip_fsync, write_secret
 from twisted_p2p import Node
 from twisted_p2p.core.ip_ranges import is_public
 from twisted_p2p.net.discovery import Lan, PeerDiscovery
@@ -129,6 +129,7 @@ class MachinesCase(SynchronousTestCase):
     plaintext = False
 
     def setUp(self):
+        skip_fsync(self)
         self.net, self.received, self.logged = Machines(), {}, []
         globalLogPublisher.addObserver(self._log)
         self.addCleanup(globalLogPublisher.removeObserver, self._log)

@@ -14,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net
 from tests.released import RELEASES, unpack
+from tests.systems import skip_fsync
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.node import Node
@@ -29,6 +30,9 @@ class ReleasedDataDirTests(SynchronousTestCase):
 
     is_in_place = False
     """Whether the unpacked directory passes for the original, as in an upgrade, and not for a restored copy."""
+
+    def setUp(self) -> None:
+        skip_fsync(self)
 
     def open(self, release: Path) -> None:
         """Unpack a copy of the data directory, and load the events that the peer had reported."""

@@ -44,9 +44,10 @@ class RangeIndexTests(SynchronousTestCase):
 
     def test_draw_yields_one_peer_per_wide_group_then_per_narrow_group(self) -> None:
         hosts = ["20.0.0.1", "20.1.0.1", *(f"66.6.{third}.{last}" for third in range(4) for last in range(100))]
+        ranges = filled(*hosts)
         first = Counter[str]()
         for seed in range(300):
-            drawn = list(filled(*hosts).draw(random.Random(seed)))
+            drawn = list(ranges.draw(random.Random(seed)))
             self.assertEqual(sum(number in ("0", "1") for number in drawn[:3]), 2)
             self.assertEqual(len(drawn), 3 + 6)
             first[drawn[0] if drawn[0] in ("0", "1") else "66"] += 1

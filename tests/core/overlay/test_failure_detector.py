@@ -492,17 +492,18 @@ class WitnessCase(DetectionCase):
         self.assertTrue(all((f.peer, f.incarnation) == (CAROL.peer, CAROL.record().incarnation) for f in frames))
         return [frame.reached for frame in frames]
 
-    def spam(self, seconds: float, *puppets: Puppet, answer: Puppet | None = None) -> int:
-        """Let Alice ask about `puppets` ten times per second, and check that no verdict is positive.
+    def spam(self, seconds: float, *puppets: Puppet, answer: Puppet | None = None, rate: int = 10) -> int:
+        """Let Alice ask about `puppets` repeatedly, and check that no verdict is positive.
 
         Args:
             answer: The peer that accepts the dials, if any.
+            rate: Requests per second.
 
         Returns:
             The number of dials to the first puppet's address.
         """
         count = 0
-        for _ in range(round(seconds * 10)):
+        for _ in range(round(seconds * rate)):
             self.alice.send(*(wire.Suspect(puppet.peer, puppet.record().incarnation) for puppet in puppets))
             self.assertLessEqual({f.reached for f in self.alice.take() if isinstance(f, wire.Verdict)}, {False})
             for dial in self.stage.take_dials():
@@ -511,7 +512,7 @@ class WitnessCase(DetectionCase):
                     self.stage.fail(dial)
                 else:
                     self.stage.connect(answer, dial).shake_hands()
-            self.stage.pass_time(0.1)
+            self.stage.pass_time(1 / rate)
         return count
 
     def probe_again(self) -> Dial:
@@ -603,10 +604,10 @@ class WitnessTests(WitnessCase):
         self.assertEqual(self.spam(LAN.redial_first - 0.1, CAROL), 1)
         self.assertEqual(self.ask(), [])
         self.assertEqual(self.verdicts(self.alice), [False])
-        self.assertLessEqual(self.spam(600, CAROL), 6 + 600 / LAN.redial_max)
+        self.assertLessEqual(self.spam(600, CAROL, rate=1), 6 + 600 / LAN.redial_max)
 
     def test_dial_backoff_applies_if_different_peer_responds(self) -> None:
-        self.assertLessEqual(self.spam(600, CAROL, answer=DAVE), 6 + 600 / LAN.redial_max)
+        self.assertLessEqual(self.spam(600, CAROL, answer=DAVE, rate=1), 6 + 600 / LAN.redial_max)
 
     def test_successful_dial_resets_backoff(self) -> None:
         self.spam(100, CAROL)

@@ -14,7 +14,7 @@ from unittest import mock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.folders.trees import Tree, apply_tree, finish, manifest_for, read_files, read_tree, write_tree
-from tests.systems import posix_only
+from tests.systems import posix_only, skip_fsync
 from twisted_p2p.errors import FileError
 from twisted_p2p.store.folders.apply_manifest import FolderUpdate, open_target
 from twisted_p2p.store.folders.change_report import FolderResult
@@ -100,6 +100,7 @@ class UpdateTests(InterferenceCase):
 
     @needs_links
     def test_directory_that_becomes_a_link_between_any_two_steps_is_not_followed(self) -> None:
+        skip_fsync(self)
         large = bytes(2**20 + 1)
         old = {"dir/changed": large, "dir/gone": b"2", "dir/gone too": large, "dir/swapped": b"3"}
         new = {"dir/changed": b"4", "dir/copy": b"4", "dir/new/file": b"5", "dir/swapped": None}

@@ -13,6 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
+from tests.scale import sized
 from twisted_p2p import LAN, Config, Fork, Gap, Message, MessageReader, Node
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.wire import bundle_line
@@ -460,7 +461,7 @@ class CrashCase(ReaderCase):
 class CrashTests(CrashCase):
     """An application that stores its cursor with its state processes each message exactly once."""
 
-    @settings(deadline=None, max_examples=30)
+    @settings(deadline=None, max_examples=sized(10, 30))
     @given(
         bundles=st.lists(st.integers(1, 4), min_size=1, max_size=6),
         lives=st.lists(st.tuples(st.integers(1, 3), st.booleans(), st.booleans()), min_size=1, max_size=25),

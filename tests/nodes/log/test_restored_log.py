@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from tests.net.memory import Net, NullDiscovery
-from tests.systems import write_secret
+from tests.systems import skip_fsync, write_secret
 from tests.web.client import connect
 from twisted_p2p import Message, Node
 from twisted_p2p.core.actions import CURSOR_BITS
@@ -26,6 +26,7 @@ class RestoredLogTests(SynchronousTestCase):
     """The backup contains "old". The original log then got three more messages, and the restored log gets six."""
 
     def setUp(self) -> None:
+        skip_fsync(self)
         self.folder, self.backup = Path(self.mktemp()), Path(self.mktemp())
         self.net, self.events = Net(), logged(self)
         self.start()

@@ -115,7 +115,7 @@ class FaultCase(NetworkCase):
 
     def replay(self, restarts: bool) -> None:
         """Capture messages, and replay them after they have expired from all logs."""
-        self.begin(3, config=attrs.evolve(LAN, retention_age=300.0))
+        self.begin(3, config=attrs.evolve(LAN, retention_age=sized(60.0, 300.0)))
         speaker, liar, victim = self.members
         captured: list[bytes] = []
         carry = self.world.write
@@ -128,7 +128,7 @@ class FaultCase(NetworkCase):
         for _ in range(5):
             self.say(speaker)
             self.world.run(1)
-        self.world.run(sized(900, 3600))
+        self.world.run(sized(180, 3600))
         self.say(speaker)
         self.world.run(1)
         self.assertEqual(victim.log.floor(speaker.stream), 6)

@@ -89,6 +89,8 @@ class WarningTests(FindingsCase):
         self.assertEqual(self.codes(), [])
 
     def test_replaced_stream_warns_for_an_hour_and_is_logged_once_by_each_peer(self) -> None:
+        self.assertEqual(warnings.EVENT_WARNING_DURATION, 3600)
+        self.patch(warnings, "EVENT_WARNING_DURATION", 60.0)
         events = logged(self)
         for node in (self.ann, self.bob):
             node.shell.core.turn.config = attrs.evolve(LAN, max_epochs=2)
