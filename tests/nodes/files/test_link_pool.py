@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import PeerAway
 from twisted_p2p.nodes.files.link_pool import (
+    BLOCKED_TIME,
     DIAL_ROUND_TRIPS,
     LINGER_TIME,
     MAX_DEDICATED_LINKS,
@@ -26,7 +27,8 @@ PEER = "a" * 64
 class FakePieceLink:
     """A fake piece link."""
 
-    def __init__(self) -> None:
+    def __init__(self, relay="") -> None:
+        self.relay = relay
         self.has_ended = self.is_doubted = False
         self.proposals = dict[str, int]()
 
@@ -165,9 +167,15 @@ class HiddenHolderTests(SynchronousTestCase):
 
     def setUp(self):
         self.clock, self.reply, self.opening = Clock(), Deferred(), {}
-        pool = PieceLinkPool(self.clock, self, lambda *_: self.reply, lambda peer: True, lambda peer: True)
-        pool.acquire(PEER)
-        self.link = Deferred.fromCoroutine(pool.open(PEER, "f", None))
+        self.pool = PieceLinkPool(self.clock, self, lambda *_: self.reply, lambda peer: True, lambda peer: True)
+        self.pool.acquire(PEER)
+        self.link = Deferred.fromCoroutine(self.pool.open(PEER, "f", None))
+
+    def first_dial_of_the_next_link(self):
+        self.reply, self.opening = Deferred(), {}
+        self.link = Deferred.fromCoroutine(self.pool.open(PEER, "g", None))
+        [dial] = self.opening
+        return dial
 
     def open(self, peer, is_dialled):
         self.opening["ours" if is_dialled else "theirs"] = opening = Deferred()
@@ -180,7 +188,7 @@ class HiddenHolderTests(SynchronousTestCase):
         self.assert_uses("ours")
 
     def assert_uses(self, dial):
-        self.opening[dial].callback(link := FakePieceLink())
+        self.opening[dial].callback(link := FakePieceLink("a relay" if dial == "ours" else ""))
         self.assertIs(self.successResultOf(self.link), link)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
@@ -188,6 +196,17 @@ class HiddenHolderTests(SynchronousTestCase):
         self.reply.callback(True)
         self.assert_uses("theirs")
         self.assertNotIn("ours", self.opening)
+        self.assertEqual(self.first_dial_of_the_next_link(), "theirs")
+
+    def test_holder_that_has_needed_a_circuit_is_not_asked_again_for_a_while(self):
+        self.reply.callback(True)
+        self.assert_falls_back_after(MIN_DIAL_WAIT)
+        self.clock.advance(BLOCKED_TIME - 1)
+        self.assertEqual(self.first_dial_of_the_next_link(), "ours")
+        self.opening["ours"].errback(PeerAway())
+        self.assertIsNone(self.successResultOf(self.link))
+        self.clock.advance(1)
+        self.assertEqual(self.first_dial_of_the_next_link(), "theirs")
 
     def test_holder_that_declines_is_dialled_at_once(self):
         self.reply.callback(False)
