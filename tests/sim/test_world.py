@@ -136,6 +136,13 @@ class DialTests(NetworkCase):
         self.world.run(10)
         self.assertEqual(self.seen(self.one), [("failed", 7)])
 
+    def test_dial_fails_immediately_if_the_peer_stops_during_the_handshake(self):
+        self.dial(self.one, self.two)
+        self.world.run(0.15)
+        self.two.kill()
+        self.world.run(0.1)
+        self.assertEqual(self.seen(self.one), [("failed", 7)])
+
     def test_dial_over_cut_path_fails_permanently_after_timeout(self) -> None:
         self.world.cut(self.one, self.two)
         self.dial(self.one, self.two)

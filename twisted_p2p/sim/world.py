@@ -328,7 +328,9 @@ class World:
                 self._send(target, peer, lambda: self._due(self.now + self.delay(SYN_RETRANSMISSION), connected))
 
         def connected() -> None:
-            if not outcome and target is not None and target.running and peer.running and peer.lives == run_id:
+            if target is None or not target.running:
+                fail()  # It has stopped since its SYN-ACK, so its host resets the connection.
+            elif not outcome and peer.running and peer.lives == run_id:
                 outcome.append(True)
                 self._connect(peer, target, action)
 
