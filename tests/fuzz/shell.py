@@ -362,6 +362,8 @@ BOUNDS = {
     "TurnContext.counts": 120,
     "BucketDigest._keys": 256,
     "Tombstones.positions": MAX_TOMBSTONES,
+    "Tombstones.epochs": MAX_TOMBSTONES,
+    "Tombstones.epochs[]": MAX_TOMBSTONES,
     "MemberList._buckets": 256,
     "_ListDownload.entries": wire.LIST_ENTRIES_MAX,
     "TimerHeap._heap": 5_000,
