@@ -13,26 +13,21 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import (
     Action,
     Actions,
-    AdmissionRefused,
-    BacklogDropped,
     Banned,
-    BannedBy,
     Bundle,
-    Changed,
     Deliver,
     Dial,
     Finished,
-    Fork,
     Gap,
+    HandOver,
     Hangup,
-    LimitReached,
+    JoinCircuit,
+    OpenTunnel,
     PauseReading,
     Reason,
     RequestCancelled,
     RequestOutcome,
     RequestReceived,
-    RosterChanged,
-    SizeMismatch,
     WriteLines,
 )
 from twisted_p2p.core.broadcast.positions import MAX_TOMBSTONES
@@ -220,7 +215,7 @@ class CheckingShell:
     def perform(self, actions: Actions) -> None:
         """Perform the actions as a real shell would, and check that they are valid."""
         self.log.commit()
-        kinds = [_ORDER[type(action)] for action in actions]
+        kinds = [_ORDER.get(type(action), 2) for action in actions]
         assert kinds == sorted(kinds), "the order must be writes, connection changes, notifications"
         for action in actions:
             assert not self.finished, "an action follows Finished"
@@ -337,27 +332,8 @@ class CheckingShell:
             assert link.pending_requests == talks.count(link)
 
 
-_ORDER = {
-    WriteLines: 0,
-    Dial: 1,
-    Hangup: 1,
-    PauseReading: 1,
-    Deliver: 2,
-    Gap: 2,
-    Fork: 2,
-    Changed: 2,
-    Banned: 2,
-    BannedBy: 2,
-    AdmissionRefused: 2,
-    SizeMismatch: 2,
-    LimitReached: 2,
-    BacklogDropped: 2,
-    RequestOutcome: 2,
-    RequestReceived: 2,
-    RequestCancelled: 2,
-    RosterChanged: 2,
-    Finished: 2,
-}
+_ORDER = {WriteLines: 0} | dict.fromkeys((Dial, Hangup, PauseReading, HandOver, JoinCircuit, OpenTunnel), 1)
+"""The rank of an action within a turn. All others are notifications, which come last."""
 BOUNDS = {
     "TurnContext.counts": 120,
     "BucketDigest._keys": 256,
