@@ -31,6 +31,8 @@ UPLINKS = (32_000, 125_000, 125_000, 1_250_000)
 SLOW_SPELL = 8_000
 """In bytes per second: 256 kbit/s to 10 Mbit/s, and 64 kbit/s."""
 OLD_RELEASES = ("1.4.0", "1.5.0", "1.6.0")
+UNSAFE_IN_1_4 = ("one talks and asks who has it", "some ask each other", "some write to each other")
+"""Behind long queues, peers of that release pass a receipt query around for ever, and deliver a request twice."""
 MIN_LATENCY = 0.002
 """With this added to the plan's latency, most networks do not count as local, so that long bundles are pulled."""
 LAST_BURST, MAX_COPIES = 10, 2.5
@@ -85,10 +87,14 @@ class LimitedWorld(World):
         return peer
 
 
+def _old_release(seed: int) -> str:
+    return OLD_RELEASES[seed // 2 % len(OLD_RELEASES)]
+
+
 class _PartlyOldPeer(MixedPeer):
     @property
     def release(self) -> Path:
-        return HERE / OLD_RELEASES[self.world.seed // 2 % len(OLD_RELEASES)]
+        return HERE / _old_release(self.world.seed)
 
 
 class MixedLimitedWorld(LimitedWorld):
@@ -120,6 +126,8 @@ def play(plan: FaultPlan) -> fuzz.FuzzResult:
     """Run a plan on limited lines. Without older peers, which cause copies, a last burst follows."""
     plan = attrs.evolve(plan, latency=(plan.latency[0] + MIN_LATENCY, plan.latency[1] + MIN_LATENCY))
     if plan.seed % 2:
+        if _old_release(plan.seed) == "1.4.0":
+            plan = attrs.evolve(plan, steps=tuple(step for step in plan.steps if step.what not in UNSAFE_IN_1_4))
         return fuzz.play(plan, MixedLimitedWorld)
     worlds = []
 
