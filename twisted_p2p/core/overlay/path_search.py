@@ -135,9 +135,8 @@ class PathSearch:
         A search that starts when a dial is overdue ends with that dial, unless the links are slow. If the target's own
         address has worked and now fails, the target is probably dead, and the caller should soon try another peer.
         """
-        config, where = self.turn.config, self.membership.live_peers
-        has_worked = target.peer in where.tried and len(where.at(target.ip_addr, target.port)) == 1
-        if has_worked and not self.links.dials.is_dialling(target):
+        config = self.turn.config
+        if self.membership.live_peers.has_own_address(target) and not self.links.dials.is_dialling(target):
             timeout = config.probe_timeout / 4
         else:
             timeout = max(config.dial_timeout - config.probe_timeout, config.probe_timeout)
