@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import random
+from typing import get_args
 
 import attrs
 
@@ -215,7 +216,7 @@ class CheckingShell:
     def perform(self, actions: Actions) -> None:
         """Perform the actions as a real shell would, and check that they are valid."""
         self.log.commit()
-        kinds = [_ORDER.get(type(action), 2) for action in actions]
+        kinds = [_ORDER[type(action)] for action in actions]
         assert kinds == sorted(kinds), "the order must be writes, connection changes, notifications"
         for action in actions:
             assert not self.finished, "an action follows Finished"
@@ -332,8 +333,9 @@ class CheckingShell:
             assert link.pending_requests == talks.count(link)
 
 
-_ORDER = {WriteLines: 0} | dict.fromkeys((Dial, Hangup, PauseReading, HandOver, JoinCircuit, OpenTunnel), 1)
-"""The rank of an action within a turn. All others are notifications, which come last."""
+_CONNECTION_CHANGES = Dial, Hangup, PauseReading, HandOver, JoinCircuit, OpenTunnel
+_ORDER = dict.fromkeys(get_args(Action), 2) | dict.fromkeys(_CONNECTION_CHANGES, 1) | {WriteLines: 0}
+"""The rank of each action within a turn: writes, then connection changes, then notifications."""
 BOUNDS = {
     "TurnContext.counts": 120,
     "BucketDigest._keys": 256,
