@@ -97,6 +97,9 @@ class PathChoiceTests(SynchronousTestCase):
         cost = cases.series(1, rates=[100] * 5, size=range(10_000, 70_000), count=160, every=0.05, delay=0.075)
         self.assertLess(cost.seconds, 0.4)
 
+    def test_viewer_does_not_pull_from_a_slow_uplink_beside_a_fast_origin(self):
+        self.assertLess(CASES["adsl-viewers"](1).seconds, 0.7)
+
 
 class RuleTableTests(SynchronousTestCase):
     def test_every_rule_names_something_that_exists(self) -> None:

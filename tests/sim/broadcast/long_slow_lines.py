@@ -51,8 +51,9 @@ class SlowHostTests(LineCase):
         self.assertEqual(self.lost_links(), 0)
 
     def test_large_message_reaches_a_slow_host_with_many_neighbours_once(self) -> None:
-        self.start(6)
-        self.assert_crosses_once(self.peers[0], self.peers[-1], 150_000)
+        for seed in range(10):  # In some networks, a neighbour's probe arrives just before the message.
+            self.start(6, seed)
+            self.assert_crosses_once(self.peers[0], self.peers[-1], 150_000)
 
     def test_large_message_leaves_a_slow_leaf_of_the_tree_once(self) -> None:
         self.start(6)
