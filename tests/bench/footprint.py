@@ -4,8 +4,8 @@
                                     [--write docs:footprint]
 
 The baselines are a Twisted program with one TLS connection, and a NATS client if `nats-server` (Debian) and `nats-py`
-(PyPI) are installed. The systems run in turn, and figures are medians of the rounds. Brackets give the ratio to the
-bare Twisted program, or to an empty Python program. Memory is the proportional set size (PSS). Linux only.
+(PyPI) are installed. The systems run in turn, and figures are medians of the rounds. Each is followed by its ratio to
+the bare Twisted program, or to an empty Python program. Memory is the proportional set size (PSS). Linux only.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from statistics import median
 from tests.bench.broker import NOT_INSTALLED, Broker, is_nats_installed
 from tests.bench.meters import enter_network_namespace, machine, memory, thread_seconds
 from tests.bench.peers.workers import Worker
-from tests.bench.results.report import figure, format_ratio, write
+from tests.bench.results.report import figure, ratio_with_range, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady
 from tests.bench.scenarios import JOIN_SETTLING
 
@@ -110,14 +110,15 @@ def seconds(words: list[str]) -> list[float]:
     return [median(column) for column in zip(*found, strict=True)]
 
 
-def table(head: list[str], rows: dict[str, list[float]], baseline: str) -> str:
-    """Return a Markdown table with each figure's ratio to the row `baseline`, unless that is nearly zero."""
+def table(head: list[str], rounds: dict[str, list[list[float]]], baseline: str) -> str:
+    """Return a Markdown table with each median, and its ratio to the row `baseline` unless that is nearly zero."""
+    columns = {name: [*zip(*found, strict=True)] for name, found in rounds.items()}
     lines = ["| | " + " | ".join(head) + " |", "|---" * (len(head) + 1) + "|"]
-    for name, row in rows.items():
-        cells = [
-            f"{figure(value)} ({format_ratio(value / base)})" if name != baseline and base >= 0.01 else figure(value)
-            for value, base in zip(row, rows[baseline], strict=True)
-        ]
+    for name, row in columns.items():
+        cells = []
+        for values, base in zip(row, columns[baseline], strict=True):
+            has_ratio = name != baseline and median(base) >= 0.01
+            cells.append(figure(median(values)) + (f"; {ratio_with_range(values, base)}" if has_ratio else ""))
         lines.append(f"| {name} | " + " | ".join(cells) + " |")
     return "\n".join(lines)
 
@@ -152,13 +153,9 @@ def main() -> None:
                 rows[name].append(figures)
                 for called, found in commands.items():
                     calls[called].append(found)
-    medians, called = (
-        {name: [median(column) for column in zip(*found, strict=True)] for name, found in each.items()}
-        for each in (rows, calls)
-    )
     head = [column.format(count=options.messages) for column in COLUMNS]
-    text = f"{table(head, medians, BARE)}\n\n{table(['s', 's of CPU'], called, next(iter(COMMANDS)))}\n\n"
-    text += f"{options.peers} peers, {machine()}."
+    text = f"{table(head, rows, BARE)}\n\n{table(['s', 's of CPU'], calls, next(iter(COMMANDS)))}\n\n"
+    text += f"{options.peers} peers, {options.rounds} rounds, {machine()}."
     print(text)
     # The idle CPU time is too close to zero for a relative limit.
     samples = {

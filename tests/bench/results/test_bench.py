@@ -199,5 +199,6 @@ class FootprintTests(SynchronousTestCase):
     """Tests for the footprint tables."""
 
     def test_ratio_is_shown_unless_the_baseline_is_zero(self) -> None:
-        made = footprint.table(["MiB", "%"], {"ours": [30.0, 0.5], "bare": [20.0, 0.0]}, "bare")
-        self.assertIn("| ours | 30 (1.5) | 0.5 |\n| bare | 20 | 0 |", made)
+        rounds = {"ours": [[28.0, 0.5], [32.0, 0.5]], "bare": [[20.0, 0.0], [20.0, 0.0]]}
+        made = footprint.table(["MiB", "%"], rounds, "bare")
+        self.assertIn("| ours | 30; 1.5 (1.4–1.6) | 0.5 |\n| bare | 20 | 0 |", made)
