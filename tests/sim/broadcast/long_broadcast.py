@@ -35,7 +35,7 @@ class CostTests(NetworkCase):
             peer.read_rate = 400_000
             for _ in range(bundles):
                 self.say(peer, text="x" * 10_000)
-        self.assert_settles(120)  # A stale cursor lasts until a comparison happens to choose its link.
+        self.assert_settles(60)
         deliveries = len(self.late)
         self.assertEqual(deliveries, peers * (peers - 1) * bundles)
         self.assertGreater(self.slowest(0.5), 2)
