@@ -195,9 +195,11 @@ def series(
     return meter.cost(mean(delays))
 
 
-def one_burst(seed: int, rates: Sequence[float], count: int, size: int, pause: float = 0.001) -> Cost:
+def one_burst(
+    seed: int, rates: Sequence[float], count: int, size: int, pause: float = 0.001, delay: float = DELAY
+) -> Cost:
     """The first peer broadcasts a series of messages. Peers that are slower than that one are not awaited."""
-    world = formed_world(seed, rates)
+    world = formed_world(seed, rates, delay)
     meter, sender = _Meter(world), world.peers[0]
     for _ in range(count):
         broadcast_from([sender], 1, "x" * size)

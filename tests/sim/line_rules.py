@@ -24,7 +24,7 @@ from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.pull import PullServer
 from twisted_p2p.core.broadcast.queues import LinkQueues
 from twisted_p2p.core.broadcast.routes import RouteTable
-from twisted_p2p.core.broadcast.send_state import LinkFlow
+from twisted_p2p.core.broadcast.send_state import LinkFlow, Upload
 from twisted_p2p.core.broadcast.sender import BundleSender
 from twisted_p2p.core.broadcast.tree import BroadcastTree
 from twisted_p2p.core.broadcast.uplink import Uplink
@@ -47,6 +47,7 @@ CASES: dict[str, Callable[[int], Cost]] = {
     "adsl-viewers": partial(cases.series, rates=(1, 1, 10), size=200_000, count=1, every=4, delay=0.01, downlink=16),
     "short-blocks": partial(cases.series, rates=[100] * 5, size=40_000, count=4, every=10, delay=0.075),
     "far-backlog": cases.far_backlog,
+    "far-burst": partial(cases.one_burst, rates=[10] * 3, count=18, size=200_000, delay=0.15),
     "photos": partial(cases.one_burst, rates=(1, 1, 4, 10, 1, 1), count=5, size=200_000),
     "readings": partial(cases.one_burst, rates=(1, *[20] * 7), count=200, size=4_000, pause=0.1),
     "export": partial(cases.one_burst, rates=(*UNEQUAL, 1, 1), count=300, size=4_000),
@@ -96,6 +97,7 @@ RULES = {
     "yield": Rule("adsl-viewers", Uplink, "is_yielding", _no),
     "first-copy": Rule("catch-up", LinkFlow, "sent_until", lambda *_: inf),
     "ranges": Rule("slow-holder", LinkFlow, "pulls", False, (BundleSender, "_count_upload")),
+    "finish-range": Rule("far-burst", Upload, "continues", lambda upload, remaining, rtt, now: now < upload.ends_at),
     "wait-for-line": Rule("photos", LinkQueues, "is_receiving", _no),
     "bypass-line": Rule("slow-holder-block", LinkQueues, "is_slow_frame", _no),
     "queue-delay": Rule("burst-4k", LinkQueues, "delay", _no, (CatchUp, "_is_overdue")),

@@ -72,6 +72,9 @@ class BacklogTests(SynchronousTestCase):
     def test_distant_holder_is_kept_until_its_window_has_opened(self) -> None:
         self.assertLess(cases.far_backlog(1, count=100).seconds, 6)
 
+    def test_distant_receiver_does_not_change_its_source_for_the_last_bundles(self) -> None:
+        self.assertLess(CASES["far-burst"](1).seconds, 9)
+
     def test_returning_peer_does_not_wait_for_a_slow_first_neighbour(self) -> None:
         self.assertLess(max(cases.slow_first_neighbour(seed).seconds for seed in (1, 2)), 6)
 
