@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from tests.bench import meters
 from tests.bench.peers.workers import Worker
-from tests.bench.results.report import figure, format_ratio, write
+from tests.bench.results.report import figure, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady
 from tests.live.natlab import NatLab
 from tests.live.processes import Host
@@ -40,8 +40,7 @@ class Result(NamedTuple):
     compared_with: str
 
     def __str__(self) -> str:
-        ratio = format_ratio(self.value / self.baseline) if self.baseline else "–"
-        cells = self.what, figure(self.value), figure(self.baseline), self.compared_with, ratio
+        cells = self.what, figure(self.value), figure(self.baseline), self.compared_with
         return f"| {' | '.join(cells)} |"
 
 
@@ -245,7 +244,7 @@ def main() -> None:
     parser.add_argument("--groups", type=int, default=100, help="the number of idle groups (default: 100)")
     parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     options = parse_with_spread_limit(parser, None)
-    lines = ["| figure | with groups | baseline | the baseline is | ratio |", "|---" * 5 + "|"]
+    lines = ["| figure | with groups | baseline | the baseline is |", "|---" * 4 + "|"]
     print(*lines, sep="\n")
     for name in options.cases:
         for result in CASES[name](options):

@@ -34,7 +34,7 @@ from tests.bench.broker import NOT_INSTALLED, is_nats_installed, nats_versions
 from tests.bench.meters import enter_network_namespace, machine, machine_seconds, revision
 from tests.bench.network import Network
 from tests.bench.peers.workers import due_times
-from tests.bench.results.report import Row, figure, format_ratio, in_order, ratio_with_range, rounds_of, write
+from tests.bench.results.report import Row, figure, in_order, ratio_with_range, rounds_of, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
 from tests.bench.systems import System
 from tests.bench.versions import checkout
@@ -201,7 +201,7 @@ def measure_burst(setup: Setup) -> list[Row]:
         clear_seconds = math.inf if overdue(last) else last.at - ended.at
         ideal_seconds = overdue(ended) / ((1 - STEADY_LOAD) * shaped.capacity)
     row: Row = {"system": OURS, "peers": peers, "backlog": overdue(ended), "left": overdue(last), "wrong": final.wrong}
-    row.update(clear_s=clear_seconds, ideal_s=ideal_seconds, clear_ratio=ratio(clear_seconds, ideal_seconds))
+    row.update(clear_s=clear_seconds, ideal_s=ideal_seconds)
     phases = {"before": began.since(settled), "clearing": last.since(ended), "after": final.since(last)}
     row.update({f"{name}_{phase}": found[name] for phase, found in phases.items() for name in ("copies", "wire")})
     return [row]
@@ -296,11 +296,11 @@ def format_burst(rows: Sequence[Row]) -> str:
         "backlog": "backlog, deliveries",
         "clear_s": "time to clear it, s",
         "ideal_s": "time that the spare capacity allows, s",
-        "clear_ratio": "ratio",
     }
-    *figures, clear_ratio = (median_of(rows, name) for name in times)
+    figures = [median_of(rows, name) for name in times]
+    clear_ratio = ratio_with_range(rounds_of(rows, "clear_s"), rounds_of(rows, "ideal_s"))
     head = ["measurement", "before the burst", "while the backlog clears", "afterwards"]
-    return f"{table(head, *cost_lines)}\n\n{table([*times.values()], [*figures, format_ratio(clear_ratio)])}"
+    return f"{table(head, *cost_lines)}\n\n{table([*times.values(), 'ratio'], [*figures, clear_ratio])}"
 
 
 def format_backlog(rows: Sequence[Row]) -> str:

@@ -19,12 +19,12 @@ from statistics import median
 
 from tests.bench import meters
 from tests.bench.groups import SECOND_PORT, PeerProcess, join, start_peers, wait_members
-from tests.bench.results.report import figure, format_ratio, write
+from tests.bench.results.report import figure, write
 from tests.live.natlab import NatLab
 
 WARM_UP, SMALL_RATE = 3.0, 7
 """The seconds of bulk data before the first small message, and the small messages per second."""
-HEADER = "| beside bulk data | median, ms | highest, ms | second network: median, ms | ratio | bulk, Mbit/s |"
+HEADER = "| beside bulk data | median, ms | highest, ms | second network: median, ms | bulk, Mbit/s |"
 
 
 def shape(command: Sequence[str], device: str, mbits: float) -> None:
@@ -53,7 +53,7 @@ def measure(sender: PeerProcess, receiver: PeerProcess, bulk: str, quiet: str, o
     shared, apart = ((sender if quiet == bulk else receiver).collect(topic, count) for topic in (quiet, "second"))
     receiver.collect("bulk", frames)
     latencies = median(shared) * 1e3, max(shared) * 1e3, median(apart) * 1e3
-    return " | ".join([*map(figure, latencies), format_ratio(median(shared) / median(apart)), figure(mbits)])
+    return " | ".join([*map(figure, latencies), figure(mbits)])
 
 
 def direct(options: argparse.Namespace, bulk: str, quiet: str) -> str:
@@ -94,7 +94,7 @@ CASES = {
 
 def rows(options: argparse.Namespace) -> Iterator[str]:
     """Run the selected cases, and yield the lines of the table."""
-    yield from (HEADER, "|---" * 6 + "|")
+    yield from (HEADER, "|---" * 5 + "|")
     for name in options.cases:
         what, run = CASES[name]
         yield f"| {what} | {run(options)} |"

@@ -87,7 +87,7 @@ def rounds_of(rows: Sequence[Row], name: str, **conditions: object) -> list[floa
 
 
 def tables(rows: Sequence[Row], baseline: str) -> str:
-    """Return a table for each scenario, with ratios to the system `baseline` in brackets.
+    """Return a table for each scenario, in which a figure is followed by its ratio to the system `baseline`.
 
     Lost and wrong messages get a column only if a round had any, and the spread only if there are several rounds.
     """
@@ -98,12 +98,11 @@ def tables(rows: Sequence[Row], baseline: str) -> str:
         medians = {system: medians_of(mine, scenario, system) for system in systems}
         unused = {name for name in ("lost", "wrong") if not any(row.get(name) for row in mine)}
         names = [name for name in medians[systems[0]] if name not in unused]
-        base = medians.get(baseline, {})
         has_spread = len(in_order(mine, "round")) > 1
         head = ["system", *(COLUMNS[name] for name in names), *["spread"] * has_spread]
         lines += ["", f"**{scenario}**", "", f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
         for system, found in medians.items():
-            cells = [_cell(name, found[name], base if system != baseline else {}) for name in names]
+            cells = [figure(found[name]) + _ratio_suffix(mine, name, system, baseline) for name in names]
             judged = next((name for name in ("p50_ms", "cpu_us", "core_percent") if name in found), names[0])
             if has_spread:
                 cells.append(f"{spread(mine, scenario, system, judged) * 100:.0f} %")
@@ -111,9 +110,11 @@ def tables(rows: Sequence[Row], baseline: str) -> str:
     return "\n".join(lines[1:])
 
 
-def _cell(name: str, value: float, base: dict[str, float]) -> str:
-    text = figure(value)
-    return f"{text} ({format_ratio(value / base[name])})" if name in COMPARED and base.get(name) else text
+def _ratio_suffix(rows: Sequence[Row], name: str, system: str, baseline: str) -> str:
+    theirs = [row.get(name, 0) for row in rows if row["system"] == baseline]
+    if name not in COMPARED or system == baseline or not (theirs and all(theirs)):
+        return ""
+    return f"; {ratio_with_range(rounds_of(rows, name, system=system), theirs)}"
 
 
 def comparison(rows: Sequence[Row], first: str, second: str) -> str:

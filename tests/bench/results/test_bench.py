@@ -89,10 +89,10 @@ class ReportTests(SynchronousTestCase):
         self.assertEqual([ratio_with_range([3], other) for other in ([2], [0], [])], ["1.5", "–", "–"])
 
     def test_table_shows_the_ratio_to_the_baseline(self) -> None:
-        self.assertIn("| ours | 4 (2.0) | 50 % |", tables(ROWS, "bare"))
+        self.assertIn("| ours | 4; tie (1.0–2.5) | 50 % |", tables(ROWS, "bare"))
 
     def test_table_has_a_column_for_lost_messages_if_any_were_lost(self) -> None:
-        self.assertIn("| ours | 4 (2.0) | 7 | 50 % |", tables([{**row, "lost": 7} for row in ROWS], "bare"))
+        self.assertIn("| ours | 4; tie (1.0–2.5) | 7 | 50 % |", tables([{**row, "lost": 7} for row in ROWS], "bare"))
 
     def test_comparison_pairs_the_systems_by_round(self) -> None:
         self.assertIn("| one | CPU µs | 2 | 4 | 2.000 | 1.000 to 2.500 |", comparison(ROWS, "bare", "ours"))
