@@ -100,6 +100,20 @@ class PieceSelectorTests(PieceSelectorCase):
         self.assertEqual([self.choose(peer, SLOW_PIECE_TIMEOUT * index) for index, peer in enumerate("abcd")], [0] * 4)
         self.assertIsNone(self.choose("a", SLOW_PIECE_TIMEOUT * 9))
 
+    def test_piece_behind_a_cancelled_response_is_requested_from_another_holder(self):
+        for peer in "throttled", "fast":
+            self.swarm.set_holder(peer, 1)
+            self.measure(peer, 0.1)  # An upload limit allows a first burst.
+        pipeline = self.pipelines["throttled"]
+        cancelled = pipeline.add("throttled", 0, MIN_PIECE_SIZE, 0)
+        request = self.request("throttled")
+        pipeline.remove(cancelled)
+        chosen = []
+        for second in 1, 2, 3:
+            pipeline.on_bytes(request, 0, second)
+            chosen.append(self.choose("fast", second))
+        self.assertEqual(chosen, [None, None, 0])
+
     def test_arriving_piece_is_requested_again_only_from_a_far_faster_holder(self):
         for peer, piece_time in ("slow", 40), ("faster", 10), ("fastest", 1):
             self.swarm.set_holder(peer, 1)

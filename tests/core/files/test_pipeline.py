@@ -44,10 +44,11 @@ class PipelineTests(SynchronousTestCase):
         self.pipeline.on_bytes(request, 500, 2)
         self.assertApproximates(self.pipeline.time_left(request, 2), 18, 0.01)
 
-    def test_request_behind_other_data_has_no_estimate_before_its_first_byte(self):
-        request = self.pipeline.add("a", 0, 10_000, 0)
-        self.pipeline.on_bytes(request, 0, 2)
+    def test_request_behind_other_data_is_expected_to_wait_as_long_again(self):
+        request = self.pipeline.add("a", 0, 10_000, 1)
         self.assertEqual(self.pipeline.time_left(request, 2), 0)
+        self.pipeline.on_bytes(request, 0, 3)
+        self.assertEqual(self.pipeline.time_left(request, 3), 2)
 
     def test_rate_follows_the_line_and_ignores_time_without_requests(self):
         self.assertEqual((self.pipeline.rate, self.pipeline.time_for(1)), (0, None))
@@ -64,7 +65,7 @@ class PipelineTests(SynchronousTestCase):
         later = self.now + SILENCE_TIMEOUT
         self.assertEqual(self.pipeline.time_left(behind, later), inf)
         self.pipeline.on_bytes(behind, 0, later)
-        self.assertApproximates(self.pipeline.time_left(behind, later), 2, 0.01)
+        self.assertApproximates(self.pipeline.time_left(behind, later), SILENCE_TIMEOUT + 2, 0.01)
 
     def test_slow_line_may_be_silent_for_three_records(self):
         self.receive(4_096, 40, step=4)
