@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import attrs
 
@@ -60,6 +60,9 @@ class BurstLine(SharedLine):
 @attrs.define(eq=False)
 class BurstTransfer(LineTransfer):
     """Sends several packets as one event."""
+
+    min_user: ClassVar[int] = SEGMENT
+    """A request or a bitmap does not make TCP on another connection back off."""
 
     @property
     def window(self) -> float:
