@@ -50,10 +50,14 @@ class VerdictTests(SynchronousTestCase):
         return finding.verdict
 
     def test_reference_is_the_best_release(self) -> None:
-        self.assertEqual(self.verdict(checkout=[3] * 5, old=[9] * 5, older=[2] * 5), Verdict.WORSE)
+        self.assertEqual(self.verdict(checkout=[3] * 15, old=[9] * 15, older=[2] * 15), Verdict.WORSE)
 
     def test_one_unlucky_network_is_outvoted(self) -> None:
         self.assertEqual(self.verdict(checkout=[9, 1, 1], old=[1] * 3, older=[1] * 3), Verdict.LEVEL)
+
+    def test_case_that_is_worse_in_five_networks_is_decided_by_the_median_of_all_fifteen(self) -> None:
+        for last, expected in ([1, 1, 1], Verdict.LEVEL), ([1.5, 1.5, 1.5], Verdict.WORSE):
+            self.assertEqual(self.verdict(checkout=[1.5] * 5 + [1] * 7 + last, old=[1] * 15, older=[1] * 15), expected)
 
     def test_failure_counts_against_the_measured_version_only(self) -> None:
         self.assertEqual(self.verdict(checkout=[9, None], old=[1], older=[1]), Verdict.FAILED)

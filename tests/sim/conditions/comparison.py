@@ -19,8 +19,12 @@ from tests.sim.conditions.versions import CHECKOUT
 FACTOR, FAR_FACTOR, SLACK = 1.3, 2.0, 0.1
 """A time is worse, or far worse, if it exceeds that multiple of the reference by more than `SLACK` seconds."""
 PERCENT_WORSE = 1
-NETWORKS = 5
-"""The most networks per case. Versions form different overlays from one seed, so a single network can mislead."""
+SAMPLES = 1, 3, 5, 15
+"""The numbers of networks after which a case is judged. Versions form different overlays from one seed, and the times
+of one version can differ by a factor of five between overlays, so a few networks can mislead.
+"""
+SEED_STRIDE = 5
+"""The first network of a case has this multiple of its seed."""
 ROOT = Path(__file__).resolve().parents[3]
 MODEL = (
     "twisted_p2p/sim/*.py",
@@ -50,11 +54,12 @@ def compare(
 ) -> Finding:
     """Compare a version with the best of the releases, by the median of their networks.
 
-    The comparison ends after one or three networks, unless the version is worse so far.
+    The comparison ends with the first of the `SAMPLES` in which the version is not worse, or else with the last.
     """
     ours = list[float]()
     theirs = {release: list[float]() for release in releases}
-    for count, network in enumerate(range(seed * NETWORKS, (seed + 1) * NETWORKS), 1):
+    first = seed * SEED_STRIDE
+    for count, network in enumerate(range(first, first + SAMPLES[-1]), 1):
         try:
             ours.append(measure(case, network, version))
         except CaseFailed as failure:
@@ -65,10 +70,10 @@ def compare(
             except CaseFailed:
                 times.append(inf)
         verdict = judge(median(ours), min(map(median, theirs.values())))
-        if count % 2 and not verdict.is_bad:
+        if count in SAMPLES and not verdict.is_bad:
             break
     references = ", ".join(f"{median(times):.2f} ({release})" for release, times in theirs.items())
-    return Finding(verdict, f"{median(ours):.2f} s against {references}")
+    return Finding(verdict, f"{median(ours):.2f} s against {references}, in {len(ours)} of {SAMPLES[-1]} networks")
 
 
 @cache
