@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim import swarms
+from tests.sim.piece_hosts import RECORD_SIZE, BurstLine, BurstTransfer, PieceWorld
 from tests.sim.swarm_cases import CASES, KBIT, Case, Line, film
 from tests.sim.swarm_fuzz import GONE, SLOW_DISK, Swarm, generate_plan, play
 from twisted_p2p.core.files.manifest import Manifest
@@ -28,6 +29,16 @@ class LineModelTests(SynchronousTestCase):
             self.assertApproximates(outcome.times[0] * 2000 * KBIT / 5_000_000, 1.08, 0.03)
             self.assertApproximates(outcome.copies, 1.0, 0.02)
 
+    def test_short_packets_of_other_connections_do_not_shrink_the_window(self) -> None:
+        world, up, down = PieceWorld(1), BurstLine(125_000), BurstLine(125_000)
+        bulk, poll = (BurstTransfer(world, None, up, down, None, None, None) for _ in range(2))
+        bulk._count_in_transit(RECORD_SIZE)
+        alone = bulk.window
+        poll._count_in_transit(100)
+        self.assertEqual(bulk.window, alone)
+        poll._count_in_transit(RECORD_SIZE)
+        self.assertEqual(bulk.window, alone / 2)
+
     def test_same_seed_gives_the_same_outcome(self) -> None:
         case = CASES["folder"].scaled(0.05)
         self.assertEqual(swarms.play(case, seed=1), swarms.play(case, seed=1))
@@ -46,6 +57,13 @@ class FastSeederTests(SynchronousTestCase):
 
     def test_last_pieces_do_not_wait_at_busy_peers_while_the_seeder_is_idle(self) -> None:
         self.assert_time_within(1.8, "fast-seeder")
+
+
+class SmallFileTests(SynchronousTestCase):
+    def test_crowd_does_not_take_all_copies_from_the_seeder_with_direct_requests(self) -> None:
+        outcome = swarms.play(CASES["small-file"])
+        self.assertEqual(outcome.errors, [])
+        self.assertLess(max(outcome.times), 45)
 
 
 class SwarmFuzzTests(SynchronousTestCase):

@@ -100,6 +100,7 @@ CASES = {
     "home": Case(film(12 * MIB), [Line(2000, 10_000)], [Line(2000, 10_000)] * 7),
     "thin": Case(film(4 * MIB), [Line(1000, 5000)], [Line(10_000)] * 7),
     "classroom": Case(film(4 * MIB), [Line(1000, 16_000)], [Line(1000, 16_000)] * 16),
+    "small-file": Case(film(900_000), [Line(1000, 16_000)], [Line(1000, 16_000)] * 10),
     "slow-downlinks": Case(film(3 * MIB), [Line(100_000)], [Line(1000)] * 12),
     "unequal-downlinks": Case(
         film(6 * MIB), [Line(100_000)], [Line(500, 1000 * mbit) for mbit in (4, 3, 8, 5, 3.5, 6, 3, 7, 4, 3)]

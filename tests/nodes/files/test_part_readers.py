@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.net.piece_links import UploaderBusy
 from twisted_p2p.nodes.files.link_pool import SMALL_FILE_SIZE
 from twisted_p2p.nodes.files.part_readers import LINK_RETRY_DELAY, RemotePartReader
 
@@ -53,6 +54,29 @@ class RemotePartReaderTests(SynchronousTestCase):
             pipeline.on_bytes(pipeline.add("a", 0, 10_000, 0), 10_000, seconds)
             self.get()
             self.assertEqual(self.size, size)
+
+    def open_link_after(self, blocks: int, on_bytes: Any) -> Deferred[bytes]:
+        """Request a part of eight blocks, and open a link while the holder sends the last of these blocks."""
+        replies = [Deferred() for _ in range(8)]
+        self.holder.ask = lambda request, *_: replies[request["from"]]
+        self.holder.page_size = lambda: 2
+        part = Deferred.fromCoroutine(self.holder.get(0, 8, on_bytes))
+        for number, reply in enumerate(replies, 1):
+            if number == blocks:
+                self.is_there = True
+                self.clock.advance(LINK_RETRY_DELAY)
+                self.successResultOf(Deferred.fromCoroutine(self.holder.open()))
+            reply.callback(b"q")
+        return part
+
+    def test_piece_that_has_only_just_begun_moves_to_a_new_link(self) -> None:
+        self.failureResultOf(self.open_link_after(1, lambda size: None), UploaderBusy)
+
+    def test_piece_finishes_with_direct_requests_once_a_quarter_has_arrived(self) -> None:
+        self.assertEqual(self.successResultOf(self.open_link_after(2, lambda size: None)), b"q" * 8)
+
+    def test_part_that_no_scheduler_would_request_again_finishes_with_direct_requests(self) -> None:
+        self.assertEqual(self.successResultOf(self.open_link_after(1, None)), b"q" * 8)
 
     def test_reader_uses_direct_requests_and_retries_the_link_with_backoff(self) -> None:
         self.assertEqual([self.get(), self.get(), self.tries], [b"q", b"q", 1])
