@@ -45,6 +45,23 @@ class PieceSelectorTests(PieceSelectorCase):
         self.assertIsNone(self.choose("a", SLOW_PIECE_TIMEOUT / 2))
         self.assertIn(self.choose("a", SLOW_PIECE_TIMEOUT), chosen[1::2])
 
+    def test_small_piece_is_requested_from_a_second_holder_sooner(self):
+        for size, seconds in (900, 0.875), (MIN_PIECE_SIZE // 4, 3.5):
+            self.setUp()
+            self.swarm.size_of = lambda number, size=size: size
+            for peer in "ab":
+                self.swarm.set_holder(peer, 1)
+            self.assertEqual(
+                [self.choose("a"), self.choose("b", seconds), self.choose("b", seconds + 0.01)], [0, None, 0]
+            )
+
+    def test_fixed_waiting_time_does_not_grow_with_large_pieces(self):
+        self.swarm.size_of = lambda number: 4 * MIN_PIECE_SIZE
+        self.measure("b", 0.1)
+        for peer in "ab":
+            self.swarm.set_holder(peer, 1)
+        self.assertEqual([self.choose("a"), self.choose("b", 3.5), self.choose("b", 3.7)], [0, None, 0])
+
     def test_holder_must_be_slower_in_a_crowd_before_a_second_one_is_asked(self):
         for others, piece_time, expected in (CROWD_SIZE - 2, 7, 0), (CROWD_SIZE - 1, 13, None), (CROWD_SIZE - 1, 15, 0):
             self.setUp()

@@ -44,9 +44,9 @@ class PipelineTests(SynchronousTestCase):
         self.pipeline.on_bytes(request, 500, 2)
         self.assertApproximates(self.pipeline.time_left(request, 2), 18, 0.01)
 
-    def test_request_behind_other_data_is_expected_to_wait_as_long_again(self):
+    def test_request_without_data_of_its_own_is_expected_to_wait_as_long_again(self):
         request = self.pipeline.add("a", 0, 10_000, 1)
-        self.assertEqual(self.pipeline.time_left(request, 2), 0)
+        self.assertEqual(self.pipeline.time_left(request, 2), 1)
         self.pipeline.on_bytes(request, 0, 3)
         self.assertEqual(self.pipeline.time_left(request, 3), 2)
 
