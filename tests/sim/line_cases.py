@@ -8,6 +8,8 @@ from statistics import mean
 from typing import NamedTuple
 
 from tests.sim.blocks import DELAY, MBIT, Workload, shaped_world, simulate, summarise
+from tests.sim.conditions.broadcasts import BroadcastCase, BroadcastRun
+from tests.sim.conditions.versions import CHECKOUT
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
@@ -193,6 +195,12 @@ def series(
             world.run(0.01)
         delays.append(world.now - began - number * every)
     return meter.cost(mean(delays))
+
+
+def drawn(seed: int, conditions: int) -> Cost:
+    """The case that `tests.sim.conditions` draws from the seed `conditions`."""
+    run = BroadcastRun(BroadcastCase.draw(conditions), seed, CHECKOUT)
+    return _Meter(run.world).cost(run.play())
 
 
 def one_burst(

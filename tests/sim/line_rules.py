@@ -19,7 +19,7 @@ from unittest.mock import patch
 from tests.sim import line_cases as cases
 from tests.sim.blocks import Workload
 from tests.sim.line_cases import UNEQUAL, Cost
-from twisted_p2p.core.broadcast import pull, sender
+from twisted_p2p.core.broadcast import pull, sender, uplink
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.pull import PullServer
 from twisted_p2p.core.broadcast.queues import LinkQueues
@@ -48,6 +48,8 @@ CASES: dict[str, Callable[[int], Cost]] = {
     "short-blocks": partial(cases.series, rates=[100] * 5, size=40_000, count=4, every=10, delay=0.075),
     "far-backlog": cases.far_backlog,
     "far-burst": partial(cases.one_burst, rates=[10] * 3, count=18, size=200_000, delay=0.15),
+    "far-stream": partial(cases.drawn, conditions=1234119),
+    "far-block": partial(cases.drawn, conditions=1234161),
     "photos": partial(cases.one_burst, rates=(1, 1, 4, 10, 1, 1), count=5, size=200_000),
     "readings": partial(cases.one_burst, rates=(1, *[20] * 7), count=200, size=4_000, pause=0.1),
     "export": partial(cases.one_burst, rates=(*UNEQUAL, 1, 1), count=300, size=4_000),
@@ -91,6 +93,8 @@ RULES = {
     "decline": Rule("fair-backlog", Uplink, "has_room", lambda *_: True, (PullServer, "_has_room")),
     "two-uploads": Rule("equal-blocks", PullServer, "_starts_with_two", _no),
     "probe": Rule("slow-first-neighbour", Uplink, "probe", _no),
+    "long-probe": Rule("far-block", uplink, "_FIRST_PROBE_SHARE", 0),
+    "stream-rate": Rule("far-stream", Uplink, "can_sustain", lambda *_: True),
     "standing": Rule("camera", LinkFlow, "standing_seconds", _no),
     "first-push": Rule("short-blocks", sender, "QUIET_FACTOR", inf),
     "origin-pause": Rule("slow-miner", pull, "ORIGIN_PAUSE", 0.0),

@@ -53,6 +53,9 @@ class StreamTests(SynchronousTestCase):
         self.assertLess(cost.seconds, 0.7)
         self.assertLess(cost.copies, 1.1)
 
+    def test_distant_origin_serves_no_more_copies_than_its_uplink_sustains(self) -> None:
+        self.assertLess(CASES["far-stream"](1).seconds, 3.5)
+
     def test_viewer_with_a_slow_uplink_does_not_delay_the_others(self) -> None:
         self.assertLess(CASES["slow-viewer"](1).seconds, 0.3)
 
