@@ -55,6 +55,19 @@ class PieceSelectorTests(PieceSelectorCase):
                 [self.choose("a"), self.choose("b", seconds), self.choose("b", seconds + 0.01)], [0, None, 0]
             )
 
+    def test_small_piece_behind_arriving_data_is_not_requested_twice_sooner(self):
+        self.swarm.size_of = lambda number: 900
+        for peer in "ab":
+            self.swarm.set_holder(peer, 1)
+        request = self.request("a")
+        request.pipeline.on_bytes(request, 0, 1)
+        self.assertIsNone(self.choose("b", 3))
+
+    def test_abandoned_piece_is_requested_again_from_the_same_holder(self):
+        self.swarm.set_holder("a", 1)
+        self.swarm.on_abandoned(self.request("a"))
+        self.assertEqual(self.choose("a"), 0)
+
     def test_fixed_waiting_time_does_not_grow_with_large_pieces(self):
         self.swarm.size_of = lambda number: 4 * MIN_PIECE_SIZE
         self.measure("b", 0.1)

@@ -8,15 +8,16 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.net.piece_links import UploaderBusy
 from twisted_p2p.nodes.files.link_pool import SMALL_FILE_SIZE
 from twisted_p2p.nodes.files.part_readers import LINK_RETRY_DELAY, RemotePartReader
+from twisted_p2p.nodes.files.piece_requests import LinkOpened
 
 
 class FakePieceLink:
     """A fake piece link that returns every requested part."""
 
     proposals: dict[str, int] = {}  # noqa: RUF012  # never modified
+    has_ended = False
 
     def get(self, file: str, part: int | str, size: int, on_bytes: Any, is_patient: bool | None) -> Deferred[bytes]:
         return succeed(b"l" * size)
@@ -70,10 +71,14 @@ class RemotePartReaderTests(SynchronousTestCase):
         return part
 
     def test_piece_that_has_only_just_begun_moves_to_a_new_link(self) -> None:
-        self.failureResultOf(self.open_link_after(1, lambda size: None), UploaderBusy)
+        self.failureResultOf(self.open_link_after(1, lambda size: None), LinkOpened)
 
     def test_piece_finishes_with_direct_requests_once_a_quarter_has_arrived(self) -> None:
         self.assertEqual(self.successResultOf(self.open_link_after(2, lambda size: None)), b"q" * 8)
+
+    def test_piece_does_not_move_to_a_link_that_has_ended(self) -> None:
+        self.patch(FakePieceLink, "has_ended", True)
+        self.assertEqual(self.successResultOf(self.open_link_after(1, lambda size: None)), b"q" * 8)
 
     def test_part_that_no_scheduler_would_request_again_finishes_with_direct_requests(self) -> None:
         self.assertEqual(self.successResultOf(self.open_link_after(1, None)), b"q" * 8)
