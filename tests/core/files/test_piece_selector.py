@@ -63,6 +63,14 @@ class PieceSelectorTests(PieceSelectorCase):
         request.pipeline.on_bytes(request, 0, 1)
         self.assertIsNone(self.choose("b", 3))
 
+    def test_busy_holder_is_not_asked_for_a_small_piece_sooner(self):
+        self.swarm.size_of = lambda number: 900
+        for peer in "ab":
+            self.swarm.set_holder(peer, 1)
+        self.request("a")
+        self.pipelines["b"].add("b", 0, 900, 0)
+        self.assertIsNone(self.choose("b", 3))
+
     def test_abandoned_piece_is_requested_again_from_the_same_holder(self):
         self.swarm.set_holder("a", 1)
         self.swarm.on_abandoned(self.request("a"))
