@@ -88,8 +88,11 @@ class SuccessorSearch:
         if self._candidates is None:
             oldest = nsmallest(_MAX_CANDIDATES, membership.others(), key=attrgetter("incarnation"))
             self._candidates = [record.peer for record in oldest]
+        staying = sum(map(self.copies.stays, self.overlay.active))
         for peer in former_neighbours:
-            self._request(peer)
+            # On a congested uplink all neighbours seem silent, and each new one would slow or displace a transfer.
+            if staying + len(self.asked) < self.overlay.target:
+                self._request(peer)
         for peer in [*self._candidates]:
             is_occupied = self.copies.stays(peer) and self.overlay.is_occupied_with(membership.entries[peer].record)
             if len(self.asked) < self.overlay.target and not is_occupied:
