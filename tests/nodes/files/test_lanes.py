@@ -24,6 +24,7 @@ from twisted_p2p.nodes.files.piece_requests import (
     MAX_DISK_BACKLOG,
     MIN_LANES,
     DiskBacklog,
+    LinkOpened,
     PieceRequester,
 )
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE, HELD
@@ -143,6 +144,12 @@ class LaneTests(SynchronousTestCase):
         self.assertEqual(self.open, {})
         self.clock.advance(0.125)
         self.assertEqual(len(self.open), 1)
+
+    def test_piece_that_moves_to_a_new_link_is_requested_again_at_once(self):
+        running = self.start(count=1)
+        self.open.popitem()[0].errback(LinkOpened())
+        self.deliver(1)
+        self.assertEqual((self.successResultOf(running), self.pieces), (None, [0]))
 
     def test_bitmaps_are_polled_less_and_less_often_in_a_crowd(self):
         self.held = 0
