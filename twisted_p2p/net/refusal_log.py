@@ -1,4 +1,4 @@
-"""Logs, with a rate limit, the links that either end has refused to admit."""
+"""Logs, with a rate limit, the links that either end has refused to admit, and the refused polls."""
 
 from __future__ import annotations
 
@@ -20,13 +20,10 @@ class RefusalLog:
     def record(self, refused: AdmissionRefused, now: float) -> None:
         """Log a refusal, unless it is a repetition or exceeds the rate limit."""
         peer, host = refused.peer or "an unidentified peer", refused.host or "an unknown address"
-        key = refused.peer or refused.host, refused.why
-        text = (
-            "No link with {peer} in the group {group}: {why}."
-            if self._group
-            else "No link with {peer} at {host}: {why}."
-        )
+        key = refused.peer or refused.host, refused.why, refused.is_poll
+        text = "Refused a poll (ask_all, or a look-up) from {peer}" if refused.is_poll else "No link with {peer}"
+        text += " in the group {group}: {why}." if self._group else " at {host}: {why}."
         if refused.why is RefusalReason.LIST_UNCHECKED:
-            key = "", refused.why  # the cause is the same for all peers
+            key = "", refused.why, False  # the cause is the same for all peers
             text = "Waiting in the group {group} (--group {group}): {why}." if self._group else "Waiting: {why}."
         self._log.emit(now, text, key, peer=peer, host=host, group=self._group, why=refused.why.value)

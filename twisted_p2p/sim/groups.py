@@ -134,7 +134,7 @@ class GroupWorld(World):
         if not member.running or member.lives != life:
             channel.close()
             return
-        member.core.set_main_rules(self._ports[member].main_admits)  # a restart replaces the core
+        member.core.set_main_rules(self._ports[member].main_policy)  # a restart replaces the core
         number = next(self._order)
         link: Any = _ChannelLink(member, channel, number)
         channel.handler = member.connections[number] = link

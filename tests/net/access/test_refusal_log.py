@@ -39,6 +39,11 @@ class RefusalLogTests(SynchronousTestCase):
             ],
         )
 
+    def test_refused_poll_is_logged_once(self) -> None:
+        for now in 0, 1:
+            self.log.record(AdmissionRefused("a1", "192.0.2.7", RefusalReason.BANNED, is_poll=True), now)
+        self.assertEqual(self.lines, ["Refused a poll (ask_all, or a look-up) from a1 at 192.0.2.7: it is banned."])
+
     def test_refusal_is_a_warning(self) -> None:
         self.refuse(1, 0)
         self.assertEqual([event["log_level"] for event in self.events], [LogLevel.warn])

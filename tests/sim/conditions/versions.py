@@ -59,8 +59,8 @@ class VersionedGroup(GroupWorld):
         self.versions = main.versions
 
     def open_member(self, host: SimPeer, port: Any, *args: Any) -> SimPeer:
-        if not hasattr(port, "main_admits"):  # the argument of `set_main_rules`
-            port.main_admits = None
+        if not hasattr(port, "main_policy"):  # the argument of `set_main_rules`
+            port.main_policy = getattr(port, "main_admits", None)
         return super().open_member(host, port, *args)
 
 

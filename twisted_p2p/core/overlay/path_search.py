@@ -194,7 +194,7 @@ class PathSearch:
         """Return whether we would accept a link from `origin`, so that a path does not bypass our lists and bans."""
         entry = self.membership.entries.get(origin)
         is_excluded = entry is not None and not self.links.may_connect(entry.record)
-        return self.links.serves_relayed(origin) and not is_excluded
+        return self.links.policy.serves_relayed(origin) and not is_excluded
 
     def _reply(self, neighbour: str, reply: FoundPath) -> None:
         if neighbour in self.overlay.active:

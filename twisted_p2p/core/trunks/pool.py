@@ -222,8 +222,8 @@ class GroupPort:
         self._failing_since: dict[str, float] = {}
         self.on_denied: Callable[[str], object] = bool
         """Called with a peer that is not in the group."""
-        self.main_admits: Callable[[str], bool] = lambda peer: True
-        """Returns whether the main network's lists and bans admit a peer on a path through other members."""
+        self.main_policy: Callable[[], Any] | None = None
+        """Returns the main network's `AccessPolicy`, which also applies to polls and paths through other members."""
 
     def listen(self, accept: Callable[[Channel], object] | None) -> None:
         """Start accepting channels, or stop if `accept` is None."""

@@ -121,7 +121,7 @@ class GroupRegistry(Generic[NodeT]):
             return group.joiner.failure is None and group.joiner.may_link()
 
         port = GroupPort(self.pool, options.name, is_enabled, self.is_alive)
-        port.main_admits = lambda peer: queries.admits_in_group(self._shell.core, peer)
+        port.main_policy = lambda: queries.access_policy(self._shell.core)
 
         def shell(reactor: Any, settings: Settings) -> IPeerShell:
             return self._host.make_group(port, settings, options.ephemeral)
