@@ -28,7 +28,7 @@ def write_tree(root: Path, count: int) -> list[Path]:
     paths = [root / f"part{n // 10_000}" / f"directory{n // 100}" / f"file{n}.txt" for n in range(count)]
     for number, path in enumerate(paths):
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(b"%d\n" % number * 8)
+        path.write_bytes(random.Random(number).randbytes(8 * len(f"{number}\n")))
     return paths
 
 

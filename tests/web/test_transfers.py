@@ -51,7 +51,7 @@ class TransfersTests(SynchronousTestCase):
     def test_running_fetch_has_progress_a_map_and_a_rate_and_keeps_its_map_when_cancelled(self) -> None:
         self.assertEqual(self.get()["fetches"], [])
         self.bob.set_upload_rate(200_000)
-        fetching = self.ann.fetch(self.finish(self.bob.share(bytes(2**22), "film")))
+        fetching = self.ann.fetch(self.finish(self.bob.share(os.urandom(2**22), "film")))
         self.network.advance(14)
         (fetch,), (peer,) = self.get()["fetches"], self.get()["peers"]
         self.assertEqual((fetch["name"], fetch["state"], {*fetch["map"]}), ("film", "running", {0, 100}))
@@ -76,7 +76,7 @@ class TransfersTests(SynchronousTestCase):
 
     def test_departed_peer_is_no_sender_and_the_fetch_is_then_stalled(self) -> None:
         self.bob.set_upload_rate(200_000)
-        self.start(self.finish(self.bob.share(b"x" * 2**21))["file"], self.folder / "film.mkv")
+        self.start(self.finish(self.bob.share(os.urandom(2**21)))["file"], self.folder / "film.mkv")
         self.assertEqual(self.activity(), ("preparing", 0, False))
         self.network.advance(3)
         self.assertEqual((self.activity(), self.get()["fetches"][0]["name"]), (("receiving", 1, True), "film.mkv"))
@@ -90,7 +90,7 @@ class TransfersTests(SynchronousTestCase):
 
     def test_fetch_is_not_stalled_while_data_arrives_that_is_not_reported_yet(self) -> None:
         self.bob.set_upload_rate(200_000)
-        file = self.finish(self.bob.share(b"x" * 2**21))
+        file = self.finish(self.bob.share(os.urandom(2**21)))
         self.start(file)
         self.network.advance(1)
         intercept(self.bob, lambda request: Deferred())
@@ -99,7 +99,7 @@ class TransfersTests(SynchronousTestCase):
         self.assertEqual(self.activity(), ("receiving", 1, True))
 
     def test_fetch_of_a_folder_counts_its_large_files_until_the_holder_falls_silent(self) -> None:
-        write_tree(self.folder, {"photos/large": b"x" * 2**21})
+        write_tree(self.folder, {"photos/large": os.urandom(2**21)})
         self.bob.set_upload_rate(200_000)
         self.finish(self.bob.share(self.folder / "photos"))
         self.start("photos/", self.folder / "copy")
@@ -116,14 +116,14 @@ class TransfersTests(SynchronousTestCase):
         self.start("photos/", self.folder / "copy", newer_than=version)
         self.network.advance(IDLE_TIME + 1)
         self.assertEqual(self.activity(), ("following", 0, False))
-        write_tree(self.folder, {"photos/large": b"x" * 2**21})
+        write_tree(self.folder, {"photos/large": os.urandom(2**21)})
         self.bob.set_upload_rate(200_000)
         self.finish(self.bob.share(self.folder / "photos"))
         self.network.advance(3)
         self.assertEqual(self.activity(), ("receiving", 1, True))
 
     def test_publisher_sees_what_each_peer_downloads_and_its_traffic_is_charted(self) -> None:
-        write_tree(self.folder, {"photos/small": b"data", "photos/large": b"x" * (2**20 + 1)})
+        write_tree(self.folder, {"photos/small": b"data", "photos/large": os.urandom(2**20 + 1)})
         self.finish(self.bob.fetch(self.finish(self.ann.share(self.folder / "photos")), self.folder / "copy"))
         self.finish(self.bob.fetch(self.finish(self.ann.share(b"12345", "notes"))))
         folder, file = self.get()["uploads"]
@@ -141,7 +141,7 @@ class TransfersTests(SynchronousTestCase):
         self.assertEqual(transfer_lines(self.overview.status()), [])
         self.ann.set_upload_rate(2048)
         self.bob.set_upload_rate(200_000)
-        self.start(self.finish(self.bob.share(b"x" * 2**21, "film\x1b[2J")))
+        self.start(self.finish(self.bob.share(os.urandom(2**21), "film\x1b[2J")))
         for number in range(6):
             self.start(f"{number}" * 64)
         self.network.advance(3)

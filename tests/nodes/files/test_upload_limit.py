@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from typing import Any
 
 import attrs
@@ -24,7 +25,7 @@ class LimitedTransferTests(SynchronousTestCase):
         self.network.settle()
 
     def start(self, size: int, holder: Node | None = None, receiver: Node | None = None) -> Deferred[Any]:
-        file = self.successResultOf((holder or self.ann).share(bytes(size)))
+        file = self.successResultOf((holder or self.ann).share(random.Random(size).randbytes(size)))
         return (receiver or self.bob).fetch(file)
 
     def assert_takes(self, fetches: list[Deferred[Any]], least: float, most: float) -> None:
