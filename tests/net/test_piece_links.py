@@ -19,30 +19,24 @@ from twisted_p2p.core.files.ledger import UploadLedger
 from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT
 from twisted_p2p.core.files.upload_queue import CROWD_SIZE, UploadQueue
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
+from twisted_p2p.net.download_link import BUSY_TIMEOUT, MAX_UNQUEUED_SIZE, DownloadLink
 from twisted_p2p.net.file_traffic import UploadLimit
-from twisted_p2p.net.piece_links import (
-    BUSY_TIMEOUT,
+from twisted_p2p.net.piece_links import OPEN_TIMEOUT, PieceLinks
+from twisted_p2p.net.piece_protocol import (
     BYTES_PER_ACK,
     CHUNK_SIZE,
-    DISK_TIMEOUT,
     IDLE_TIMEOUT,
     LINE_MAX,
     MAX_IGNORED_LINES,
     MAX_QUEUED_REQUESTS,
-    MAX_UNQUEUED_SIZE,
     MIN_REQUEST_WINDOW,
-    OPEN_TIMEOUT,
     READY,
     RESPONSE_TIMEOUT,
-    TURN_TIMEOUT,
-    UNUSED_TIMEOUT,
     Declined,
-    DownloadLink,
-    PieceLinks,
     ServedPart,
     UploaderBusy,
-    UploadLink,
 )
+from twisted_p2p.net.upload_link import DISK_TIMEOUT, TURN_TIMEOUT, UNUSED_TIMEOUT, UploadLink
 
 FILE = "f" * 64
 

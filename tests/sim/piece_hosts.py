@@ -16,7 +16,8 @@ import attrs
 from twisted_p2p import Node
 from twisted_p2p.core.actions import HandOver, WriteLines
 from twisted_p2p.net.clocks import MonotonicReactor
-from twisted_p2p.net.piece_links import PieceLink, PieceLinks
+from twisted_p2p.net.piece_links import PieceLinks
+from twisted_p2p.net.piece_protocol import PieceLink
 from twisted_p2p.sim.access_lines import SEGMENT, AccessLine, LineTransfer, SharedLine
 from twisted_p2p.sim.connection import SimConnection, SimPipe
 from twisted_p2p.sim.node_shell import SimProcess

@@ -180,7 +180,7 @@ def test_expelled_peer_stays_out_whatever_it_presents_and_after_restarts(named: 
 
 
 SERVER = """
-import sys, threading, attrs
+import os, sys, threading, attrs
 from twisted_p2p import LAN, Network
 
 def respond(request):
@@ -192,7 +192,7 @@ def respond(request):
 with Network(sys.argv[1], data_dir="bob", config=attrs.evolve(LAN, pieces_rate=300_000)) as peer:
     peer.on_direct(respond)
     peer.join_network(sys.argv[2])
-    print("serving", peer.peer, peer.share(bytes(range(256)) * 200_000)["file"], flush=True)
+    print("serving", peer.peer, peer.share(os.urandom(51_200_000))["file"], flush=True)
     threading.Event().wait()
 """
 """A peer that uploads a file of 51 MB slowly, and responds to a request only after a line of input."""
