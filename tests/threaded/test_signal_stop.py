@@ -6,6 +6,7 @@ A trace function plays the handler: like a handler, it runs in the interrupted t
 import contextlib
 import itertools
 import sys
+import threading
 import time
 from collections.abc import Callable
 from types import FrameType
@@ -52,7 +53,7 @@ class SignalStopTests(NetworkCase):
 
             def stop(thread: Any = thread, stops: list[bool] = stops) -> None:
                 self.peer.stop()
-                stops.append(thread._thread.is_alive())
+                stops.append(thread._thread in threading.enumerate())
 
             with contextlib.suppress(NotRunning):
                 if not interrupt(call, (*functions, *WAKE_UP), line, stop):
@@ -84,13 +85,13 @@ class SignalStopTests(NetworkCase):
         self.stop_at_each_line(broadcast, "_wait")
 
     def test_stop_during_the_waits_of_another_stop(self) -> None:
-        """`Thread.join` holds a lock that a nested `join` needs, and `EventBacklog.close` one that its thread needs."""
+        """Neither wait may hold a lock that the nested one, or the awaited thread, needs."""
         self.patch(node_thread, "DELIVER_TIMEOUT", 2 * THREAD_TIMEOUT)
         self.patch(reactor_thread, "END_TIMEOUT", 2 * THREAD_TIMEOUT)
         for line in itertools.count():
             self.peer.start()
             run, began = self.node_thread, time.monotonic()
-            if not interrupt(self.peer.stop, ("_wait_for_tstate_lock", "notify_all"), line, self.peer.stop):
+            if not interrupt(self.peer.stop, ("join_thread", "notify_all"), line, self.peer.stop):
                 break
             self.assertLess(time.monotonic() - began, 2 * THREAD_TIMEOUT, f"a wait timed out at line {line}")
             self.assertIsNone(run.thread.reactor.waker)

@@ -246,6 +246,6 @@ class ThreadCallerTests(SynchronousTestCase):
 
         self.caller.call(Callback(want), "item")
         self.assertEqual(len(self.flushLoggedErrors(NotRunning)), 1)
-        self.is_over = True
+        self.caller._hub.is_stopping = True
         self.caller.call(Callback(want), "item")
         self.assertEqual(self.flushLoggedErrors(), [])

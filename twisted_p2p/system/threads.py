@@ -5,9 +5,7 @@ from __future__ import annotations
 import threading
 import time
 
-_POLL_INTERVAL = 0.01
-_joins: set[tuple[int, threading.Thread]] = set()
-"""The joins in progress: the id of the waiting thread, and the thread for which it waits."""
+_POLL_INTERVAL = 0.002
 thread_state = threading.local()
 
 
@@ -19,18 +17,10 @@ def is_reactor_thread() -> bool:
 def join_thread(thread: threading.Thread, timeout: float) -> bool:
     """Wait at most `timeout` seconds for a thread, and return whether it has ended.
 
-    Before Python 3.13, `Thread.join` and `Thread.is_alive` briefly hold a lock once the thread has ended. A signal
-    handler that interrupts them and joins the same thread would wait for the whole timeout, so a nested call polls.
+    This polls. Before Python 3.13, an exception from a signal handler makes `Thread.join` mark the running thread as
+    ended, and a handler that joins the same thread can wait for a lock that the interrupted call holds.
     """
-    key = (threading.get_ident(), thread)
-    if key in _joins:
-        end = time.monotonic() + timeout
-        while thread in threading.enumerate() and time.monotonic() < end:
-            time.sleep(_POLL_INTERVAL)
-        return thread not in threading.enumerate()
-    try:
-        _joins.add(key)
-        thread.join(timeout)
-        return not thread.is_alive()
-    finally:
-        _joins.discard(key)
+    end = time.monotonic() + timeout
+    while thread in threading.enumerate() and time.monotonic() < end:
+        time.sleep(_POLL_INTERVAL)
+    return thread not in threading.enumerate()

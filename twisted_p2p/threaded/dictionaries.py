@@ -9,7 +9,9 @@ from twisted.internet.defer import Deferred
 
 from twisted_p2p.nodes.argument_checks import check_callback, read_seconds
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
+from twisted_p2p.nodes.dictionary.registry import read_name
 from twisted_p2p.threaded import asyncio_bridge, blocking_bridge
+from twisted_p2p.threaded.interruptible_waits import Future
 
 if TYPE_CHECKING:
     from twisted_p2p.core.actions import Receipt
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.change_callbacks import Change
     from twisted_p2p.nodes.dictionary.components import LoadedDictionary
     from twisted_p2p.nodes.node import Node
+    from twisted_p2p.threaded.lifecycle import ThreadedPeer
     from twisted_p2p.threaded.node_thread import NodeThread
     from twisted_p2p.threaded.reactor_thread import PendingCall
 
@@ -196,11 +199,19 @@ class AsyncDictionary(_ThreadedDictionary):
 DictionaryT = TypeVar("DictionaryT", Dictionary, AsyncDictionary)
 
 
-def open_dictionary(life: NodeThread, name: str, kind: type[DictionaryT]) -> PendingCall[DictionaryT]:
+def open_dictionary(peer: ThreadedPeer, name: str, kind: type[DictionaryT]) -> PendingCall[DictionaryT]:
     """Open the named dictionary, and return its single facade of class `kind`."""
+    life = peer.readable()
+    known = life.dictionaries.get((kind, read_name(name)))
+    if known is not None and life is not peer.node_thread:  # the callbacks of a stopping peer can still read it
+        found = Future[DictionaryT]()
+        found.set_result(known)
+        return found, bool
+    life = peer.current()
 
     async def find(node: Node) -> DictionaryT:
         opened = await node.dictionaries.open_slowly(name)
-        return opened.facade(kind, lambda: kind(life, opened))
+        facade = life.dictionaries[kind, read_name(name)] = opened.facade(kind, lambda: kind(life, opened))
+        return facade
 
     return life.call_async(lambda node: Deferred.fromCoroutine(find(node)))

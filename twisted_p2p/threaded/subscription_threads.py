@@ -34,7 +34,7 @@ class ThreadConsumer(Consumer):
         try:
             self.invoke(message)
         except BaseException as error:  # noqa: BLE001  # extensions and test libraries raise other ones
-            self.log_failure(error)
+            self.log_failure(error, message)
 
     def next_blocking(self, timeout: float | None, is_over: Callable[[], bool] = bool) -> Message | None:
         """Wait for the next message, or return None. A signal handler can interrupt the wait."""

@@ -38,7 +38,7 @@ class DeferredConsumer(Consumer):
                 raise
             except BaseException as error:  # noqa: BLE001  # as for other callbacks, delivery must continue
                 if not (self.hub.has_ended and isinstance(error, CancelledError)):
-                    self.log_failure(error)
+                    self.log_failure(error, message)
 
     async def next_async(self, timeout: float | None, is_over: Callable[[], bool] = bool) -> Message | None:
         """Wait for the next message, or return None."""

@@ -10,8 +10,9 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Gap
-from twisted_p2p.errors import NotCaughtUp
+from twisted_p2p.errors import NotCaughtUp, NotRunning
 from twisted_p2p.net.after_fork import register_fork_hook
+from twisted_p2p.net.log_limits import RateLimitedLog
 from twisted_p2p.nodes.codec.messages import Message, PackedMessage, pack
 from twisted_p2p.nodes.pubsub.consumer import Consumer
 from twisted_p2p.nodes.pubsub.consumer import calling_consumer as calling_consumer
@@ -79,6 +80,9 @@ class SubscriptionHub:
         self._held: StartupBuffer[Gap] | None = None
         self._undelivered = DeliveryQueue(False, 1, 1)
         """The gaps that the peer's gap callbacks get in the next run."""
+        self._unhandled: list[int] | None = None
+        """The counts for `log_unhandled`; None once the stop has ended."""
+        self._limited_log = RateLimitedLog(_log)
         self._other_counts: Counter[str] = Counter()
         """The counts of closed subscriptions, and of `on_message` callbacks."""
         self._lock = exclusive_lock(_OPERATION)  # reentrant, because the garbage collector may close a subscription
@@ -220,6 +224,28 @@ class SubscriptionHub:
             if isinstance(gap := self._undelivered.take(), Gap):
                 report(gap)
 
+    def keep_unhandled(self, event: object, error: BaseException) -> bool:
+        """Return whether the stop has caused a callback's error. If so, its messages become gaps in the next run."""
+        if not (self.is_stopping and isinstance(error, NotRunning | SystemExit)):
+            return False
+        self._undelivered.drop([event])
+        self.count_unhandled(len(event) if isinstance(event, list) else int(isinstance(event, Message)))
+        return True
+
+    def count_unhandled(self, count: int) -> None:
+        """Count messages whose callback has failed because of the stop. After the stop, log them at once."""
+        if (counts := self._unhandled) is not None:
+            counts.append(count)
+        elif count:
+            self._limited_log.warn(
+                "{n} received messages were not delivered: their callback raised NotRunning during the stop.", n=count
+            )
+
+    def log_unhandled(self) -> None:
+        """Log the total of `count_unhandled`, because the stop has ended."""
+        counts, self._unhandled = self._unhandled, None
+        self.count_unhandled(sum(counts or ()))
+
     def end_setup(self) -> None:
         """Discard the held messages, and hold no further ones."""
         self._held = None
@@ -227,7 +253,7 @@ class SubscriptionHub:
     def start(self, run: object) -> None:
         """Record that the peer is running, and start the callbacks."""
         self.has_ended = self.is_stopping = self.is_inherited = False
-        self.run = run
+        self.run, self._unhandled, self._limited_log = run, [], RateLimitedLog(_log)
         self.resume()
 
     def resume(self) -> None:
@@ -254,6 +280,7 @@ class SubscriptionHub:
         for consumer in consumers:
             if consumer is not spared:
                 consumer.interrupt()
+        self.log_unhandled()
 
     def with_callbacks(self) -> list[Consumer]:
         """Return the subscriptions that have a callback."""

@@ -162,6 +162,11 @@ class DeliveryQueue:
         self._arrived.append(change)
         self._settle()
 
+    def set_aside_gap(self, gap: Gap) -> None:
+        """Add a gap that the consumer gets after `restore`."""
+        self._arrived.append(lambda: self._aside_lost.append(gap))
+        self._settle()
+
     def restore(self) -> None:
         """Return to the queue what `set_aside` has removed."""
 
