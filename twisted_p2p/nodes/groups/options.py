@@ -32,7 +32,9 @@ _QUIET_INTERVALS = {
 _EPHEMERAL_LIMITS = {
     "retention_age": 3.0,
     "retention_bytes": 2**25,
-    "gap_patience": 1.0,
+    "gap_patience": 0.0,
+    "graft_timeout": 1.0,
+    "frontier_interval": 0.1,
     "keep_unsent": 0,
     "kept_dictionary_bytes": 0,
 }
