@@ -33,7 +33,7 @@ def forged(number, publisher=ANN):
 
 
 class NamesCase(SynchronousTestCase):
-    """The test case is the puller. `replies` has what each live peer replies."""
+    """The test case is the puller. `replies` has what each live peer replies. No publisher holds a look-up."""
 
     def setUp(self):
         self.clock, self.replies, self.state, self.asked, self.promoted = Clock(), {}, PollState.FINISHED, [], []
@@ -41,7 +41,7 @@ class NamesCase(SynchronousTestCase):
         self.current, self.sources = {}, SimpleNamespace(promote=lambda feature, peer: self.promoted.append(peer))
         self.patch(version_lookup, "verifier_of", lambda core: CheapVerifier())
         shell = SimpleNamespace(peer=OWN, clock=self.clock, core=SimpleNamespace(network="test"))
-        self.names = FolderNames(shell, self, self)
+        self.names = FolderNames(shell, self, self, lambda _: SimpleNamespace(wait=lambda *_: succeed(None)))
 
     def versions_with(self, file):
         return [*self.current.values()] if file == FILE else []
