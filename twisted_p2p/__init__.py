@@ -24,7 +24,7 @@ from twisted_p2p.threaded import (  # noqa: E402  # must follow the import hook
 if TYPE_CHECKING:
     from twisted_p2p.core.actions import Banned, Changed, Fork, Gap, Kind, Reason, Receipt
     from twisted_p2p.core.broadcast.backlog import Unsent
-    from twisted_p2p.core.config import LAN, TEST, WAN, Config
+    from twisted_p2p.core.config import LAN, METERED, TEST, WAN, Config
     from twisted_p2p.core.wire import History
     from twisted_p2p.errors import (
         AccessError,
@@ -82,6 +82,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "LAN",
+    "METERED",
     "TEST",
     "WAN",
     "AccessError",
@@ -171,6 +172,7 @@ _DEFINING_MODULES = {
     "Unsent": "core.broadcast.backlog",
     "LAN": "core.config",
     "TEST": "core.config",
+    "METERED": "core.config",
     "WAN": "core.config",
     "Config": "core.config",
     "History": "core.wire",

@@ -123,6 +123,11 @@ class NatLab:
         ip(*nft, "nft", "add chain ip p2p first { type nat hook postrouting priority 99; }")
         ip(*nft, "nft", "add", "rule", "ip", "p2p", "first", "oifname", "eth0", "masquerade", "random")
 
+    def forget_idle(self, home: int, seconds: int) -> None:
+        """Make a router forget a TCP connection for good once it has been idle for `seconds`."""
+        prefix = "net.netfilter.nf_conntrack_tcp"
+        ip(*self.on_router(home)[1:], "sysctl", "-qw", f"{prefix}_timeout_established={seconds}", f"{prefix}_loose=0")
+
     def cut(self, home: int) -> None:
         """Disconnect a router from the Internet."""
         ip("-n", f"{self._prefix}r{home}", "link", "set", "eth0", "down")

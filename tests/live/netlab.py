@@ -1,4 +1,4 @@
-"""Emulates a LAN of several hosts on one machine, with configurable latency, bandwidth, loss and partitions.
+"""Emulates a LAN of several hosts on one machine, with configurable latency, bandwidth, loss, fades and partitions.
 
 Each host is a network namespace with one address, 10.99.0.N. A software switch in this process reads Ethernet frames
 from one TAP device per host, and forwards them after a delay or drops them. Requires root, /dev/net/tun and iproute2,
@@ -70,24 +70,40 @@ class Line:
         carried: The bytes of all frames that the line has accepted, including their headers.
         payload: The bytes that those frames carry for TCP or uTP.
         queue: The size of the queue, in seconds at that rate.
+        ip_bytes: The bytes of the IPv4 packets among those frames, for which a carrier would charge.
+        fades: The start and the end of each period without signal, in order.
+        drops_in_fades: Whether frames are lost during a fade. Otherwise they wait in the queue.
     """
 
     rate: float = 0.0
     carried: int = 0
     payload: int = 0
     queue: float = QUEUE_SECONDS
+    ip_bytes: int = 0
+    fades: Sequence[tuple[float, float]] = ()
+    drops_in_fades: bool = False
     _free_at: float = 0.0
 
     def transmit(self, now: float, frame: bytes) -> float | None:
-        """Queue a frame. Return when it has crossed the line, or None if the queue is full."""
-        if self.rate and self._free_at - now > max(self.queue, MIN_QUEUE_BYTES / self.rate):
+        """Queue a frame. Return when it has crossed the line, or None if it is lost."""
+        if self.drops_in_fades and self._after_fade(now) > now:
+            return None
+        faded = sum(max(0.0, min(end, self._free_at) - max(start, now)) for start, end in self.fades)
+        if self.rate and self._free_at - now - faded > max(self.queue, MIN_QUEUE_BYTES / self.rate):
             return None
         self.carried += len(frame)
         self.payload += _payload_size(frame)
+        self.ip_bytes += len(frame) - 14 if frame[12:14] == b"\x08\x00" else 0
         if not self.rate:
-            return now
-        self._free_at = max(self._free_at, now) + len(frame) / self.rate
+            return self._after_fade(now)
+        self._free_at = self._after_fade(max(self._free_at, now)) + len(frame) / self.rate
         return self._free_at
+
+    def _after_fade(self, when: float) -> float:
+        for start, end in self.fades:
+            if start <= when < end:
+                return end
+        return when
 
 
 def _payload_size(frame: bytes) -> int:
@@ -107,7 +123,7 @@ class Lab:
         jitter: The maximum deviation from `delay` in seconds, uniformly distributed. Frames between two hosts are never
             reordered.
         loss: The fraction of frames that are dropped, from 0 to 1.
-        seed: The random seed for jitter and loss.
+        seed: The random seed for jitter, loss and fades.
 
     Raises:
         NoLab: On entry, if a permission or a required program is missing.
@@ -126,6 +142,7 @@ class Lab:
         self._names = dict(zip(self.hosts, names, strict=True))
         self._taps: dict[Host, int] = {}
         self._random = random.Random(seed)
+        self._fade_random = random.Random(seed)
         self._cut: frozenset[tuple[Host, Host]] = frozenset()
         self._where: dict[bytes, Host] = {}
         self._queue: list[tuple[float, int, Host, bytes, bool]] = []
@@ -163,13 +180,25 @@ class Lab:
         self._switch.join()
         self._remove()
 
-    def shape(self, host: Host, rate: float) -> None:
+    def shape(self, host: Host, rate: float, queue: float | None = None) -> None:
         """Limit a host's uplink and downlink to `rate` bytes per second each, or remove the limit with 0.
 
         The host's new connections use CUBIC, the default of Linux, whichever congestion control this machine prefers.
+        `queue` sets the depth of both queues, in seconds.
         """
+        if queue is not None:
+            self.uplinks[host].queue = self.downlinks[host].queue = queue
         self.uplinks[host].rate = self.downlinks[host].rate = rate
         ip("-n", self._names[host], "route", "replace", "10.99.0.0/24", "dev", "eth0", "congctl", "cubic")
+
+    def fade(self, host: Host, seconds: float, pause: float, count: int = 10, drops: bool = False) -> None:
+        """Let a host's line fade for `seconds`: now, and then after random pauses of `pause` seconds ± 50 %."""
+        start, fades = time.monotonic(), list[tuple[float, float]]()
+        for _ in range(count):
+            fades.append((start, start + seconds))
+            start += seconds + pause * self._fade_random.uniform(0.5, 1.5)
+        for line in self.uplinks[host], self.downlinks[host]:
+            line.fades, line.drops_in_fades = fades, drops
 
     def cut(self, sources: Iterable[Host], targets: Iterable[Host]) -> None:
         """Drop all frames from `sources` to `targets`. The reverse direction is unaffected."""

@@ -14,14 +14,16 @@ from typing import NamedTuple
 
 from tests.pages.markdown import link_to, table
 from twisted_p2p.core import config
-from twisted_p2p.core.config import LAN, TEST, WAN, Config
+from twisted_p2p.core.config import LAN, METERED, TEST, WAN, Config
 from twisted_p2p.core.config_rules import NONZERO, RULES, Rule
 
+PROFILES = {"`LAN`": LAN, "`WAN`": WAN, "`METERED`": METERED, "`TEST`": TEST}
 INTRODUCTION = """\
 # Settings
 
 `Network` and `Node` accept a profile of settings as `config=`: `LAN` (the default), `WAN` for peers that communicate
-over the Internet, or `TEST` for fast tests on one machine. To override individual settings:
+over the Internet, `METERED` for little idle traffic, or `TEST` for fast tests on one machine.
+To override individual settings:
 
     import attrs
     from twisted_p2p import LAN, Network
@@ -31,8 +33,8 @@ over the Internet, or `TEST` for fast tests on one machine. To override individu
 On the command line, use `--profile` and the table `[protocol]` of a
 [configuration file](../guides/twistd.md#configuration-file).
 
-Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. All
-peers should use the timeouts of the same profile, or those with shorter timeouts will suspect the rest of failing.
+Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. On
+each link, the shorter timeouts and intervals take effect.
 
 ## Common settings
 
@@ -59,7 +61,7 @@ CONVENTIONS = """\
 Most networks need only the [common settings](../reference/configuration.md); that page also shows how to change one.
 Durations are in seconds and sizes in bytes.
 
-`WAN` and `TEST` have the value of `LAN` unless one is shown. Each rate limit is a token bucket: `…_burst` events are
+Other profiles have the value of `LAN` unless one is shown. Each rate limit is a token bucket: `…_burst` events are
 allowed at once, followed by one per `…_interval` or by `…_rate` per second."""
 CORRECTIONS = """
 ## Relations between settings
@@ -143,9 +145,11 @@ def all_settings_page() -> str:
     """Return the page of all settings as Markdown."""
     parts = [CONVENTIONS]
     for section, group in groupby(settings(), lambda one: one.section):
-        rows = [(listed(one.names), *(values(each, one.names) for each in (LAN, WAN, TEST)), one.what) for one in group]
+        rows = [
+            (listed(one.names), *(values(each, one.names) for each in PROFILES.values()), one.what) for one in group
+        ]
         title = section[:1].upper() + section[1:]
-        parts += [f"\n## {title}\n", table(("Setting", "`LAN`", "`WAN`", "`TEST`", "Description"), rows).rstrip()]
+        parts += [f"\n## {title}\n", table(("Setting", *PROFILES, "Description"), rows).rstrip()]
     parts += [CORRECTIONS, "| Setting | Range | Reason |", "| --- | --- | --- |"]
     parts += [f"| {listed(NONZERO)} | not 0 | The default is used instead. A configuration file refuses 0. |"]
     parts += [f"| {listed(rule.names)} | {bounds(rule)} | {rule.why[0].upper()}{rule.why[1:]}. |" for rule in RULES]

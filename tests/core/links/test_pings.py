@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from tests.core.links.test_link_manager import LinkCase
-from tests.core.puppet import Line, Puppet
+from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Kind, Reason
-from twisted_p2p.core.config import LAN
+from twisted_p2p.core.config import LAN, METERED
 from twisted_p2p.core.files.piece_link_frame import Pieces
 from twisted_p2p.core.links.link_state import LinkPurpose
 
@@ -27,6 +29,36 @@ class PingTests(LinkCase):
         line = self.stage.befriend(self.puppet)
         line.answers = False
         return line
+
+    def test_metered_peer_leaves_no_link_idle_for_two_minutes(self) -> None:
+        self.stage = Stage(METERED)
+        lines = [self.stage.meet(Puppet(number), False, f"10.0.1.{number}") for number in range(0x30, 0x34)]
+        for line in lines:
+            line.become_neighbour()
+        self.stage.pass_time(60)
+        for _ in range(100):
+            self.stage.pass_time(5)
+            oldest = min(self.stage.core.links.by_id[line.number].timing.answered_at for line in lines)
+            self.assertLess(self.stage.now - oldest, 120)
+
+    def test_metered_receiver_of_a_backlog_pings_as_often_as_its_sender_expects(self) -> None:
+        self.stage = Stage(METERED)
+        line = self.silent()
+        for seq in range(1, 11):
+            line.send_lines(self.puppet.bundle(seq, "x" * 5_000))
+            self.stage.pass_time(1)
+        self.assertEqual(len(self.pings(line)), 5)
+
+    def test_dialler_of_a_trunk_sends_nothing_after_its_request(self) -> None:
+        self.stage.core.links.dial_peer(LinkPurpose.TRUNK, self.puppet.record())
+        self.stage.pass_time(LAN.ping_interval)
+        line = self.stage.connect(self.puppet, self.stage.take_dials()[0])
+        line.answers = False
+        line.shake_hands()
+        self.assertEqual(line.take_all()[-1], Pieces(trunk=True))
+        line.send(wire.Ping(1), wire.Ask(1, msgspec.Raw(b"1"), "", True))
+        self.stage.pass_time(2 * LAN.ping_interval)
+        self.assertEqual((line.take_all(), self.stage.core.responder.open), ([], {}))
 
     def test_ping_is_answered_in_order_with_its_number(self) -> None:
         line = self.stage.befriend(self.puppet)
@@ -148,7 +180,9 @@ class PingTests(LinkCase):
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
     def test_repeated_old_pong_does_not_prevent_the_timeout(self) -> None:
-        line = self.silent()
+        line = self.stage.befriend(self.puppet)
+        self.stage.pass_time(PING_TIMEOUT)  # Prompt PONGs show that the peer is in the LAN.
+        line.answers = False
         while not (pings := self.pings(line)):
             self.stage.pass_time(0.1)
         line.send(wire.Pong(pings[0]))

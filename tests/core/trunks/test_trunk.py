@@ -11,6 +11,7 @@ from twisted_p2p.core.trunks.trunk import (
     CONTROL_BURST,
     HEADER,
     IDLE_TIMEOUT,
+    MAX_LATE_BYTES,
     SILENCE_TIMEOUT,
     WINDOW,
     Channel,
@@ -108,6 +109,36 @@ class TrunkTests(SynchronousTestCase):
         data, opening = HEADER.pack(FrameType.DATA, 1, 3), HEADER.pack(FrameType.OPEN, 1, 5) + b"video"
         theirs.on_data(data + b"old" + opening + data + b"new")
         self.assertEqual(self.accepted[0].data, b"new")
+
+    def test_late_lines_before_the_first_frame_are_skipped_up_to_a_limit(self) -> None:
+        data = b'"n":1}\n{"title":"#PONG","n":1}\n' + HEADER.pack(FrameType.PING, 0, 0)
+        for cut in range(1, len(data)):
+            trunk = self.bob.attach(HandOver(1, "a", False, False, True), Buffer())
+            trunk.on_data(data[:cut])
+            self.assertEqual(trunk.is_ready, cut > len(data) - HEADER.size)
+            trunk.on_data(data[cut:])
+            self.assertEqual((trunk.is_ready, trunk.is_closed), (True, False))
+        trunk = self.bob.attach(HandOver(1, "a", False, False, True), Buffer())
+        trunk.on_data(b"{" * (MAX_LATE_BYTES + 1))
+        self.assertTrue(trunk.is_closed)
+
+    def test_both_ends_use_the_shorter_keepalive_interval(self) -> None:
+        for proposals in (100, 100), (100, 4), (4, 100), (10, 100):
+            self.setUp()
+            self.ann.keepalive, self.bob.keepalive = proposals
+            ends, heard = self.connect(), set[tuple[Trunk, float]]()
+            self.open()
+            for _ in range(200):
+                self.wait(1)
+                heard |= {(end, end.heard_at) for end in ends if end.heard_at}
+            self.assertEqual(len(heard), 2 * 200 // min(proposals))
+
+    def test_unanswered_open_closes_a_trunk_with_rare_keepalives(self) -> None:
+        self.ann.keepalive = self.bob.keepalive = 100
+        ours, _ = self.connect()
+        self.ann.open("b", "video", bool)
+        self.clock.pump([1] * int(SILENCE_TIMEOUT + 1))
+        self.assertTrue(ours.is_closed)
 
     def test_other_group_is_denied(self) -> None:
         self.connect()

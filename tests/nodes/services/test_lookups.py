@@ -44,6 +44,7 @@ class BalancerCase(SynchronousTestCase):
         self.clock, self.lookups, self.requests, self.entries, self.introduced = Clock(), [], [], {}, []
         self.handlers, self.is_joining = {}, False
         queries = SimpleNamespace(directory_of=lambda core: self, has_joining_neighbour=lambda core: False)
+        queries.fades_of, queries.min_lookup_timeout = lambda core: SimpleNamespace(silent_peers=set), lambda core: 0
         self.patch(balancer_module, "queries", queries)
         core = SimpleNamespace(introduce=lambda record, now: self.introduced.append(record.peer))
         shell = SimpleNamespace(clock=self.clock, peer="own", core=core, run=lambda call: call(core, 0))

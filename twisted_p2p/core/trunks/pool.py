@@ -14,7 +14,6 @@ from twisted_p2p.core.trunks.trunk import (
     SILENCE_TIMEOUT,
     Channel,
     Clock,
-    FrameType,
     OpenCallback,
     OpenFailure,
     Trunk,
@@ -47,6 +46,8 @@ class TrunkPool:
         self.clock, self._own, self._dial, self._may_go_direct = clock, own, dial, may_go_direct
         self.fall_back: Callable[[str], object] = self.fail_waiting
         """Gets a trunk to a peer that cannot be dialled. `attach` or `fail_waiting` reports the outcome."""
+        self.keepalive = KEEPALIVE_INTERVAL
+        self.fade_timeout: Callable[[str], float] = lambda peer: 0.0
         self.ports: dict[str, GroupPort] = {}
         self.trunks: dict[str, list[Trunk]] = {}
         self._waiting: dict[str, tuple[float, list[tuple[str, OpenCallback]]]] = {}
@@ -79,10 +80,9 @@ class TrunkPool:
 
     def trunk_to(self, peer: str) -> Trunk | None:
         """Return the best trunk to a peer. Both ends prefer the same one, so that a duplicate becomes idle."""
-        recently = self.clock.seconds() - 2 * KEEPALIVE_INTERVAL
         return max(
             (trunk for trunk in reversed(self.trunks.get(peer, ())) if trunk.is_ready),
-            key=lambda trunk: (trunk.heard_at > recently, not trunk.is_relayed, trunk.is_ours == (self._own < peer)),
+            key=lambda trunk: (trunk.is_responsive, not trunk.is_relayed, trunk.is_ours == (self._own < peer)),
             default=None,
         )
 
@@ -103,7 +103,7 @@ class TrunkPool:
         if self._is_stopped or any(rival.is_ready or self._own > trunk.peer for rival in rivals):
             trunk.close()
         elif trunk.is_ours and not rivals:
-            trunk.send(FrameType.PING)
+            trunk.ping()
             self.on_ready(trunk)
 
     def _rivals_of(self, trunk: Trunk) -> list[Trunk]:

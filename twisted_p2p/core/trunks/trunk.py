@@ -7,10 +7,13 @@ window, so a receiver can pause one channel while it keeps reading the connectio
 from __future__ import annotations
 
 import enum
+import re
 import struct
 from collections.abc import Callable
+from math import inf
 from typing import Any, Protocol
 
+from twisted_p2p.core.config import Config
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.core.trunks.naming import MAX_NAME_LENGTH
 
@@ -22,14 +25,26 @@ MAX_CHANNELS = 1_000
 CONTROL_BURST, CONTROL_INTERVAL = 4_000, 0.005
 """The rate limit on frames other than DATA and CREDIT: the burst size, and the seconds between further frames."""
 KEEPALIVE_INTERVAL, SILENCE_TIMEOUT, CONGESTION_TIMEOUT = 4.0, 20.0, 120.0
+"""The silence timeout applies with this shortest keepalive interval, and grows by as much as the interval does."""
+MAX_KEEPALIVE_INTERVAL = 100
+"""A relay may close a circuit that has been idle for 120 seconds."""
 IDLE_TIMEOUT, RELAYED_IDLE_TIMEOUT = 60.0, 5.0
 """Seconds after which a trunk without channels is closed. A relayed trunk occupies one of its relay's circuits."""
+MAX_LATE_BYTES = 2**20
+"""The limit on the lines that an older dialler sends while it waits for our `#PIECES`."""
+_LATE_TEXT = re.compile(rb"\A[^\x00-\x06]+")
+"""Such lines, or any part of them. JSON contains none of the bytes with which a frame begins."""
+
+
+def keepalive_interval(config: Config) -> float:
+    """Return the seconds between keepalives that a peer proposes for its trunks."""
+    return max(KEEPALIVE_INTERVAL, int(min(2 * config.ping_interval, MAX_KEEPALIVE_INTERVAL)))
 
 
 class FrameType(enum.IntEnum):
     """The first byte of a frame."""
 
-    PING = 0
+    PING = 0  # proposes a keepalive interval of `value` seconds
     OPEN = 1  # followed by the group's name, of `value` bytes
     ACCEPT = 2
     DENY = 3  # the sender is not in the group
@@ -91,6 +106,10 @@ class TrunkOwner(Protocol):
     """The members of `TrunkPool` that a trunk uses."""
 
     clock: Clock
+    keepalive: float
+    """The keepalive interval that this peer proposes, in seconds."""
+    fade_timeout: Callable[[str], float]
+    """Returns the seconds by which a fade may delay a peer's keepalive."""
 
     def acceptor_of(self, group: str) -> Callable[[Channel], object] | None:
         """Return the function that takes a group's inbound channels, or None if this peer is not in the group."""
@@ -190,6 +209,11 @@ class Trunk:
         """The start of an incomplete header, or of an incomplete OPEN frame."""
         self._receiving = self._remaining = 0
         """The channel of the current DATA frame, and the number of its bytes that are still to come."""
+        self._late_bytes = 0
+        self._response_due = inf
+        """When data is due because of an OPEN. With rare keepalives, that reveals a dead trunk sooner."""
+        self._keepalive = KEEPALIVE_INTERVAL
+        """The shorter of the intervals that the two ends have proposed."""
         self._control_limit = TokenBuckets(CONTROL_BURST, CONTROL_INTERVAL)
         self.opened_at = self.heard_at = self._sent_at = self._used_at = self._congested_at = owner.clock.seconds()
 
@@ -199,10 +223,20 @@ class Trunk:
             self._sent_at = self.owner.clock.seconds()
             self.wire.write(HEADER.pack(kind, number, value) + payload)
 
+    def ping(self) -> None:
+        """Send a keepalive."""
+        self.send(FrameType.PING, 0, int(self.owner.keepalive) if self.owner.keepalive > KEEPALIVE_INTERVAL else 0)
+
+    @property
+    def is_responsive(self) -> bool:
+        """Whether the remote end's keepalive is not overdue."""
+        return self.owner.clock.seconds() - self.heard_at < self._keepalive + KEEPALIVE_INTERVAL
+
     def open(self, group: str, callback: OpenCallback) -> None:
         """Open a channel to the remote peer's member of `group`."""
         number, self._next_number = self._next_number, self._next_number + 2
         self._opening[number] = callback, self.owner.clock.seconds() + SILENCE_TIMEOUT
+        self._response_due = min(self._response_due, self.owner.clock.seconds() + KEEPALIVE_INTERVAL)
         self.send(FrameType.OPEN, number, len(group), group.encode())
 
     def close(self) -> None:
@@ -216,14 +250,15 @@ class Trunk:
         now = self.owner.clock.seconds()
         if self.channels or self._opening:
             self._used_at = now
+        patience = max(SILENCE_TIMEOUT - KEEPALIVE_INTERVAL, self.owner.fade_timeout(self.peer))
         if (
-            now - self.heard_at > SILENCE_TIMEOUT
+            now > min(self.heard_at + self._keepalive, self._response_due) + patience
             or now - self._used_at > (RELAYED_IDLE_TIMEOUT if self.is_relayed else IDLE_TIMEOUT)
             or (self.is_congested and now - self._congested_at > CONGESTION_TIMEOUT)
         ):
             self.close()
-        elif self.is_ready and now - self._sent_at >= KEEPALIVE_INTERVAL:
-            self.send(FrameType.PING)
+        elif self.is_ready and now - self._sent_at >= self._keepalive:
+            self.ping()
         for number in [number for number, (_, deadline) in self._opening.items() if deadline < now]:
             self.send(FrameType.CLOSE, number)
             self._fail_open(number, OpenFailure.TIMEOUT)
@@ -236,8 +271,12 @@ class Trunk:
 
     def on_data(self, data: bytes) -> None:
         """Parse a read, and pass each channel its data in one call. A protocol violation closes the trunk."""
-        self.heard_at = self.owner.clock.seconds()
+        if not (self.is_ready or (data := self._skip_late_lines(data))):
+            return
+        self.heard_at, self._response_due = self.owner.clock.seconds(), inf
         if not (self.is_ready or self.is_closed):
+            if self.owner.keepalive > KEEPALIVE_INTERVAL:
+                self.ping()
             self.owner.on_ready(self)
         data, self._partial = self._partial + data, b""
         at, parts = 0, dict[int, list[bytes]]()
@@ -261,6 +300,13 @@ class Trunk:
         for number, received in parts.items():
             self._deliver(number, received)
 
+    def _skip_late_lines(self, data: bytes) -> bytes:
+        rest = _LATE_TEXT.sub(b"", data)
+        self._late_bytes += len(data) - len(rest)
+        if self._late_bytes > MAX_LATE_BYTES:
+            self.close()
+        return rest
+
     def _deliver(self, number: int, parts: list[bytes]) -> None:
         if (channel := self.channels.get(number)) is not None:
             channel.receive(b"".join(parts))
@@ -281,7 +327,9 @@ class Trunk:
             return False
         if kind == FrameType.OPEN:
             return bool(name) and channel is None and self._on_open(number, name.decode("ascii", "replace"))
-        if kind == FrameType.ACCEPT and number in self._opening:
+        if kind == FrameType.PING:
+            self._keepalive = max(KEEPALIVE_INTERVAL, min(value, self.owner.keepalive))
+        elif kind == FrameType.ACCEPT and number in self._opening:
             channel = self.channels[number] = Channel(self, number)
             self._opening.pop(number)[0](channel)
         elif kind in (FrameType.DENY, FrameType.CLOSE):

@@ -14,6 +14,7 @@ from twisted_p2p.core.directory.metadata import MAX_ABOUT_LENGTH
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.trunks.naming import MAX_GROUPS, tag_of, tags_in, with_groups
 from twisted_p2p.core.trunks.pool import GroupPort, TrunkPool
+from twisted_p2p.core.trunks.trunk import keepalive_interval
 from twisted_p2p.errors import LogError, NotAMember, NotRunning, P2PError
 from twisted_p2p.net.groups import SocketGroupHost
 from twisted_p2p.net.service import PeerService
@@ -82,6 +83,8 @@ class GroupRegistry(Generic[NodeT]):
         self.pool = TrunkPool(
             self._shell.clock, self._shell.peer, self._dial, lambda peer: queries.may_go_direct(self._shell.core, peer)
         )
+        self.pool.keepalive = keepalive_interval(self._shell.core.config)
+        self.pool.fade_timeout = lambda peer: queries.fades_of(self._shell.core).silence_timeout(peer)
         self._request_trunks = RequestTrunks(self._shell, main.directs, self.pool, self._dial_back)
         self.pool.fall_back = self._request_trunks.open
         self._about = self._published = queries.directory_of(self._shell.core).about
@@ -192,6 +195,7 @@ class GroupRegistry(Generic[NodeT]):
             is_cut_off = queries.directory_of(self._shell.core).is_cut_off
             for name, group in self.nodes.items():
                 if group.running:
+                    queries.fades_of(group.shell.core).main = queries.fades_of(self._shell.core)
                     group.joiner.update(self._advertisers.get(tag_of(name), {}), self._shell.core)
                 if group.running and is_cut_off and not queries.directory_of(group.shell.core).is_cut_off:
                     with contextlib.suppress(LogError):  # reported by the shell

@@ -110,7 +110,7 @@ class RequestTrunks:
             if not queries.may_use_request_trunk(self._shell.core, peer):
                 raise AskError(_REFUSED)
             segment = msgspec.to_builtins(_Segment(kind, number, is_ours, data))
-            timeout = OPEN_TIMEOUT if kind == "open" else SILENCE_TIMEOUT
+            timeout = OPEN_TIMEOUT if kind == "open" else max(SILENCE_TIMEOUT, self._pool.fade_timeout(peer))
             return self._directs.ask(peer, segment, TOPIC, answer=True, timeout=timeout)
 
         return maybeDeferred(ask)

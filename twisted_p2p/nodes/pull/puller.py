@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.queries import directory_of
+from twisted_p2p.core.queries import directory_of, min_lookup_timeout
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.direct_messaging import DirectMessaging
@@ -57,7 +57,16 @@ class Puller:
         rng = random.Random(f"{shell.peer} pull")  # noqa: S311  # only for jitter
         self.sources, self.health = SourceTable(shell.clock, rng), JobHealth(shell.clock)
         redial = partial(redial_soon, shell)
-        self._context = PullContext(shell.clock, rng, directs, RequestBudget(), self.sources, self.health, redial)
+        self._context = PullContext(
+            shell.clock,
+            rng,
+            directs,
+            RequestBudget(),
+            self.sources,
+            self.health,
+            redial,
+            lambda: min_lookup_timeout(shell.core),
+        )
         self.expulsion = expulsion
         self.is_stopped = False
         """Whether the node has been stopped."""
@@ -130,6 +139,7 @@ class Puller:
         if self.is_stopped:
             return fail(NotRunning())
         replies: dict[str, Any] = {}
+        timeout = max(timeout, self._context.min_timeout())
 
         def on_answer(peer: str, data: bytes) -> None:
             try:

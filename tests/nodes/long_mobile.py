@@ -1,0 +1,141 @@
+"""Tests whole nodes on lines that fade or have a long round trip, and the profile for metered lines."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.nodes.folders.trees import read_tree, write_tree
+from twisted_p2p import LAN, METERED, WAN, Config, Node, PeerLost
+from twisted_p2p.core.actions import Kind
+from twisted_p2p.testing import MemoryNetwork
+
+NEAR, DISTANT = (0.0005, 0.005), (0.04, 0.05)
+
+
+class MobileCase(SynchronousTestCase):
+    """The last of `nodes` is `mobile`. Each node responds to the topic "id", and `failures` has all failure events."""
+
+    def build(self, configs: list[Config], latency: tuple[float, float] = DISTANT) -> None:
+        self.network = MemoryNetwork(latency=latency)
+        self.world, self.nodes, self.failures = self.network.world, list[Node](), list[Any]()
+        for self.world.config in configs:
+            self.nodes.append(self.watch(self.network.node()))
+            self.network.settle()
+        self.server, self.mobile = self.nodes[0], self.nodes[-1]
+        self.network.advance(60)
+
+    def watch(self, node: Node) -> Node:
+        node.on_change(lambda change: self.failures.append(change) if change.kind is Kind.FAILED else None)
+        node.on_direct(lambda _: node.id, topic="id")
+        return node
+
+    def form_group(self) -> list[Node]:
+        groups = [self.watch(node.group("team")) for node in self.nodes]
+        for group in groups:
+            group.startService()
+            self.network.result(group.join_network())
+        self.network.settle()
+        return groups
+
+    def unplug(self) -> None:
+        self.world.unplug(self.world.peers[-1])
+
+    def plug(self) -> None:
+        self.world.plug(self.world.peers[-1])
+
+
+class FadeTests(MobileCase):
+    def test_requests_survive_a_fade_and_no_peer_is_reported_as_failed(self) -> None:
+        for size, silence in (2, 20), (5, 14):
+            self.build([LAN] * size)
+            groups, asked = self.form_group(), list[Deferred[Any]]()
+            self.unplug()
+            for _ in range(silence):
+                for first, *_, last in self.nodes, groups:
+                    asked += first.ask(last.id, 1, topic="id"), last.ask(first.id, 1, topic="id")
+                self.network.advance(1)
+            self.plug()
+            self.network.advance(30)
+            self.assertEqual({*map(self.successResultOf, asked)}, {self.server.id, self.mobile.id})
+            self.assertEqual(self.failures, [])
+
+    def test_only_distant_peers_with_default_timeouts_fail_over_later(self) -> None:
+        for latency, changes, least, most in (
+            (NEAR, {}, 6, 11),
+            (DISTANT, {}, 22, 27),
+            (DISTANT, {"ping_timeout": 5}, 5, 10),
+            (DISTANT, {"fade_timeout": 0}, 6, 11),
+            (DISTANT, {"ping_timeout": 5, "fade_timeout": 40}, 40, 45),
+        ):
+            self.build([attrs.evolve(LAN, **changes)] * 2, latency)
+            self.unplug()
+            asked = self.server.ask(self.mobile.id, 1, topic="id", timeout=90)
+            self.network.advance(least - 0.1)
+            self.assertNoResult(asked)
+            self.network.advance(most - least)
+            self.failureResultOf(asked, PeerLost)
+
+    def test_peer_that_has_moved_does_not_wait_for_its_old_links(self) -> None:
+        self.build([LAN] * 2)
+        self.unplug()
+        asked = self.mobile.ask(self.server.id, 1, topic="id")
+        self.mobile.shell.run(lambda core, now: core.moved(("10.9.9.9", 5050), now))
+        self.assertRaises(PeerLost, self.network.result, asked, 11)
+
+    def test_silent_worker_gets_no_new_jobs_until_it_responds(self) -> None:
+        def workers() -> set[str]:
+            calls = [self.server.ask_any(1, topic="job") for _ in range(4)]
+            return {self.network.result(call, 2) for call in calls}
+
+        self.build([LAN] * 3)
+        self.nodes[1].on_direct(lambda _: "fixed", topic="job")
+        self.mobile.on_direct(lambda _: "mobile", topic="job")
+        self.assertEqual(workers(), {"fixed", "mobile"})
+        self.unplug()
+        self.network.advance(11)
+        self.assertEqual(workers(), {"fixed"})
+        self.plug()
+        self.network.advance(1)
+        self.assertEqual(workers(), {"fixed", "mobile"})
+
+    def test_silent_peer_is_reported_in_the_documented_time(self) -> None:
+        for config, latency, limit in (LAN, NEAR, 30), (LAN, DISTANT, 35), (WAN, DISTANT, 50), (METERED, DISTANT, 300):
+            self.build([config] * 5, latency)
+            self.unplug()
+            self.network.advance(limit)
+            self.assertEqual([len(node.peers) for node in self.nodes], [3, 3, 3, 3, 0], config)
+
+
+class LongRoundTripTests(MobileCase):
+    def setUp(self) -> None:
+        self.build([LAN] * 3, (1.5, 1.6))
+
+    def test_group_forms_and_serves_a_job(self) -> None:
+        first, _, last = self.form_group()
+        first.on_direct(lambda _: "done", topic="job")
+        self.assertEqual((self.network.result(last.ask_any(1, topic="job")), self.failures), ("done", []))
+
+    def test_folder_is_fetched_by_name(self) -> None:
+        root = Path(self.mktemp()).resolve()
+        write_tree(root / "source", {"a": b"a"})
+        self.network.result(self.server.share(root / "source"))
+        self.network.result(self.mobile.fetch("source/", root / "copy"), 100)
+        self.assertEqual(read_tree(root / "copy"), {"a": b"a"})
+
+    def test_file_is_fetched_by_id(self) -> None:
+        shared, target = self.network.result(self.server.share(b"data", name="a")), Path(self.mktemp())
+        self.network.result(self.mobile.fetch(shared["file"], target), 100)
+        self.assertEqual(target.read_bytes(), b"data")
+
+
+class MeteredTests(MobileCase):
+    def test_idle_peers_of_all_profiles_suspect_no_peer(self) -> None:
+        self.build([LAN, METERED, WAN, METERED])
+        groups = self.form_group()
+        self.network.advance(1200)
+        self.assertEqual([node.shell.core.turn.counts["suspicions"] for node in self.nodes + groups], [0] * 8)
