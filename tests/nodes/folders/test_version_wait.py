@@ -9,6 +9,8 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import write_tree
 from twisted_p2p import AskError, Node, NotRunning
+from twisted_p2p.core.direct import request_server
+from twisted_p2p.core.direct.channel import MAX_PER_TOPIC
 from twisted_p2p.core.directory.metadata import FOLDER_WAIT_TOPIC
 from twisted_p2p.nodes.folders import version_wait
 
@@ -56,6 +58,15 @@ class WaitTests(WaitCase):
         second = self.follow(self.join(), self.descriptor)
         self.assertIn(self.count_requests(10), (9, 10))
         self.check_update(self.following, second)
+
+    def test_held_request_takes_no_place_from_the_application(self) -> None:
+        self.patch(request_server, "MAX_OPEN_REQUESTS", MAX_PER_TOPIC)
+        self.ann.on_direct(lambda _: Deferred(), topic="job")
+        self.network.advance(3)
+        for _ in range(MAX_PER_TOPIC):
+            self.bob.ask(self.ann.id, 1, topic="job")
+        self.network.advance(1)
+        self.assertEqual(self.held, 1 + MAX_PER_TOPIC)
 
     def test_cancellation_releases_the_request(self) -> None:
         self.network.advance(3)

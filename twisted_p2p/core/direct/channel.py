@@ -8,6 +8,7 @@ from itertools import dropwhile
 
 import attrs
 
+from twisted_p2p.core.directory.metadata import FOLDER_WAIT_TOPIC
 from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.wire import ServiceTerms
@@ -151,7 +152,10 @@ class RequestChannel:
         """Return the oldest waiting request if there is room for it, or else one whose topic has none in flight."""
         if not self.waiting or len(self.open) >= MAX_IN_FLIGHT:
             return None
-        if len(self.open) < MAX_PER_TOPIC and self._has_bytes_for(oldest := next(iter(self.waiting))):
+        used = len(self.open)
+        if used == MAX_PER_TOPIC and any(each.topic == FOLDER_WAIT_TOPIC for each in self.open.values()):
+            used -= 1  # A held look-up takes one of the spare places.
+        if used < MAX_PER_TOPIC and self._has_bytes_for(oldest := next(iter(self.waiting))):
             return oldest
         for lane, queue in self._lanes.items():
             first = next(iter(queue))

@@ -16,8 +16,8 @@ RESERVED_PREFIX = "p2p"
 """Metadata keys and request topics with this prefix are reserved for the protocol."""
 GROUPS_KEY = "p2p-groups"
 """The key of the field that advertises a peer's groups."""
-FOLDER_WAIT_TOPIC = "p2p-folder-wait"
-"""The topic of the requests that a folder's publisher holds for minutes."""
+FOLDER_WAIT_TOPIC, MAX_FOLLOWERS = "p2p-folder-wait", 256
+"""The topic of the requests that a folder's publisher holds for minutes, and their limit. Further followers poll."""
 
 
 def groups_field(more: str) -> str:

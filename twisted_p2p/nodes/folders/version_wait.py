@@ -13,7 +13,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.directory.metadata import FOLDER_WAIT_TOPIC
+from twisted_p2p.core.directory.metadata import FOLDER_WAIT_TOPIC, MAX_FOLLOWERS
 from twisted_p2p.core.queries import directory_of
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import AskError
@@ -22,8 +22,8 @@ from twisted_p2p.nodes.waiters import WakeupEvent
 
 HOLD_TIME, RESPONSE_TIME = 600.0, 30.0
 """Seconds for which a publisher holds a request, and the further seconds for which its follower waits."""
-MAX_FOLLOWERS, MAX_NAMES = 256, 500
-"""The requests that a publisher holds, and the folders in each. Further followers and folders are polled."""
+MAX_NAMES = 500
+"""The folders in one request. Further folders are polled."""
 REFUSAL_PAUSE = 60.0
 """Seconds for which a follower polls a publisher that has refused its request, as an older release does."""
 _REVIEW_INTERVAL = 1.0
