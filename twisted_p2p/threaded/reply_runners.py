@@ -6,6 +6,7 @@ A producer is created in the handler's context, and its iterator continues with 
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextvars import copy_context
@@ -49,6 +50,14 @@ class ThreadProducer(ItemProducer):
     def __init__(self, iterator: Iterator[Any]) -> None:
         self._iterator, self._context = iterator, copy_context()
         self._woken = threading.Event()
+        self._thread_id = 0
+        """The thread's id while it runs the iterator."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the iterator runs, unless it merely waits for a `queue.Queue`, an event or a condition."""
+        frame = sys._current_frames().get(self._thread_id) if self._thread_id else None
+        return frame is not None and frame.f_code is not threading.Condition.wait.__code__
 
     def start(self, buffer: ReplyBuffer) -> None:
         """Start the thread. Raises RuntimeError if the system cannot start one."""
@@ -65,16 +74,23 @@ class ThreadProducer(ItemProducer):
     def _run(self, buffer: ReplyBuffer) -> None:
         try:
             with interrupted_by(buffer.closed):
-                try:
-                    self._produce(buffer)
-                finally:
-                    getattr(self._iterator, "close", bool)()
+                self._iterate(buffer)
         except StreamClosed:
             buffer.finish()
         except BaseException:  # noqa: BLE001  # logged later, or sent to the caller
             buffer.finish(Failure())
         else:
             buffer.finish()
+
+    def _iterate(self, buffer: ReplyBuffer) -> None:
+        self._thread_id = threading.get_ident()
+        try:
+            self._produce(buffer)
+        finally:
+            try:
+                getattr(self._iterator, "close", bool)()
+            finally:
+                self._thread_id = 0
 
     def _produce(self, buffer: ReplyBuffer) -> None:
         while not buffer.closed.is_set() and (item := next(self._iterator, END)) is not END:

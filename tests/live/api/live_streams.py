@@ -18,6 +18,7 @@ import pytest
 from tests.live.processes import ROOT, TIMEOUT, Peers, wait_until
 from twisted_p2p import AskError, AsyncNetwork, Direct, Network, P2PError
 from twisted_p2p.cli.client import ControlClient
+from twisted_p2p.nodes import handlers
 
 
 @pytest.fixture
@@ -199,3 +200,25 @@ def test_closing_cancels_an_async_handler_of_a_quiet_topic_and_sets_its_signal()
             assert await ended.get()
 
     asyncio.run(asyncio.wait_for(main(), TIMEOUT))
+
+
+@pytest.mark.parametrize("kind", ["works", "waits", "hangs"])
+def test_closed_stream_keeps_its_slot_only_while_its_generator_works(pair, kind, monkeypatch) -> None:
+    monkeypatch.setattr(handlers, "_BUSY_CHECKS", 3 if kind == "hangs" else 10**6)
+    (server, caller), running = pair, []
+    gate = queue.Queue() if kind == "waits" else queue.SimpleQueue()  # the second blocks in C, like a model
+
+    def generate(request):
+        running.append(request)
+        yield len(running)
+        if request.value:
+            gate.get()
+        running.pop()
+
+    server.on_direct(generate, concurrency=1)
+    with caller.ask_stream(server.id, True) as stream:
+        next(stream)
+    if kind == "works":
+        threading.Timer(0.5, gate.put, [None]).start()
+    assert [*caller.ask_stream(server.id, False, timeout=TIMEOUT)] == [1 if kind == "works" else 2]
+    gate.put(None)

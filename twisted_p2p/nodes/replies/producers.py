@@ -38,6 +38,11 @@ class ItemProducer(ABC):
     def stop(self) -> None:
         """Stop producing as soon as possible, and close the iterator."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the iterator may be doing work that `stop` cannot interrupt."""
+        return False
+
 
 def is_streamed(result: object) -> bool:
     """Return whether a handler's result is a streamed reply."""
