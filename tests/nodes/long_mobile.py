@@ -120,6 +120,13 @@ class LongRoundTripTests(MobileCase):
         first.on_direct(lambda _: "done", topic="job")
         self.assertEqual((self.network.result(last.ask_any(1, topic="job")), self.failures), ("done", []))
 
+    def test_group_join_leaves_a_round_trip_for_tls_within_the_default_timeout(self) -> None:
+        for node in self.nodes:
+            group = node.group("team")
+            group.startService()
+            self.network.result(group.join_network(timeout=26.8))
+            self.network.advance(10)
+
     def test_folder_is_fetched_by_name(self) -> None:
         root = Path(self.mktemp()).resolve()
         write_tree(root / "source", {"a": b"a"})
