@@ -59,7 +59,12 @@ class FakeNode:
         self.connections: list[Any] = []
         self.has_company = False
         self.directs = self.shell = self
-        self._Node__parts = SimpleNamespace(prepare_stop=lambda has_groups: None, open_groups=list)
+        self._Node__parts = SimpleNamespace(
+            prepare_stop=lambda has_groups: None,
+            open_groups=list,
+            inbox=SimpleNamespace(),
+            drain=SimpleNamespace(count_owed=int),
+        )
         self.log = MemoryLog(LAN)
         self.core, self.clock = self, reactor
         self.eager_push = self.order = self
@@ -94,6 +99,9 @@ class FakeNode:
 
     def attach_callbacks(self, callbacks: Any, on_own: Any) -> None:
         self.own_callback = on_own
+
+    def on_send_failure(self, callback: Any) -> None:
+        pass
 
     def on_fork(self, callback: Any) -> None:
         self.fork = callback

@@ -53,6 +53,7 @@ if TYPE_CHECKING:
         P2PError,
         PeerAway,
         PeerLost,
+        SendBufferFull,
         TypeMismatch,
         UnknownMember,
         UnknownMessage,
@@ -73,6 +74,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.reader import MessageReader
     from twisted_p2p.nodes.replies.cancellation import CloseSignal, StreamClosed
     from twisted_p2p.nodes.replies.client import ReplyStream
+    from twisted_p2p.nodes.sends.sender import SendFailure
     from twisted_p2p.nodes.signatures import verify
     from twisted_p2p.store.folders.change_report import FolderResult
     from twisted_p2p.threaded.async_network import AsyncNetwork
@@ -143,6 +145,8 @@ __all__ = [
     "Reason",
     "Receipt",
     "ReplyStream",
+    "SendBufferFull",
+    "SendFailure",
     "StreamClosed",
     "Subscription",
     "TypeMismatch",
@@ -190,6 +194,7 @@ _DEFINING_MODULES = {
     "PeerInfo": "nodes.peer_info",
     "MessageReader": "nodes.reader",
     "ReplyStream": "nodes.replies.client",
+    "SendFailure": "nodes.sends.sender",
     "CloseSignal": "nodes.replies.cancellation",
     "StreamClosed": "nodes.replies.cancellation",
     "Subscription": "nodes.pubsub.handle",

@@ -99,7 +99,7 @@ class ReactorThread:
         )
         self._guests: set[ReactorThread] = set()
         self._pending: set[Future[Any]] = set()
-        self.has_ended = False
+        self.has_ended = self._is_lingering = False
 
     def start(self) -> None:
         """Start the thread. Raises RuntimeError if the system cannot start it."""
@@ -121,6 +121,8 @@ class ReactorThread:
             self.reactor.run(installSignalHandlers=False)
         finally:
             self._finish()
+            if self._is_lingering:
+                self._pipe.close()
 
     def _finish(self) -> None:
         self._at_end()
@@ -180,15 +182,20 @@ class ReactorThread:
 
         return self.call(begin), lambda: self.reactor.callFromThread(cancel)
 
-    def end(self) -> None:
-        """Stop the reactor, and wait for the thread."""
+    def end(self, after: Callable[[], defer.Deferred[None]] | None = None) -> None:
+        """Stop the reactor, and wait for the thread. With `after`, it runs on without calls until that has fired."""
         if self._host is not None:
             with contextlib.suppress(NotRunning, SystemExit):  # the host has ended, and has finished its guests
                 self._host.call_sync(self._finish).result()
-            return
-        self.reactor.callFromThread(self.reactor.stop)
-        if join_thread(self._thread, END_TIMEOUT):
-            self._pipe.close()
+        elif after is not None and not self.has_ended:
+            self._is_lingering = True
+            with contextlib.suppress(NotRunning, SystemExit):  # `_finish` also fails this call
+                self.call_sync(self._finish).result()
+            self.reactor.callFromThread(lambda: after().addCallback(lambda _: self.reactor.stop()))
+        elif not self._is_lingering:
+            self.reactor.callFromThread(self.reactor.stop)
+            if join_thread(self._thread, END_TIMEOUT):
+                self._pipe.close()
 
     def close_after_fork(self) -> None:
         """Reject all further calls, and close the inherited sockets. Called in a forked child process."""

@@ -188,9 +188,9 @@ class SendTests(DirectCase):
         taken: Deferred[None] = Deferred()
         self.bob.on_direct(lambda message: taken)
         self.network.result(self.alice.send(self.bob.peer, 1))
-        self.assertEqual(len(self.bob.directs._queues), 1)
+        self.assertEqual(len(self.bob.directs.inbox._queues), 1)
         taken.callback(None)
-        self.assertEqual(self.bob.directs._queues, {})
+        self.assertEqual(self.bob.directs.inbox._queues, {})
 
     def test_next_message_waits_for_the_previous_handler(self) -> None:
         """A message is acknowledged when its own handler starts."""

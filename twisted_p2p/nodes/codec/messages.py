@@ -289,10 +289,12 @@ class MessageEncoder:
     def encode_poll(self, value: Any) -> bytes:
         """Encode a request to all peers, whose limit the protocol sets. Raises MessageTooBig, NotJSON."""
         if isinstance(value, BINARY_TYPES):
-            return encode_marked(_within(value, min(self._limit, base64_capacity(INQUIRY_MAX - MARK_OVERHEAD))))
+            return encode_marked(
+                _within(value, min(self._limit, base64_capacity(INQUIRY_MAX - MARK_OVERHEAD)), is_fixed=True)
+            )
         encoded = self.encode_direct(value)
         if len(encoded) > INQUIRY_MAX:
-            raise MessageTooBig(len(encoded), INQUIRY_MAX)
+            raise MessageTooBig(len(encoded), INQUIRY_MAX, is_fixed=True)
         return encoded
 
     def check_bytes(self, value: bytes | bytearray | memoryview, about: bytes) -> bytes:
@@ -333,11 +335,11 @@ class MessageEncoder:
         return batches
 
 
-def _within(value: bytes | bytearray | memoryview, limit: int) -> bytes:
+def _within(value: bytes | bytearray | memoryview, limit: int, is_fixed: bool = False) -> bytes:
     """Return the bytes of a buffer. Raises MessageTooBig."""
     size = value.nbytes if isinstance(value, memoryview) else len(value)
     if size > limit:
-        raise MessageTooBig(size, limit, is_binary=True)
+        raise MessageTooBig(size, limit, is_binary=True, is_fixed=is_fixed)
     return bytes(value)
 
 

@@ -113,7 +113,7 @@ class Replica:
             raise ValueError(f"A key must have 1 to {KEY_MAX:,} bytes; this key has {len(key.encode()):,}.")
         encoded = b"" if is_deleted else self._encode(value)
         if len(encoded) > VALUE_MAX:
-            raise MessageTooBig(len(encoded), VALUE_MAX)
+            raise MessageTooBig(len(encoded), VALUE_MAX, is_fixed=True)
         with self.entries.lock:
             if self.is_over:
                 raise NotRunning(self._close_reason)

@@ -15,7 +15,15 @@ from twisted_p2p.web.monitor.warnings import HealthMonitor
 CHECKS = {
     "joined": ("not-joined", "alone", "expelled", "banned", "list-unconfirmed"),
     "app": ("app-failed",),
-    "messages": ("behind", "gap", "unsent-dropped", "limit-reached", "dictionary-dropped", "sync-stalled"),
+    "messages": (
+        "behind",
+        "gap",
+        "unsent-dropped",
+        "limit-reached",
+        "dictionary-dropped",
+        "sync-stalled",
+        "send-stalled",
+    ),
     "clock": ("clock",),
     "reachable": ("unreachable",),
     "disk": ("log-failed", "disk-full", "disk-slow", "archive-stuck"),

@@ -24,6 +24,7 @@ const CAUSES = {
   "limit-reached": ["at a limit on senders or peers", "Run p2p status there to see the setting."],
   "dictionary-dropped": ["dropping dictionaries that it has not opened", "Run p2p status there to see which."],
   "unsent-dropped": ["dropping unsent messages", "Its log was full while no other peer had them. Raise --retention."],
+  "send-stalled": ["waiting for the recipient of a direct message", "Run p2p doctor there to see which peer."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "no-key": ["running without a network key", "The network had a key. Restart the peer with --network-key-file."],
   "key-copied": ["sharing an identity key with another process", "Run each data directory in one process only."],

@@ -1,0 +1,183 @@
+"""Peers that wait for each other in `send`, and those that only seem to."""
+
+import contextlib
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.logs import logged, texts
+from twisted_p2p import AskError, NoHandler, P2PError
+from twisted_p2p.nodes.sends import inbox
+from twisted_p2p.nodes.sends.deadlocks import MAX_TOKENS, PROBE_TOPIC
+from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.web.monitor.overview import NodeOverview
+
+
+class CycleCase(SynchronousTestCase):
+    def make_nodes(self, count, **options):
+        self.network, self.got, self.confirmed = MemoryNetwork(**options), [], []
+        nodes = [self.network.node() for _ in range(count)]
+        self.network.settle()
+        return nodes
+
+    def burst(self, sender, recipient, values):
+        for value in values:
+            sender.send(recipient.peer, value, "n").addCallbacks(lambda _, v=value: self.confirmed.append(v), bool)
+
+
+class CycleTests(CycleCase):
+    def pass_round(self, ring, seconds=2, **options):
+        """Circulate three counters per peer. Each entry has the nodes on which a peer receives and sends."""
+        for (receiving, sending), (to, _) in zip(ring, [*ring[1:], ring[0]], strict=True):
+
+            def forward(message, sending=sending, to=to):
+                self.got.append(message.value)
+                return message.value and sending.send(to.peer, message.value - 1)
+
+            receiving.on_direct(forward, **options)
+            self.burst(sending, to, [9] * 3)
+        self.network.advance(seconds)
+        self.assertEqual(len(self.got), 30 * len(ring))
+
+    def test_pair_that_keeps_replying_needs_no_new_probe_for_each_message(self):
+        self.pass_round([(each, each) for each in self.make_nodes(2)], seconds=1)
+
+    def test_ring_with_concurrency_one_completes(self):
+        self.pass_round([(each, each) for each in self.make_nodes(4)], concurrency=1)
+
+    def test_cycle_across_a_group_completes(self):
+        ann, bob = self.make_nodes(2)
+        for group in ann.group("g"), bob.group("g"):
+            group.startService()
+            self.network.result(group.join_network())
+        self.network.settle()
+        self.pass_round([(ann, ann.group("g")), (bob.group("g"), bob)])
+
+    def test_sends_under_the_lock_of_the_handler_complete_in_order_on_a_long_line(self):
+        nodes, got = self.make_nodes(2, latency=(0.3, 0.3)), ([], [])
+
+        async def announce(node, to):
+            for number in range(10):
+                await node.send(to.peer, number)
+
+        for node, to, into, lock in zip(nodes, nodes[::-1], got, (DeferredLock(), DeferredLock()), strict=True):
+            node.on_direct(lambda message, into=into, lock=lock: lock.run(into.append, message.value))
+            lock.run(announce, node, to)
+        self.network.advance(20)
+        self.assertEqual(got, ([*range(10)],) * 2)
+
+    def test_request_handler_can_send_to_a_caller_that_asks_in_a_message_handler(self):
+        ann, bob = self.make_nodes(2)
+        bob.on_direct(lambda message: bob.ask(ann.peer, 0).addCallback(self.got.append), "job")
+        bob.on_direct(lambda message: self.got.append(message.value))
+        ann.on_direct(lambda request: ann.send(bob.peer, "progress").addCallback(lambda _: "response"))
+        ann.send(bob.peer, 0, "job")
+        self.network.advance(1)
+        self.assertEqual(self.got, ["response", "progress"])
+
+    def test_malformed_probe_is_refused(self):
+        ann, bob = self.make_nodes(2)
+        for value in None, [1], ["x" * 33], ["x"] * (MAX_TOKENS + 1):
+            self.assertRaises(AskError, self.network.result, ann.directs.ask_raw(bob.peer, value, PROBE_TOPIC, 1))
+
+
+class BackpressureTests(CycleCase):
+    def test_pipeline_confirms_nothing_early_and_its_stall_is_logged_and_diagnosed(self):
+        (producer, forwarder, worker), events, gate = self.make_nodes(3), logged(self), Deferred()
+        monitor = NodeOverview(producer, self.network.world.seconds, None).findings
+        forwarder.on_direct(lambda job: forwarder.send(worker.peer, 0))
+        worker.on_direct(lambda job: None if gate.called else gate)
+        self.burst(producer, forwarder, range(9))
+        self.network.advance(15)
+        self.assertEqual(self.confirmed, [0, 1])
+        [line] = [each for each in texts(events) if f"send() to {forwarder.peer[:8]} has waited" in each]
+        self.assertIn("wait=False", line)
+        monitor.check()
+        self.assertIn("send-stalled", monitor.codes())
+        gate.callback(None)
+        self.network.advance(1)
+        monitor.check()
+        self.assertNotIn("send-stalled", monitor.codes())
+
+    def test_worker_that_replies_over_a_long_line_confirms_nothing_early(self):
+        producer, worker = self.make_nodes(2, latency=(0.2, 0.2))
+        producer.on_direct(bool)
+        worker.on_direct(lambda job: worker.send(producer.peer, "done"))
+        self.burst(producer, worker, range(9))
+        self.assertFalse(self.network.world.run_until(lambda: worker.directs.inbox.owed, 6))
+        self.assertEqual(self.confirmed, [*range(9)])
+
+    def test_buffered_messages_close_no_cycle(self):
+        ann, bob = self.make_nodes(2)
+        for node, to, wait in (ann, bob, True), (bob, ann, False):
+            node.on_direct(lambda message: Deferred())
+            for number in range(3):
+                node.send(to.peer, number, wait=wait)
+        self.network.advance(3)
+        self.assertEqual([each.directs.inbox.owed for each in (ann, bob)], [0, 0])
+
+
+class EarlyConfirmationTests(CycleCase):
+    """Bob's first handler waits for Ann until `gate` fires. Each takes `self.work` seconds."""
+
+    concurrency = None
+
+    def setUp(self):
+        (self.ann, self.bob), self.gate, self.work = self.make_nodes(2), Deferred(), 0
+        self.ann.on_direct(lambda request: self.gate)
+        self.bob.on_direct(self.handle, "n", type=int, concurrency=self.concurrency)
+        self.bob.on_direct(lambda request: len(self.got), "count")
+        self.burst(self.ann, self.bob, range(5))
+        self.network.advance(1.5)
+        self.assertEqual((self.got, self.confirmed), ([0], [*range(5)]))
+
+    async def handle(self, message):
+        self.got.append(message.value)
+        with contextlib.suppress(P2PError):
+            await self.bob.ask(self.ann.peer, 0) if message.value == 0 else None
+        await deferLater(self.network.world, self.work)
+
+    def test_errors_still_reach_the_sender(self):
+        self.assertRaises(NoHandler, self.network.result, self.ann.send(self.bob.peer, 0, "unknown"), 5)
+        self.assertRaises(AskError, self.network.result, self.ann.send(self.bob.peer, "text", "n"), 5)
+
+    def test_removed_handler_gets_its_confirmed_messages(self):
+        self.bob.remove_callback(self.handle)
+        self.gate.callback(None)
+        self.network.advance(1)
+        self.assertEqual(self.got, self.confirmed)
+
+    def test_stop_waits_while_the_handlers_progress(self):
+        self.work = 6
+        self.network.result(self.bob.stopService())
+        self.assertEqual(self.got, self.confirmed)
+
+    def test_hurried_stop_reports_the_rest_which_is_handled_later(self):
+        self.work, events = 6, logged(self)
+        self.network.result(self.bob.stopService(timeout=0), 12)
+        self.assertIn("4 confirmed direct messages are not handled yet", "".join(texts(events)))
+        self.network.advance(20)
+        self.assertEqual(self.got, self.confirmed)
+
+    def test_request_follows_the_confirmed_messages_while_they_progress(self):
+        self.work, asked = 0.6, self.ann.ask(self.bob.peer, 0, "count")
+        self.gate.callback(None)
+        self.assertEqual(self.network.result(asked), 5)
+
+    def test_request_overtakes_stalled_messages(self):
+        self.assertEqual(self.network.result(self.ann.ask(self.bob.peer, 0, "count"), 2), 1)
+
+    def test_limits_per_sender_and_in_total_bound_the_confirmed_messages(self):
+        self.patch(inbox, "MAX_OWED_PER_SENDER", 10 * inbox.MIN_COST)
+        total = self.patch(inbox, "MAX_OWED", 7 * inbox.MIN_COST)
+        self.burst(self.ann, self.bob, range(5, 30))
+        self.network.advance(5)
+        self.assertEqual(len(self.confirmed), 1 + 7)
+        total.restore()
+        self.network.advance(5)
+        self.assertEqual(len(self.confirmed), 1 + 10)
+
+
+class EarlyConfirmationWithSlotsTests(EarlyConfirmationTests):
+    concurrency = 1

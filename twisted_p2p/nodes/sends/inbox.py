@@ -1,0 +1,251 @@
+"""Passes each peer's direct messages to their handlers, in order and one at a time.
+
+A message is confirmed when its handler starts, which applies backpressure to its sender. In a deadlock, which
+`sends.deadlocks` detects, queued messages are confirmed early. The inbox then *owes* them to their handlers, even after
+the node has stopped.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from math import inf
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
+
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.direct_messaging import Direct, DirectHandler, DirectMessaging, PendingDelivery
+from twisted_p2p.nodes.wire_errors import HANDLER_FAILED
+
+MAX_OWED_PER_SENDER, MAX_OWED, MIN_COST = 16 * 2**20, 64 * 2**20, 16 * 2**10
+"""The limits on owed messages, in bytes of JSON. Each counts as at least `MIN_COST`, which allows 1,024 per sender."""
+DOUBLING_TIME = 0.25
+"""A queue may owe one message, doubled for each such period of one stall. A slow handler thus owes only a few."""
+OVERTAKE_AFTER = 1.0
+"""The seconds of a stall after which requests pass the owed messages, whose handlers may be waiting for them."""
+
+
+@attrs.define(eq=False, repr=False)
+class _QueuedMessage:
+    """A received message.
+
+    Attributes:
+        handler: the reserved handler, or None if it is chosen when the message's turn comes.
+        followers: the requests that wait until this message has started.
+    """
+
+    number: int
+    direct: Direct
+    cost: int
+    handler: DirectHandler | None = None
+    try_reserve: Callable[[], bool] = bool
+    is_answered: bool = False
+    is_owed: bool = False
+    followers: list[Deferred[None]] = attrs.field(factory=list)
+
+    def release_followers(self) -> None:
+        while self.followers:
+            self.followers.pop(0).callback(None)
+
+
+@attrs.define(eq=False, repr=False)
+class _SenderQueue:
+    """One peer's messages: first `current`, then `owed`, then `waiting`."""
+
+    current: _QueuedMessage | None = None
+    owed: deque[_QueuedMessage] = attrs.field(factory=deque)
+    waiting: deque[_QueuedMessage] = attrs.field(factory=deque)
+    advanced_at: float = 0.0
+    """When `current` was passed to its handler."""
+    deadlocked_at: float = inf
+    """When a deadlock was first detected since then."""
+    capacity: int = 1
+    owed_bytes: int = 0
+    last_owed: _QueuedMessage | None = None
+    """The newest owed message, until its handler starts."""
+    overtake_timer: Any = None
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether a message is unconfirmed."""
+        return bool(self.waiting) or (self.current is not None and not self.current.is_answered)
+
+    def release_requests(self) -> None:
+        for message in filter(None, (self.current, *self.owed)):
+            message.release_followers()
+
+
+def _raise(failure: Failure, _: Direct) -> None:
+    failure.raiseException()
+
+
+@attrs.define(eq=False, repr=False)
+class Inbox:
+    """The incoming direct messages of one node.
+
+    Attributes:
+        reserve: binds a message to its handler, and returns a function that cannot refuse it. Raises AskError.
+        on_blocked: called with a sender whose message has to wait.
+        owed: the number of messages that were confirmed early, and whose handlers have not returned.
+        progress_at: when the handler of such a message last started or returned.
+    """
+
+    _clock: Any
+    _directs: DirectMessaging
+    reserve: Callable[[Direct], DirectHandler]
+    on_blocked: Callable[[str], object] = bool
+    owed: int = 0
+    progress_at: float = -inf
+    has_ended: bool = False
+    _owed_bytes: int = 0
+    _queues: dict[str, _SenderQueue] = attrs.field(factory=dict)
+
+    def put(self, number: int, direct: Direct, size: int) -> None:
+        """Queue a message of `size` bytes. The core's limits on open requests bound the queue."""
+        queue = self._queues.get(direct.origin) or self._queues.setdefault(direct.origin, _SenderQueue())
+        queue.waiting.append(_QueuedMessage(number, direct, max(size, MIN_COST)))
+        self._deliver_next(direct.origin, queue)
+
+    def withdraw(self, sender: str, number: int) -> None:
+        """Drop a message that its sender has cancelled."""
+        if (queue := self._queues.get(sender)) is not None:
+            queue.waiting = deque(each for each in queue.waiting if each.number != number)
+
+    def end(self) -> None:
+        """Drop the unconfirmed messages, because the node has stopped."""
+        self.has_ended = True
+        for queue in self._queues.values():
+            queue.waiting.clear()
+
+    # --- delivery
+
+    def _deliver_next(self, sender: str, queue: _SenderQueue) -> None:
+        while queue.current is None and (queue.owed or queue.waiting):
+            queue.current = (queue.owed or queue.waiting).popleft()
+            queue.advanced_at, queue.deadlocked_at = self._clock.seconds(), inf
+            if queue.overtake_timer is not None and queue.overtake_timer.active():
+                queue.overtake_timer.cancel()
+                queue.overtake_timer = self._clock.callLater(OVERTAKE_AFTER, queue.release_requests)
+            self._deliver(queue.current, queue).addBoth(self._on_delivered, sender, queue)
+        if queue.is_blocked:
+            self.on_blocked(sender)
+        self._drop_idle(sender, queue)
+
+    def _deliver(self, message: _QueuedMessage, queue: _SenderQueue) -> Deferred[None]:
+        """Run the handler of a message, and confirm it at the start. The result fires when the next one may start."""
+        running, started = maybeDeferred(self._directs.call_receiver, message.direct, message.handler), Deferred[None]()
+
+        def on_started(_: object = None, error: str = "") -> None:
+            self._answer(message, error)
+            if message.is_owed:
+                self.progress_at = self._clock.seconds()
+            if queue.last_owed is message:
+                queue.last_owed = None
+            message.release_followers()
+            if not started.called:
+                started.callback(None)
+
+        def on_ended(result: object) -> None:
+            # A handler can reject a message only synchronously. After that, the message counts as delivered.
+            if not isinstance(result, Failure):
+                on_started()
+            elif result.check(AskError):
+                on_started(error=str(result.value))
+            else:
+                self._directs.log_failure("An application callback failed", result)
+                on_started(error=HANDLER_FAILED if isinstance(running, PendingDelivery) else "")
+            if message.is_owed:
+                self._count_owed(message, queue, -1)
+
+        running.addBoth(on_ended)
+        if not isinstance(running, PendingDelivery):
+            on_started()
+            return running
+        message.try_reserve = running.try_reserve
+        running.started.addCallback(on_started)
+        return started if running.is_concurrent else running
+
+    def _answer(self, message: _QueuedMessage, error: str = "") -> None:
+        if not (message.is_answered or self.has_ended):
+            message.is_answered = True
+            self._directs.confirm(message.direct.origin, message.number, error)
+
+    def _on_delivered(self, _: object, sender: str, queue: _SenderQueue) -> None:
+        queue.current = None
+        if queue.owed or queue.waiting:
+            self._clock.callLater(0, self._deliver_next, sender, queue)
+        self._drop_idle(sender, queue)
+
+    def _drop_idle(self, sender: str, queue: _SenderQueue) -> None:
+        if not (queue.current or queue.owed or queue.waiting) and self._queues.get(sender) is queue:
+            del self._queues[sender]
+            if queue.overtake_timer is not None and queue.overtake_timer.active():
+                queue.overtake_timer.cancel()
+
+    # --- early confirmation
+
+    def stalls(self) -> dict[str, float]:
+        """Return the senders of unconfirmed messages, each with the seconds since its queue last advanced."""
+        now, queues = self._clock.seconds(), {} if self.has_ended else self._queues
+        return {sender: now - queue.advanced_at for sender, queue in queues.items() if queue.is_blocked}
+
+    def widen(self, sender: str) -> None:
+        """Let a queue owe more messages, because a deadlock persists."""
+        if (queue := self._queues.get(sender)) is not None:
+            now = self._clock.seconds()
+            queue.deadlocked_at = min(queue.deadlocked_at, now)
+            if now >= queue.deadlocked_at + DOUBLING_TIME * queue.capacity.bit_length():
+                queue.capacity = min(2 * queue.capacity, MAX_OWED_PER_SENDER // MIN_COST)
+
+    def confirm_early(self, sender: str) -> None:
+        """Confirm or refuse as many of a sender's queued messages as the limits allow."""
+        queue = self._queues.get(sender)
+        if queue is None or (first := queue.current) is None or self.has_ended:
+            return
+        if not first.is_answered:
+            if not (self._fits(first, queue) and first.try_reserve()):
+                return
+            self._owe(first, queue)
+        while queue.waiting and len(queue.owed) < queue.capacity and self._fits(queue.waiting[0], queue):
+            message = queue.waiting.popleft()
+            try:
+                message.handler = self.reserve(message.direct)
+            except Exception:  # noqa: BLE001  # reported, or passed to the fallback, as if it were the message's turn
+                message.handler = partial(_raise, Failure())
+                self._deliver(message, queue)
+            else:
+                queue.owed.append(message)
+                self._owe(message, queue)
+
+    def _fits(self, message: _QueuedMessage, queue: _SenderQueue) -> bool:
+        return queue.owed_bytes < MAX_OWED_PER_SENDER and self._owed_bytes + message.cost <= MAX_OWED
+
+    def _owe(self, message: _QueuedMessage, queue: _SenderQueue) -> None:
+        message.is_owed, queue.last_owed = True, message
+        self._count_owed(message, queue, 1)
+        self._answer(message)
+
+    def _count_owed(self, message: _QueuedMessage, queue: _SenderQueue, change: int) -> None:
+        self.owed += change
+        self._owed_bytes += change * message.cost
+        queue.owed_bytes += change * message.cost
+
+    def after_confirmed(self, request: Direct, handler: DirectHandler) -> Any:
+        """Call the handler of a request after the confirmed messages of its sender, and return its result."""
+        queue = self._queues.get(request.origin)
+        if queue is None or queue.last_owed is None:
+            return handler(request)
+        if queue.overtake_timer is None or not queue.overtake_timer.active():
+            queue.overtake_timer = self._clock.callLater(OVERTAKE_AFTER, queue.release_requests)
+        followers = queue.last_owed.followers
+        followers.append(turn := Deferred[None](followers.remove))
+        return turn.addCallback(lambda _: handler(request))
+
+    def release_requests(self) -> None:
+        """End the wait of all requests, so that a stopping node can refuse them."""
+        for queue in [*self._queues.values()]:
+            queue.release_requests()

@@ -1,0 +1,161 @@
+"""Implements `send`: bounds the buffer for each peer, and reports lost messages and long waits."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, cast
+
+import attrs
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from twisted_p2p.core.direct.channel import OutgoingRequest
+from twisted_p2p.errors import P2PError, SendBufferFull
+from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.nodes.direct_messaging import DirectMessaging, decode_answer, describe_request, value_of
+from twisted_p2p.nodes.members import ExpulsionGuard
+
+SEND_BUFFER, MESSAGE_OVERHEAD = 16 * 2**20, 2**10
+"""The unconfirmed bytes for one peer at which `send(wait=False)` fails, and what each message adds to its JSON."""
+STALLED_AFTER, WARNING_INTERVAL = 10.0, 60.0
+"""The seconds without a confirmation after which a waiting `send` is reported, and the seconds between two warnings."""
+REPORT_DELAY = 1.0
+"""The seconds for which lost messages are counted before they are logged."""
+STALL_ADVICE = (
+    "That peer's handler is slow or stuck, or the peers are in a deadlock with full buffers. Pass wait=False or a "
+    "timeout to send(), above all in a handler or under a lock."
+)
+
+_log = Logger()
+
+
+@attrs.frozen
+class SendFailure:
+    """A message from `send(..., wait=False)` that its recipient has not confirmed, as passed to `on_send_failure`.
+
+    Attributes:
+        peer: the recipient's id.
+        value: the value, as JSON or bytes.
+        topic: the topic, or "" if there is none.
+        error: what a waiting `send` would have raised. After PeerAway or NoHandler, the message was not handled.
+    """
+
+    peer: str
+    value: Any
+    topic: str
+    error: P2PError
+
+
+@attrs.define(eq=False)
+class _WaitingSends:
+    """The calls that wait for one peer. `since` is when the first began, or when one was last confirmed."""
+
+    since: float
+    count: int = 0
+
+
+class MessageSender:
+    """Sends the direct messages of one node.
+
+    Args:
+        on_failure: receives each buffered message that was not confirmed.
+        on_waiting: called when a `send` has begun to wait.
+    """
+
+    def __init__(
+        self,
+        clock: Any,
+        directs: DirectMessaging,
+        expulsion: ExpulsionGuard,
+        on_failure: Callable[[SendFailure], object],
+        on_waiting: Callable[[], object],
+    ) -> None:
+        self._clock, self._directs, self._expulsion = clock, directs, expulsion
+        self._on_failure, self._on_waiting = on_failure, on_waiting
+        self._log = RateLimitedLog(_log, clock.seconds)
+        self._buffered = Counter[str]()
+        self._waiting: dict[str, _WaitingSends] = {}
+        self._losses: dict[str, tuple[int, str]] = {}
+        """For each peer, the number of lost messages that are not logged yet, and the first one's error."""
+        self._warning_timer: Any = None
+        self._report_timer: Any = None
+
+    def send(self, peer: object, value: Any, topic: str, wait: bool, timeout: float | None) -> Deferred[None]:
+        """Send a message. See `Network.send`."""
+        to, message = self._directs.prepare(peer, value, topic, answer=False)
+        if wait:
+            return self._watch(self._submit(to, message, timeout), to)
+        if self._buffered[to] >= SEND_BUFFER:
+            raise SendBufferFull(f"{SendBufferFull.__doc__} {describe_request(to, topic)}")
+        message.is_buffered = True
+        self._buffered[to] += len(message.value) + MESSAGE_OVERHEAD
+        self._submit(to, message, timeout).addBoth(self._release, to, message)
+        return succeed(None)
+
+    def _submit(self, to: str, message: OutgoingRequest, timeout: float | None) -> Deferred[bytes]:
+        submit = self._directs.submit
+        return self._expulsion.run(lambda: submit(to, message, timeout).addCallback(value_of, to, message.topic))
+
+    def end(self) -> None:
+        """Log the remaining losses, because the node has stopped."""
+        for timer in self._warning_timer, self._report_timer:
+            if timer is not None and timer.active():
+                timer.cancel()
+        self._log_losses()
+
+    # --- buffered messages
+
+    def _release(self, result: object, peer: str, message: OutgoingRequest) -> None:
+        self._buffered[peer] -= len(message.value) + MESSAGE_OVERHEAD
+        if not self._buffered[peer]:
+            del self._buffered[peer]
+        if isinstance(result, Failure):
+            if not self._losses:
+                self._report_timer = self._clock.callLater(REPORT_DELAY, self._log_losses)
+            count, error = self._losses.get(peer, (0, str(result.value)))
+            self._losses[peer] = count + 1, error
+            self._on_failure(
+                SendFailure(peer, decode_answer(message.value), message.topic, cast(P2PError, result.value))
+            )
+
+    def _log_losses(self) -> None:
+        losses, self._losses = self._losses, {}
+        for peer, (count, error) in losses.items():
+            messages = "1 direct message" if count == 1 else f"{count:,} direct messages"
+            self._log.warn(
+                "{peer} has not confirmed {messages}: {error!r}", peer=peer[:8], messages=messages, error=error
+            )
+
+    # --- waiting calls
+
+    def _watch(self, sent: Deferred[bytes], peer: str) -> Deferred[None]:
+        waiting = self._waiting.setdefault(peer, _WaitingSends(self._clock.seconds()))
+        waiting.count += 1
+
+        def on_ended(result: object) -> Failure | None:
+            waiting.count -= 1
+            if not waiting.count:
+                del self._waiting[peer]
+            if isinstance(result, Failure):
+                return result
+            waiting.since = self._clock.seconds()
+            return None
+
+        if self._warning_timer is None:
+            self._warning_timer = self._clock.callLater(STALLED_AFTER, self._warn)
+        self._on_waiting()
+        return sent.addBoth(on_ended)
+
+    def describe_stall(self) -> str:
+        """Return a sentence about the `send` that has waited longest, or "" if none has waited for long."""
+        now = self._clock.seconds()
+        since, peer = min(((each.since, peer) for peer, each in self._waiting.items()), default=(now, ""))
+        return f"send() to {peer[:8]} has waited for {now - since:.0f} s." if now - since >= STALLED_AFTER else ""
+
+    def _warn(self) -> None:
+        if stall := self.describe_stall():
+            self._log.warn("{stall} {advice}", stall=stall, advice=STALL_ADVICE)
+        delay = WARNING_INTERVAL if stall else 1.0
+        self._warning_timer = self._clock.callLater(delay, self._warn) if self._waiting else None
