@@ -9,7 +9,7 @@ from unittest import skipIf
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store import auxiliary_db
+from twisted_p2p.store import auxiliary_db, dictionary_db
 from twisted_p2p.store.dictionary_db import READ_BATCH_SIZE, DictionaryDatabase
 
 
@@ -76,6 +76,25 @@ class DictionaryDatabaseTests(SynchronousTestCase):
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, limits)
         self.assertEqual((Path(f"{self.path}-wal").stat().st_size, sum(map(len, self.kept.read("d")))), (0, 50))
+
+    def test_shrinking_waits_for_a_reader_and_then_releases_a_limited_number_of_pages_per_step(self) -> None:
+        self.patch(auxiliary_db, "SHRINK_PAGES", 20)
+        self.patch(dictionary_db, "READ_BATCH_SIZE", 1)
+        for name in "de":
+            self.kept.store(name, [(0, str(number), 1, "a" * 64, bytes(4_000)) for number in range(50)], 1)
+        self.kept.remove("e")
+        reading = self.again().read("d")
+        self.addCleanup(self.kept.close)
+        size = self.path.stat().st_size
+        next(reading)
+        self.assertEqual((self.kept.shrink(0), len([*reading])), (True, 49))
+        steps = [(self.kept.shrink(size - 1), (size - self.path.stat().st_size) // 4096) for _ in range(3)]
+        self.assertEqual((steps[:2], steps[2][0]), ([(True, 20), (True, 40)], False))
+
+    def test_journal_is_cut_after_a_large_transaction(self) -> None:
+        for size in auxiliary_db.WAL_MAX, 1:
+            self.kept.store("d", [(0, str(size), 1, "a" * 64, bytes(size))], 1)
+        self.assertLessEqual(Path(f"{self.path}-wal").stat().st_size, auxiliary_db.WAL_MAX)
 
     def test_failed_store_changes_neither_entries_nor_cursor(self) -> None:
         self.kept.store("d", [], 1)

@@ -12,6 +12,7 @@ from tests.nodes.log.test_reader import UnreadableLog
 from twisted_p2p import DataDirError, Gap, LogDamaged
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.nodes.dictionary import keeper, log_follower, log_indexer, merge_rounds, passive_copies
+from twisted_p2p.nodes.dictionary import records as record_table
 from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import WRITES_LOST
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
@@ -419,7 +420,7 @@ class MemoryTests(KeepingCase):
         self.assertEqual(self.read(), ({}, self.lost))
 
     def test_marks_of_removed_dictionaries_are_limited(self):
-        self.patch(keeper, "MARKS_MAX", 20)
+        self.patch(record_table, "MARKS_MAX", 20)
         for name in "abcd":
             copy = self.server.dictionary(name)
             self.write(name, **dict.fromkeys("abcdefghij", 1))
@@ -428,8 +429,8 @@ class MemoryTests(KeepingCase):
         self.assertLessEqual(sum(len(record.marks) for record in records), 20)
 
     def test_index_is_limited_and_the_log_is_still_served(self):
-        self.patch(keeper, "MARKS_MAX", 20)
-        self.patch(keeper, "NUMBERS_MAX", 2)
+        self.patch(record_table, "MARKS_MAX", 20)
+        self.patch(record_table, "NUMBERS_MAX", 2)
         for run in range(5):
             self.write(**{f"{run}/{number}": 1 for number in range(10)})
         self.assertEqual(len(self.read()[0]), 50)
