@@ -45,16 +45,20 @@ class PollPacerTests(SynchronousTestCase):
             self.overload(seconds)
             self.assertEqual(self.room(), room, seconds)
 
-    def test_slow_responses_without_a_loss_are_not_paced(self):
+    def test_rising_latency_is_paced_before_any_loss(self):
         self.overload(0.49)
-        self.assertIsNone(self.room())
+        self.assertEqual(self.room(), 5)
 
-    def test_single_loss_is_not_paced(self):
-        self.overload(0.55)
+    def test_slow_concurrent_responses_and_a_single_loss_are_not_paced(self):
+        self.send(*range(5))
+        for number in range(4):
+            self.respond(number, 4 + number / 10)
+        for number in range(5):
+            self.pacer.on_finished(str(number), True, TIMEOUT)
         self.assertIsNone(self.room())
 
     def test_poll_that_ends_promptly_without_a_response_is_no_loss(self):
-        self.overload(is_late=False)
+        self.overload(2, is_late=False)
         self.assertIsNone(self.room())
 
     def test_silence_that_the_pace_does_not_explain_ends_the_pacing(self):
@@ -63,10 +67,23 @@ class PollPacerTests(SynchronousTestCase):
             self.overload(ends_at=ends_at)
             self.assertEqual(self.room(), room)
 
-    def test_only_a_majority_of_slow_responders_holds_polls_back(self):
-        for slow, fast, room in ("a", "x", None), ("ab", "x", 4), ("ab", "xy", None):
+    def test_only_a_majority_of_very_slow_responders_holds_polls_back(self):
+        for slow, fast, room in ("a", "x", None), ("ab", "x", 1), ("ab", "xy", None):
             self.setUp()
-            self.overload(slow=slow, fast=fast)
+            self.overload(2, slow=slow, fast=fast)
+            self.assertEqual(self.room(), room)
+
+    def test_one_responder_sets_the_pace_if_it_completes_three_polls_per_timeout(self):
+        self.overload(0.9, fast="xy")
+        self.assertEqual(self.room(), 3)
+
+    def test_window_of_collecting_calls_shrinks_when_they_are_late_and_grows_when_they_are_whole(self):
+        for is_late, is_whole, room in (True, True, 0), (False, False, 4), (False, True, 5):
+            self.setUp()
+            for number in range(10):
+                self.pacer.on_offer(str(number))
+            for number in range(4):
+                self.pacer.on_collected(str(number), is_late, is_whole)
             self.assertEqual(self.room(), room)
 
     def test_response_makes_room_although_its_poll_still_waits_for_another_peer(self):
@@ -93,5 +110,5 @@ class PollPacerTests(SynchronousTestCase):
             self.assertEqual(not self.pacer.has_room(TIMEOUT), is_paced)
 
     def test_responders_beyond_the_limit_are_not_measured(self):
-        self.overload(slow=[f"slow {n}" for n in range(100)], fast=[f"fast {n}" for n in range(MAX_RESPONDERS // 2)])
+        self.overload(2, slow=[f"slow {n}" for n in range(100)], fast=[f"fast {n}" for n in range(MAX_RESPONDERS // 2)])
         self.assertIsNone(self.room())

@@ -42,6 +42,25 @@ class BatchTests(SynchronousTestCase):
             self.assertGreaterEqual(min(counts), 1)
             self.assertLess(took, 31)
 
+    def test_one_responder_that_is_a_little_too_slow_sets_the_pace(self):
+        counts, _ = self.finish(self.begin((0.75, 1), (0, 1), (0, 1)))
+        self.assertEqual(set(counts[20:]), {3})
+
+    def test_long_responses_slow_a_batch_to_the_rate_of_its_line(self):
+        for rate, limit in (250_000, 26), (100_000, 65), (1e8, 4):
+            network = self.network = MemoryNetwork()
+            caller = network.node()
+            for _ in range(3):
+                network.node().on_direct(lambda _: "x" * 30_000)
+            network.settle()
+            network.world.shape(network._peers[caller], rate, rate)
+            self.began = network.world.now
+            counts, took = self.finish(gatherResults([caller.ask_all(number) for number in range(CALLS)]))
+            self.assertEqual(set(counts[20 if rate < 250_000 else 0 :]), {3}, counts)
+            self.assertLess(took, limit)
+            network.advance(0.1)
+            self.assertEqual(caller.shell.core.polls._pacers, {})
+
     def test_slow_concurrent_handlers_are_not_paced(self):
         counts, took = self.finish(self.begin((3, None), (3, None)))
         self.assertEqual(set(counts), {2})

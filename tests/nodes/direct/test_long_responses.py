@@ -54,6 +54,12 @@ class LongResponseTests(SynchronousTestCase):
         outcome = self.network.result((node or self.caller).directs.request(offer.peer, offer.poll, COLLECT_TOPIC))
         return outcome.fault is None
 
+    def test_collected_response_does_not_expire_later(self):
+        self.patch(long_responses, "HOLD_SECONDS", 1)
+        self.assertEqual(self.ask()[self.ann.id], LONG)
+        self.network.advance(2)
+        self.assertEqual(self.warnings(), [])
+
     def test_responses_up_to_message_max_arrive_without_a_warning(self):
         for value in "x" * (REPLY_MAX - 2), "x" * (REPLY_MAX - 1), bytes(100_000), "x" * (LAN.message_max - 1_000):
             self.ann.on_direct(lambda request, value=value: value)
