@@ -36,6 +36,7 @@ def run_seeds(
         if result.violations:
             bad += 1
             if options.shrink:
+                print(f"shrinking seed {seed}: {result.violations[0]}", flush=True)
                 result = play(fuzz.shrink(result.plan, play))
             lines = [f"  VIOLATED {violation}" for violation in result.violations[:MAX_VIOLATIONS_SHOWN]]
             lines.append(f"  to reproduce: {parser.prog} --first {seed} --seeds 1 --shrink")

@@ -129,6 +129,7 @@ def _fuzz(first: int, seeds: int, peers: int) -> int:
         events += result.events
         if result.violations:
             bad += 1
+            print(f"seed {seed}", *_format_violations(result), "  shrinking the plan...", sep="\n", flush=True)
             print(_format_failure(seed, peers, result), flush=True)
         if (seed - first) % 50 == 49:
             took = time.perf_counter() - begin
@@ -175,11 +176,13 @@ def _paper(options: argparse.Namespace) -> int:
     return int(bool(found))
 
 
+def _format_violations(result: fuzz.FuzzResult) -> list[str]:
+    return [f"  VIOLATED {violation}" for violation in result.violations[:MAX_VIOLATIONS_SHOWN]]
+
+
 def _format_failure(seed: int, peers: int, result: fuzz.FuzzResult) -> str:
     short = fuzz.play(fuzz.shrink(result.plan))
-    lines = [f"seed {seed}", *(f"  VIOLATED {violation}" for violation in result.violations[:MAX_VIOLATIONS_SHOWN])]
-    lines += ["  minimal plan:", describe(short.plan)]
-    lines += [f"  VIOLATED {violation}" for violation in short.violations[:MAX_VIOLATIONS_SHOWN]]
+    lines = ["  minimal plan:", describe(short.plan), *_format_violations(short)]
     lines += [f"  to reproduce: python -m twisted_p2p.sim fuzz --first {seed} --seeds 1 --peers {peers}"]
     return "\n".join(lines)
 
