@@ -1,14 +1,17 @@
 """A node without a data directory waits for its unsent messages when it stops, and logs what it discards."""
 
+import signal
 import time
 from types import SimpleNamespace
 
+from twisted.internet.task import Clock
 from twisted.logger import LogLevel
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from tests.net.machines import MachinesCase
-from twisted_p2p import AskError
+from twisted_p2p import LAN, AskError
+from twisted_p2p.nodes import stop_wait
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.stop_wait import StopRequest
 from twisted_p2p.nodes.wire_errors import STOPPING
@@ -26,6 +29,18 @@ class StopRequestTests(SynchronousTestCase):
             request.record()
             self.assertTrue(request.covers(before + window - 0.01))
             self.assertFalse(request.covers(time.monotonic() + window))
+
+    def test_copy_of_the_first_sigterm_during_a_shutdown_does_not_end_the_wait(self) -> None:
+        clock, handlers, calls = Clock(), {}, []
+        self.patch(stop_wait, "time", SimpleNamespace(monotonic=clock.seconds))
+        signals = {**vars(signal), "getsignal": lambda _: print, "signal": handlers.__setitem__}
+        self.patch(stop_wait, "signal", SimpleNamespace(**signals))
+        reactor = SimpleNamespace(running=True, _stopped=True, sigTerm=print, callFromThread=lambda *_: calls.append(1))
+        stop_wait.StopWait(reactor, SimpleNamespace(core=SimpleNamespace(config=LAN)), list).begin(None)
+        for pause, ends in (5, 0), (0.5, 0), (1, 1):
+            clock.advance(pause)
+            handlers[signal.SIGTERM](signal.SIGTERM, None)
+            self.assertEqual(len(calls), ends)
 
 
 class StopWaitTests(MachinesCase):
