@@ -12,6 +12,7 @@ from twisted_p2p.core.actions import Dial, UnsentAtLeave
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.metadata import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.core.handoff import GiveUp, Outlook, give_up_reason
+from twisted_p2p.core.links.link_state import LinkPurpose
 
 ALONE, STALLED, ENDED = "no other peer is connected", "its neighbours have stopped accepting them", "the wait was ended"
 WRITE = message("x").replace(b'"values"', b'"topic":"%bprices","values"' % DICTIONARY_TOPIC_PREFIX.encode())
@@ -269,13 +270,13 @@ class HandoffTests(SynchronousTestCase):
         self.stage.leave(is_volatile=True)
         self.assertEqual((self.stage.finished, self.stage.unsent), (True, [UnsentAtLeave(1, ALONE)]))
 
-    def test_leaving_peer_confirms_to_each_neighbour_what_it_has_received_from_it(self) -> None:
+    def test_leaving_peer_confirms_to_each_neighbour_what_it_has_received(self) -> None:
         silent = self.stage.befriend(Puppet(0x20))
         self.line.send_lines(self.line.puppet.bundle(1), self.line.puppet.bundle(2))
         self.stage.leave()
         self.stage.pass_time(1)
         self.assertEqual(self.line.peek()[-2:], [wire.Frontier([(*self.line.puppet.stream, 3)]), wire.Bye("leaving")])
-        self.assertNotIsInstance(silent.peek()[-2], wire.Frontier)
+        self.assertEqual(silent.peek()[-2:], self.line.peek()[-2:])
 
     def test_neighbour_that_announces_its_departure_is_asked_about_unconfirmed_messages(self) -> None:
         for has_sent, leaver, queries in ((True, 0x10, 1), (False, 0x10, 0), (True, 0x20, 0)):
@@ -313,14 +314,26 @@ class HandoffTests(SynchronousTestCase):
         self.neighbour_leaves()
         self.assertEqual(self.refuse_dials(2), 4)
 
-    def test_restart_is_not_awaited_once_another_leaving_neighbour_has_the_messages(self) -> None:
+    def test_restart_is_awaited_although_another_leaving_neighbour_has_the_messages(self) -> None:
         other = self.stage.befriend(Puppet(0x20))
         other.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True, True))
         self.leave_with_backlog()
         self.neighbour_leaves()
         self.confirm(5, other)
-        self.stage.pass_time(0.3)
-        self.assertEqual((self.stage.finished, self.stage.take_dials()), (True, []))
+        self.assert_finishes_after(LAN.ping_timeout, UnsentAtLeave(5, GiveUp.UNSTORED.value))
+
+    def test_messages_that_a_departed_server_lacks_are_reported_at_once_although_a_leaver_has_them(self) -> None:
+        for stored, discarded in (3, [UnsentAtLeave(2, GiveUp.UNSTORED.value)]), (5, []):
+            self.setUp()
+            other, root = self.stage.befriend(Puppet(0x20)), self.stage.core.membership.digest.root()
+            other.send_lines(*map(other.puppet.bundle, range(1, 6)))
+            self.line.send(wire.Roots(root, "0" * 16, False, True))
+            self.neighbour_leaves(wire.Frontier([(*other.puppet.stream, stored + 1)]))
+            self.stage.pass_time(10)
+            other.send(wire.Roots(root, "0" * 16, True, True))
+            self.stage.leave(is_volatile=True)
+            self.stage.pass_time(0.3)
+            self.assertEqual((self.stage.finished, self.stage.unsent), (True, discarded))
 
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()
@@ -384,7 +397,7 @@ class StayingNeighbourTests(SynchronousTestCase):
     def begin_to_leave(self, line: Line, is_level: bool = True) -> None:
         core = self.stage.core
         streams = core.positions.digest.root() if is_level else "0" * 16
-        line.send(wire.Roots(core.membership.digest.root(), streams, leaving=True))
+        line.send(wire.Roots(core.membership.digest.root(), streams, answer=True, leaving=True))
 
     def outcome_after(self, seconds: float) -> tuple[bool, int]:
         self.stage.pass_time(seconds)
@@ -445,6 +458,12 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.add_member()
         self.begin_to_leave(self.server, is_level=False)
         self.server.send(wire.Positions([(*self.stream, 4)], []))
+        self.stage.leave(is_volatile=True)
+        self.assertEqual(self.outcome_after(LAN.leave_timeout + LAN.ping_timeout + 0.2), (True, 3))
+
+    def test_member_that_cannot_be_asked_because_a_probe_hangs_causes_a_warning(self) -> None:
+        self.stage.core.links.dial_peer(LinkPurpose.PROBE, self.add_member().record())
+        self.begin_to_leave(self.server, is_level=False)
         self.stage.leave(is_volatile=True)
         self.assertEqual(self.outcome_after(LAN.leave_timeout + LAN.ping_timeout + 0.2), (True, 3))
 

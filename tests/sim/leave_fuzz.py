@@ -161,9 +161,7 @@ def play(plan: FaultPlan, world_class: type[World] = _World) -> FuzzResult:
     if others:
         world.run(61 * any(name in FAULTS for name in names))
         unsettled = settles(world, 300, step=2, checks=(validity, agreement, positions_equal))
-        # While the others are down, several leavers cannot tell that from the stop of the whole network.
-        is_ambiguous = RESTART in names and len(leavers) > 1
-        found += unsettled or ([] if is_ambiguous else departed_validity(world, leavers))
+        found += unsettled or departed_validity(world, leavers)
     elif took >= LAN.leave_timeout + LAN.ping_timeout and any(peer.core.leaving.handoff.failure for peer in leavers):
         # That is the first timeout that would end a circular wait. Without a timeout, the lines were just slow.
         found.append(f"circular wait: leaving took {took:.1f} s")

@@ -48,6 +48,8 @@ class SuccessorSearch:
     """The members that are yet to be asked; None before the search."""
     _unreachable: dict[str, None] = attrs.field(factory=dict)
     """The members whose response has been overdue, and has not arrived."""
+    _dialled: dict[str, float] = attrs.field(factory=dict)
+    """Since when each candidate has been passed over, because another dial or request to it is pending."""
     _redialled_at: float = -inf
 
     @property
@@ -74,6 +76,9 @@ class SuccessorSearch:
                 del self.asked[peer]
             elif self.turn.now >= asked_at + self.turn.config.leave_timeout:
                 self._unreachable[peer] = None
+        for peer in self._candidates or ():
+            if self.turn.now >= self._dialled.get(peer, inf) + self.turn.config.leave_timeout:
+                self._unreachable[peer] = None
         self.awaited = {peer: until for peer, until in self.awaited.items() if self.turn.now < until}
 
     def stop(self, keeps_requests: bool) -> None:
@@ -95,7 +100,11 @@ class SuccessorSearch:
                 self._request(peer)
         for peer in [*self._candidates]:
             is_occupied = self.copies.stays(peer) and self.overlay.is_occupied_with(membership.entries[peer].record)
-            if len(self.asked) < self.overlay.target and not is_occupied:
+            if is_occupied:
+                self._dialled.setdefault(peer, self.turn.now)
+                continue
+            self._dialled.pop(peer, None)
+            if len(self.asked) < self.overlay.target:
                 self._candidates.remove(peer)
                 self.overlay.forget_refusal(peer)
                 self._request(peer)

@@ -94,6 +94,28 @@ class LeaversTests(SynchronousTestCase):
             self.assertEqual(len(server.received) + reported([sender]), 5)
             self.assertEqual(reported([sender]) > 0, downtime > LAN.ping_timeout)
 
+    def test_two_programs_that_stop_while_their_server_restarts_deliver_or_report(self):
+        for downtime in (2, 20):
+            server, site = self.network(3, rate=32_000)
+            broadcast_from(site[:1], 15, "x" * 10_000)
+            self.world.callLater(1, restart, self.world, server, downtime)
+            leave_together(self.world, site)
+            self.world.run(downtime)
+            self.assertEqual(len(server.received) + reported(site[:1]), 15)
+            self.assertEqual(reported(site) > 0, downtime > LAN.ping_timeout)
+
+    def test_network_with_some_data_directories_stops_in_any_order_quickly_and_without_a_warning(self):
+        for seed in range(sized(12, 60)):
+            self.network((3, 6, 12)[seed % 3], seed, rate=0)
+            world, pause = self.world, (0, 0.03, 0.3, 5)[seed % 4]
+            broadcast_from(world.peers, 3)
+            world.run(0.1)
+            for peer in world.rng.sample(world.peers, len(world.peers)):
+                world.run(pause)
+                peer.leave(is_volatile=world.rng.random() < 0.6)
+            world.run(LAN.leave_timeout + 1)
+            self.assertEqual((all(peer.finished for peer in world.peers), reported(world.peers)), (True, 0), seed)
+
     def test_sender_that_stops_after_its_server_does_not_warn_of_what_has_arrived(self):
         for server_class in (SimPeer, ReleasedPeer):
             world = World(0, latency=LATENCY)
