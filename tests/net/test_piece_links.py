@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from typing import Any
+from unittest import skipUnless
 from unittest.mock import Mock
 
 from hypothesis import example, given
@@ -15,6 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import HandOver
 from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRANSFERS
+from twisted_p2p.core.files.compression import CHUNK_SIZE, HAS_ZSTD, LineGauge, compress
 from twisted_p2p.core.files.ledger import UploadLedger
 from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT
 from twisted_p2p.core.files.upload_queue import CROWD_SIZE, UploadQueue
@@ -24,7 +26,6 @@ from twisted_p2p.net.file_traffic import UploadLimit
 from twisted_p2p.net.piece_links import OPEN_TIMEOUT, PieceLinks
 from twisted_p2p.net.piece_protocol import (
     BYTES_PER_ACK,
-    CHUNK_SIZE,
     IDLE_TIMEOUT,
     LINE_MAX,
     MAX_IGNORED_LINES,
@@ -252,6 +253,18 @@ class PieceLinkTests(SynchronousTestCase):
         pair.exchange()
         self.assertEqual(reports, [True, False])
 
+    def test_batch_waits_for_a_slow_disk_and_so_does_a_piece_that_blocks_no_other_file(self) -> None:
+        for part, next_file in ("files:0-0", "other"), (0, FILE):
+            pair, read = Pair({}), Deferred()
+            pair.uploader._find = lambda _, name, read=read: None if name == 1 else ServedPart(4, lambda *_: read)
+            asked = pair.downloader.get(FILE, part, 4)
+            pair.downloader.get(next_file, 1, 1).addErrback(lambda _: None)
+            pair.exchange()
+            pair.clock.pump([DISK_TIMEOUT] * 3)
+            read.callback(b"slow")
+            pair.exchange()
+            self.assertEqual(self.successResultOf(asked), b"slow")
+
     def test_part_that_waits_for_the_disk_is_reported_missing_and_blocks_no_others(self) -> None:
         pair, reads = Pair({1: b"awake", 2: b"too"}), list[Deferred[bytes | None]]()
 
@@ -262,7 +275,7 @@ class PieceLinkTests(SynchronousTestCase):
         find = pair.find
         pair.uploader._find = lambda file, part: ServedPart(9 * CHUNK_SIZE, read) if part == 0 else find(file, part)
         asked = [
-            pair.downloader.get(FILE, part, size)
+            pair.downloader.get(FILE if part else "asleep", part, size)
             for part, size in ((0, 9 * CHUNK_SIZE), (1, 5), (0, 9 * CHUNK_SIZE), (2, 3))
         ]
         pair.exchange()
@@ -589,3 +602,28 @@ class PieceLinkOpeningTests(SynchronousTestCase):
         links.on_handover(HandOver(7, FILE, give=True, is_ours=False), Wire())
         clock.advance(UNUSED_TIMEOUT)
         core.set_unused.assert_called_once_with(7, True, UNUSED_TIMEOUT)
+
+
+@skipUnless(HAS_ZSTD, "Zstandard is not installed")
+class CompressedLinkTests(SynchronousTestCase):
+    def request(self, gauge, upload_rate=0):
+        pair, self.progress = Pair({0: b"text" * CHUNK_SIZE}, UploadLimit(Clock(), upload_rate)), []
+        pair.downloader._gauge, pair.uploader._compress = gauge, lambda peer, content: succeed(compress(content))
+        return pair, pair.downloader.get(FILE, 0, 4 * CHUNK_SIZE, self.progress.append, is_patient=False)
+
+    def test_response_is_compressed_for_a_slow_line_or_an_upload_limit_and_progress_counts_content(self):
+        for gauge, upload_rate, is_compressed in (
+            (LineGauge(), 0, True),
+            (LineGauge(is_fast=True), 0, False),
+            (LineGauge(is_fast=True), 10_000, True),
+            (None, 10**9, False),
+        ):
+            pair, asked = self.request(gauge, upload_rate)
+            pair.exchange(3 if is_compressed else CHUNK_SIZE)
+            self.assertEqual((self.successResultOf(asked), sum(self.progress)), (pair.parts[0], 4 * CHUNK_SIZE))
+            self.assertEqual(pair.downloader._meter.received["g"].total < 1_000, is_compressed)
+
+    def test_invalid_chunk_closes_the_link(self):
+        pair, asked = self.request(LineGauge())
+        pair.downloader.on_data(b'{"title":"#GIVEN","bytes":900,"zstd":true}\n\0\0\0\4junk')
+        self.failureResultOf(asked, PeerLost)

@@ -15,6 +15,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.logs import logged, texts
 from tests.net.memory import Net, Transport
 from twisted_p2p.core.directory.reachability_format import behind_nat
 from twisted_p2p.core.overlay.reachability_check import ReachabilityMonitor
@@ -60,6 +61,14 @@ class RelayCircuitTests(SynchronousTestCase):
         one, two = Connection(), Connection()
         splice(one, two, self.rate_limiter)  # type: ignore[arg-type]
         return one, two
+
+    def test_relay_warns_once_if_it_may_forward_more_than_its_upload_limit(self) -> None:
+        for relay_rate, upload_rate, count in (900, 100, 1), (0, 100, 1), (100, 100, 0), (900, 0, 0):
+            events = logged(self)
+            limiter = CircuitRateLimiter(Clock(), relay_rate, ShellCounters(), lambda rate=upload_rate: rate)
+            for _ in range(3):
+                limiter.charge(2**20)
+            self.assertEqual(sum("--relay-rate" in text for text in texts(events)), count)
 
     def test_bytes_are_forwarded_in_both_directions_and_counted(self) -> None:
         self.begin()

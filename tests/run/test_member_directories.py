@@ -36,7 +36,7 @@ EVERY_OPTION = (
     "--advertise example.org:7 --network shop --max-known 100 --synchronous full --retention 16M --relay-rate 1M "
     "--history all --network-key-file key --allow allow --deny deny --events=- --web 8080 --web-token-file token "
     "--web-folder pages --web-origin http://localhost:3000 --about nick=bob --about room=1 "
-    "--proxy socks5://proxy.example --log-level debug --upload-rate 1.5M"
+    "--proxy socks5://proxy.example --log-level debug --upload-rate 1.5M --compression off"
 )
 
 

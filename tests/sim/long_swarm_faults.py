@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import attrs
@@ -10,6 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.sim.swarm_cases import MIB, MODIFIED, Line, differing_files, random_contents, write_files
 from tests.sim.swarms import JOIN_TIME, make_world, shape, stop_all, wait_for
 from twisted_p2p import LAN, FolderIncomplete
+from twisted_p2p.core.files.compression import HAS_ZSTD
 
 
 class SwarmFaultTests(SynchronousTestCase):
@@ -17,8 +19,8 @@ class SwarmFaultTests(SynchronousTestCase):
         self.world, self.root = make_world(0, 0.04), Path(self.mktemp()).absolute()
         self.addCleanup(stop_all, self.world)
 
-    def launch(self, line, upload_limit=0):
-        host = self.world.launch(config=attrs.evolve(LAN, pieces_rate=upload_limit))
+    def launch(self, line, upload_limit=0, **settings):
+        host = self.world.launch(config=attrs.evolve(LAN, pieces_rate=upload_limit, **settings))
         shape(self.world, host, line)
         self.folder(host).mkdir(parents=True)
         self.world.run(JOIN_TIME)
@@ -33,6 +35,49 @@ class SwarmFaultTests(SynchronousTestCase):
 
     def fetch(self, hosts, item, **options):
         return [host.node.fetch(item, self.folder(host), **options) for host in hosts]
+
+    def test_fetch_outlasts_a_slow_disk_at_either_end_and_a_sleeping_receiver(self):
+        small = {f"note{number}": 50_000 for number in range(50)}
+        for sizes, name in (small, ""), ({"film": 3 * MIB}, ""), ({"video": 3 * MIB}, "video"):
+            publisher, receiver, contents = self.launch(Line(2000)), self.launch(Line(2000)), random_contents(sizes)
+            write_files(self.folder(publisher), contents)
+            item = wait_for(self.world, publisher.node.share(self.folder(publisher) / name))
+            fetch = receiver.node.fetch(item, self.folder(receiver) / name, timeout=20)
+            for fault, seconds in (publisher.pause_disk, 7), (receiver.sleep, 40), (receiver.pause_disk, 50):
+                self.world.run(1)
+                self.assertNoResult(fetch)
+                fault(seconds)
+                self.world.run(seconds)
+            wait_for(self.world, fetch)
+            self.assertEqual(differing_files(self.folder(receiver), contents), [])
+
+    def test_fetch_from_a_publisher_whose_disk_hangs_ends_at_its_timeout(self):
+        publisher, receiver = self.launch(Line(20_000)), self.launch(Line(20_000))
+        item = self.share(publisher, random_contents({f"{number}": MIB + 1 for number in range(20)}))
+        [fetch] = self.fetch([receiver], item, timeout=10)
+        self.world.run(1)
+        publisher.pause_disk(1000)
+        self.world.run(13)
+        self.assertIn("No data arrived for 10 s", str(self.failureResultOf(fetch, FolderIncomplete).value))
+
+    def test_publisher_sends_no_zeros_while_its_folder_is_missing(self):
+        publisher, receiver = self.launch(Line(20_000), compression=0), self.launch(Line(20_000))
+        item = self.share(publisher, random_contents({f"{number}": 300_000 for number in range(10)}))
+        moved = self.folder(publisher).rename(self.root / "moved")
+        self.assertRaises(FolderIncomplete, wait_for, self.world, *self.fetch([receiver], item, timeout=None))
+        self.assertLess(self.world.lines[publisher].up.payload, 50_000)
+        moved.rename(self.folder(publisher))
+        wait_for(self.world, *self.fetch([receiver], item))
+
+    def test_content_is_compressed_unless_either_peer_turns_that_off(self):
+        for size in 100_000, 2 * MIB:
+            for modes in (1, 1), (1, 0), (0, 1):
+                publisher, receiver = (self.launch(Line(20_000), compression=mode) for mode in modes)
+                contents = {"text": os.urandom(size // 2).hex().encode()}
+                wait_for(self.world, *self.fetch([receiver], self.share(publisher, contents)))
+                self.assertEqual(differing_files(self.folder(receiver), contents), [])
+                sent = publisher.parts.serving.meter.sent[receiver.peer].total
+                self.assertApproximates(sent / size, 0.53 if all(modes) and HAS_ZSTD else 1, 0.05)
 
     def test_fetches_time_out_after_the_publisher_has_stopped(self):
         publisher, *receivers = (self.launch(Line(2000)) for _ in range(3))

@@ -18,9 +18,11 @@ from twisted_p2p.core.actions import HandOver, WriteLines
 from twisted_p2p.net.clocks import MonotonicReactor
 from twisted_p2p.net.piece_links import PieceLinks
 from twisted_p2p.net.piece_protocol import PieceLink
+from twisted_p2p.nodes.files.disk_threads import STUCK_TIMEOUT
+from twisted_p2p.nodes.waiters import pause
 from twisted_p2p.sim.access_lines import SEGMENT, AccessLine, LineTransfer, SharedLine
 from twisted_p2p.sim.connection import SimConnection, SimPipe
-from twisted_p2p.sim.node_shell import SimProcess
+from twisted_p2p.sim.node_shell import ProcessClock, SimProcess
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
@@ -144,6 +146,26 @@ class PieceSocket:
             self.handler.on_drained()
 
 
+class FreezableClock(ProcessClock):
+    """A clock whose timers fire late if its host is frozen."""
+
+    def __init__(self, host: PieceHost) -> None:
+        super().__init__(host.world)
+        self._host = host
+
+    def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> Any:
+        def call() -> None:
+            if self._host.frozen:
+                handle.function = call  # still pending, so that its owner can cancel it
+                self._host.when_thawed(lambda: handle.active() and call())
+            else:
+                handle.function = None
+                function(*args, **kwargs)
+
+        handle = super().callLater(delay, call)
+        return handle
+
+
 class PieceHost(SimPeer):
     """A peer that runs a `Node` with piece links.
 
@@ -164,6 +186,7 @@ class PieceHost(SimPeer):
     def launch(self, **settings: Any) -> None:
         """Start a process with these arguments of `Node`."""
         process = self.process = SimProcess(self)
+        process.clock = FreezableClock(self)
         self._settings = settings
         # Piece links reset their timers, which the world's timers do not support.
         clock = MonotonicReactor(process.clock, self.world.seconds)
@@ -179,6 +202,30 @@ class PieceHost(SimPeer):
     def kill(self) -> None:
         self.process.clock.is_killed, self.sockets = True, {}
         super().kill()
+
+    def sleep(self, seconds: float) -> None:
+        """Suspend the machine. Its network returns two seconds after it wakes."""
+        self.freeze()
+        self.world.unplug(self)
+        self.world.callLater(seconds, self.thaw)
+        self.world.callLater(seconds + 2, self.world.plug, self)
+
+    def pause_disk(self, seconds: float) -> None:
+        """Withhold the results of all disk tasks that begin in the next `seconds`, until those have passed."""
+        pool, world, clock = self.parts.serving.disks, self.world, self.process.clock
+        until, blocked_at = world.now + seconds, dict[str, float]()
+
+        def delay(result: Any, file: str) -> Any:
+            if not file or world.now >= until:
+                return result
+            blocked_at.setdefault(file, world.now)
+            return pause(clock, until - world.now).addCallback(lambda _: result)
+
+        def pausing(submit: Any) -> Any:
+            return lambda file, task: submit(file, task).addCallback(delay, file)
+
+        pool.submit, pool.submit_steps = pausing(pool.submit), pausing(pool.submit_steps)
+        pool.is_stuck = lambda file: blocked_at.get(file, until) + STUCK_TIMEOUT <= world.now < until
 
     def crash(self) -> None:
         """Kill the process. Its fetches are cancelled, because they would otherwise keep their files locked."""

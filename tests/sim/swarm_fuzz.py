@@ -47,6 +47,9 @@ SPELLS = ("slow spell", "restart", "new address")
 """The faults after which a peer serves its content again."""
 DEPARTURES = ("leaves", "vanishes", "corrupts", "corrupts some", "withholds", "garbles", "stalls")
 """The faults after which a peer's content no longer counts."""
+SPIN_UP, DISK_PAUSE, SLEEP = PAUSES = "disk spins up", "receiver's disk pauses", "receiver sleeps"
+SPIN_UP_TIME, PAUSE_TIME = 12.0, 80.0
+"""A receiver's pause outlasts the timeout of its fetch."""
 ALL_LEAVE = "all holders vanish"
 GONE = "content disappears"
 THROTTLED, SLOW_DISK, CROWDED = CONDITIONS = "throttled holder", "slow disk", "crowd rules"
@@ -87,6 +90,9 @@ def generate_plan(seed: int) -> FaultPlan:
     peers = rng.randint(5 if has_fast_publisher(seed) else 3, 7)
     steps += [FaultStep(0.0, what, rng.getrandbits(32)) for what in CONDITIONS if rng.random() < 0.3]
     steps += [FaultStep(round(rng.uniform(1, 8), 2), GONE, rng.getrandbits(32))] * (rng.random() < 0.2)
+    steps += [
+        FaultStep(round(rng.uniform(0, 4), 2), what, rng.getrandbits(32)) for what in PAUSES if rng.random() < 0.25
+    ]
     timed = tuple(sorted(steps, key=lambda step: step.at))
     return FaultPlan(seed, peers, LAN, latency, 0.0, 0.0, timed, at_home)
 
@@ -110,6 +116,11 @@ def draw_versions(kind: str, rng: random.Random) -> list[Contents]:
 def _edit(data: bytes, rng: random.Random) -> bytes:
     blocks = [data[at : at + BLOCK_SIZE] for at in range(0, len(data), BLOCK_SIZE)]
     return b"".join(rng.randbytes(len(block)) if rng.random() < 0.4 else block for block in blocks)
+
+
+def compressible(data: bytes) -> bytes:
+    """Return random data as text of the same length, which shrinks to a half."""
+    return data.translate(b"0123456789abcdef" * 16)
 
 
 def marks_in(files: Iterable[bytes]) -> dict[bytes, int]:
@@ -150,6 +161,9 @@ class Swarm:
         rng = self.rng = random.Random(f"swarm hosts {plan.seed}")
         self.kind = KINDS[plan.seed % len(KINDS)]
         self.versions = draw_versions(self.kind, rng)
+        # The check of the disk backlog assumes that content arrives no faster than the line's rate.
+        if plan.seed % 5 == 4 and all(step.what != SLOW_DISK for step in plan.steps):
+            self.versions = [{name: compressible(data) for name, data in each.items()} for each in self.versions]
         self.hosts = [world.launch() for _ in range(plan.peers)]
         count = min(plan.peers - 1, rng.choice((1, 1, 2, 3)))
         self.holders, self.receivers = self.hosts[:count], self.hosts[count:]
@@ -165,7 +179,7 @@ class Swarm:
         self.began = 0.0
         self.moved_at: dict[PieceHost, float] = {}
         self.disks = SlowDisks(world)
-        self.gone_at = inf
+        self.gone_at, self.paused_until = inf, 0.0
         self.advanced: dict[PieceHost, tuple[int, float]] = {}
         self.overdue = set[PieceHost]()
 
@@ -222,7 +236,10 @@ class Swarm:
             seconds = max(seconds, self.time_limit())
             for host, (_, advanced_at) in self.advanced.items():
                 is_running = host in self.receivers and host.running and host not in self.results
-                if is_running and world.now > max(advanced_at, self.gone_at) + TIMEOUT + TIMEOUT_SLACK:
+                if (
+                    is_running
+                    and world.now > max(advanced_at, self.gone_at, self.paused_until) + TIMEOUT + TIMEOUT_SLACK
+                ):
                     self.overdue.add(host)
 
     def time_limit(self) -> float:
@@ -233,8 +250,9 @@ class Swarm:
         rate = KBIT * min(max(uplinks, default=inf), *(self.lines[host].up for host in others))
         size = sum(map(len, self.versions[-1].values()))
         seconds = LINE_FACTOR * size * (len(self.receivers) / rate + self.happened[SLOW_DISK] / DISK_RATE)
-        faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE))
+        faults = sum(self.happened[what] for what in (*SPELLS, *PAUSES, *DEPARTURES, ALL_LEAVE))
         seconds += SECONDS_PER_FAULT * (1 + faults) + LONGEST_SPELL * self.happened["slow spell"]
+        seconds += PAUSE_TIME * sum(self.happened[what] for what in PAUSES)
         return seconds + (TIMEOUT + TIMEOUT_SLACK) * self.happened[GONE]
 
     def start_fetch(self, host: PieceHost, life: int) -> None:
@@ -253,8 +271,10 @@ class Swarm:
         if step.what in CONDITIONS:
             self._set_condition(step.what, rng)
             return True
-        if not all(host.running for host in self.reliable):
+        if not all(host.running for host in self.reliable) or self.world.now < self.paused_until:
             return False
+        if step.what in PAUSES:
+            return self._pause(step.what, rng)
         if step.what == GONE:
             self._remove_content(rng)
             return True
@@ -283,6 +303,22 @@ class Swarm:
             self.holders[-1].node.set_upload_rate(rng.choice((1024, 1024, 20_480)))
             self.reliable.remove(self.holders[-1])
         self.happened[what] += 1
+
+    def _pause(self, what: str, rng: random.Random) -> bool:
+        """Pause the disks of all holders briefly, or for long a receiver on which no other peer depends."""
+        if what == SPIN_UP:
+            for host in self.holders:
+                host.pause_disk(SPIN_UP_TIME)
+            self.paused_until = self.world.now + SPIN_UP_TIME
+        else:
+            host = rng.choice(self.receivers)
+            others = [other for other in self.reliable if other is not host]
+            if host not in self.active or host not in self.reliable or not self._have_everything(others):
+                return False
+            (host.sleep if what == SLEEP else host.pause_disk)(PAUSE_TIME)
+            self.paused_until = self.world.now + PAUSE_TIME + REJOIN_TIME * (what == SLEEP)
+        self.happened[what] += 1
+        return True
 
     def _remove_content(self, rng: random.Random) -> None:
         """Let every peer that has a complete copy leave or vanish, whatever the others have."""
@@ -417,7 +453,7 @@ class Swarm:
             had = marks_in(reused if self.older[host] >= 0 else ())
             needed += sum(size for mark, size in wanted.items() if mark not in had)
         got = sum(self.world.lines[host].down.payload - host.relayed for host in self.receivers) - self.packed
-        faults = sum(self.happened[what] for what in (*SPELLS, *DEPARTURES, ALL_LEAVE, GONE, THROTTLED))
+        faults = sum(self.happened[what] for what in (*SPELLS, *PAUSES, *DEPARTURES, ALL_LEAVE, GONE, THROTTLED))
         each = BLOCK_SIZE * (SURPLUS_BLOCKS + BLOCKS_PER_FAULT * faults) + IDLE_RATE * (self.world.now - self.began)
         allowed = round((1 + SURPLUS_SHARE) * needed + each * len(self.receivers))
         # Each file and each batch is verified by itself, so a corrupting holder can spoil each of them once.
@@ -435,7 +471,9 @@ def _alter_reads(host: PieceHost, alter: Callable[[bytes], object]) -> None:
     def on_result(result: object) -> object:
         return alter(result) if isinstance(result, bytes) and result else result
 
-    disks.submit = lambda *task: submit(*task).addCallback(on_result)
+    disks.submit = lambda file, task: (
+        submit(file, task) if "\0compress" in file else submit(file, task).addCallback(on_result)
+    )
 
 
 def _play_and_check(plan: FaultPlan, swarm_class: type[Swarm]) -> FuzzResult:

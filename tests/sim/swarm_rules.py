@@ -37,8 +37,8 @@ class Rule(NamedTuple):
 
 RULES = {
     "declines": Rule("thin", UploadLedger, "is_reserved", lambda *_: False),
-    "short-pipeline": Rule("home", pipeline, "_RECORD_BYTES", 2**18, 0.5),
-    "more-files": Rule("distant-photos", content_download, "SWARM_LANES", 5),
+    "short-pipeline": Rule("home", pipeline, "RECORD_BYTES", 2**18, 0.5),
+    "more-files": Rule("distant-photos", content_download, "LARGE_FILE_LANES", 5),
     "small-batches": Rule("folder", batch_pull, "MIN_BATCH_BYTES", 2**20),
     "far-slower": Rule("slow-holder", piece_selector, "_SLOWER_SECONDS", 1e6),
     "patience": Rule("slow-receiver", PieceSelector, "_is_patient", lambda *_: True, finish=min),

@@ -28,6 +28,18 @@ class PartFileTests(SynchronousTestCase):
         self.data = os.urandom(2 * MIN_PIECE_SIZE + 5)
         self.manifest = BytesInMemory.of(self.data).manifest
 
+    @posix_only("named pipes")
+    def test_pipe_or_link_to_a_stream_is_never_replaced(self) -> None:
+        begun = self.open(may_replace=True)
+        os.mkfifo(self.path)
+        (self.folder / "link").symlink_to(self.path.name)
+        (self.folder / "stdout").symlink_to("/proc/self/fd/1")
+        self.assertRaises(FileError, begun.finish)
+        for name in self.path.name, "link", "stdout":
+            steps = PartFile(str(self.folder / name), self.manifest, may_replace=True).begin()
+            self.assertIn("is a device, pipe", str(self.assertRaises(FileError, list, steps)))
+        self.assertTrue(self.path.is_fifo())
+
     def open(self, may_replace: bool = False) -> PartFile:
         part = PartFile(str(self.path), self.manifest, may_replace)
         self.addCleanup(part.close)

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from twisted.internet.defer import Deferred
 
+from twisted_p2p.core.files.compression import MIN_COMPRESSED_SIZE, ChunkDecoder, LineGauge
 from twisted_p2p.core.files.pipeline import Pipeline
 from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.file_traffic import BITMAP_PARTS, TrafficMeter
@@ -52,7 +53,8 @@ class _PendingPart:
         self.data = bytearray()
         self.needs_ack = False
         self.refusal: Declined | None = None
-        self.acked = 0
+        self.unacked = 0
+        self.chunks: ChunkDecoder | None = None
 
 
 class DownloadLink(PieceLink):
@@ -61,6 +63,7 @@ class DownloadLink(PieceLink):
     Args:
         waits_for_ready: Send no request until the uploader has sent `READY`.
         relay: The peer whose circuit carries the link, if any.
+        gauge: Decides whether to ask for compression. None turns compression off.
     """
 
     def __init__(
@@ -71,9 +74,11 @@ class DownloadLink(PieceLink):
         waits_for_ready: bool = False,
         meter: TrafficMeter | None = None,
         relay: str = "",
+        gauge: LineGauge | None = None,
     ) -> None:
         super().__init__(peer, transport, clock, meter)
-        self.relay = relay
+        self.relay, self._gauge = relay, gauge
+        self._chunk_began_at = 0.0
         self.pipeline = Pipeline()
         self.proposals: dict[str, int] = {}
         """The piece that the uploader proposes next, by file id."""
@@ -92,7 +97,7 @@ class DownloadLink(PieceLink):
         self._sent, self._window = 0, MIN_REQUEST_WINDOW
         """How many pending requests have been sent, and how many the uploader accepts at a time."""
         self._remaining = 0
-        """The remaining bytes of the current response."""
+        """The remaining bytes of the current response's content."""
 
     def get(
         self,
@@ -111,7 +116,10 @@ class DownloadLink(PieceLink):
         """
         may_queue = is_patient is not None and size > MAX_UNQUEUED_SIZE
         may_queue &= self._clock.seconds() < self._busy_since + BUSY_TIMEOUT
-        pending = _PendingPart(PieceLinkRequest(file, part, is_patient, may_queue), size, on_bytes)
+        wants_zstd = None
+        if self._gauge is not None and is_patient is not None and size >= MIN_COMPRESSED_SIZE:
+            wants_zstd = bool(self.relay) or not self._gauge.is_fast
+        pending = _PendingPart(PieceLinkRequest(file, part, is_patient, may_queue, wants_zstd), size, on_bytes)
         if self.has_ended:
             pending.done.errback(PeerLost())
             return pending.done
@@ -144,25 +152,48 @@ class DownloadLink(PieceLink):
                 self._sent += 1
                 self._transport.write(encode_line(pending.request))
 
+    def _add_content(self, pending: _PendingPart, data: bytes) -> int:
+        """Decode bytes of the current response, and return how much content they stand for. Raises ValueError."""
+        chunks, now = pending.chunks, self._clock.seconds()
+        if chunks is None:
+            is_first, length = not pending.data, len(pending.data) + self._remaining
+            pending.data += data
+            gained, is_last = len(data), len(data) == self._remaining
+        else:
+            is_first, length = not chunks.length, chunks.length
+            gained, is_last = self._remaining - chunks.feed(data), not chunks.length
+        if is_first:
+            self._chunk_began_at = now
+        if self._gauge is not None and pending.request.patient is not None:
+            self.pipeline.ratio = 1.0 if chunks is None else chunks.ratio
+            if is_last:
+                self._gauge.on_chunk(length, now - self._chunk_began_at)
+        return gained
+
     def _on_response_data(self, chunk: bytes) -> None:
         """Append bytes to the current response."""
         pending = self._pending[0]
-        pending.data += chunk
+        try:
+            gained = self._add_content(pending, chunk)
+        except ValueError:
+            self.end()
+            return
+        pending.unacked += len(chunk)
         file = "" if pending.request.part in BITMAP_PARTS else pending.request.file
         self._meter.count(self.peer, len(chunk), is_sent=False, file=file)
-        self._remaining -= len(chunk)
+        self._remaining -= gained
         self._heard_at, self._is_doubted = self._clock.seconds(), False
         if is_due := self._heard_at >= self._reported_at + ACK_INTERVAL:
             self._reported_at = self._heard_at
         if self._remaining:
-            is_ack_due = is_due and pending.needs_ack and len(pending.data) >= pending.acked + BYTES_PER_ACK
+            is_ack_due = is_due and pending.needs_ack and pending.unacked >= BYTES_PER_ACK
             if is_ack_due or (self._owes_ack and self._heard_at >= self._next_ack_at):
-                pending.acked = len(pending.data)
+                pending.unacked = 0
                 self._acknowledge()
         # Responses arrive in order, so file data is progress for the requests behind it too.
         for each in [*self._pending] if is_due and pending.on_bytes is not None else [pending]:
             if each.on_bytes is not None and not each.done.called:
-                each.on_bytes(len(chunk) if each is pending else 0)
+                each.on_bytes(gained if each is pending else 0)
         if not (self._remaining or self.has_ended):
             self._complete_request()
 
@@ -191,7 +222,8 @@ class DownloadLink(PieceLink):
             pending.done.errback(AskError("The peer does not have that part of the file."))
 
     def _take_raw_bytes(self, data: bytes, offset: int) -> int:
-        size = min(self._remaining, len(data) - offset)
+        chunks = self._pending[0].chunks if self._remaining else None
+        size = min(self._remaining if chunks is None else chunks.wanted, len(data) - offset)
         if size:
             self._on_response_data(data[offset : offset + size])
         return size
@@ -213,6 +245,8 @@ class DownloadLink(PieceLink):
         self._window = max(MIN_REQUEST_WINDOW, min(read_hint(header.room) or 0, MAX_QUEUED_REQUESTS))
         pending = self._pending[0]
         pending.needs_ack = header.ack is True
+        if header.zstd is True and pending.request.zstd is not None:
+            pending.chunks = ChunkDecoder(pending.data, size)
         if size > MAX_UNQUEUED_SIZE:
             self._busy_since = inf
         elif not size and header.busy is True and pending.request.queue:

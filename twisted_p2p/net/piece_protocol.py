@@ -18,10 +18,12 @@ from twisted_p2p.net.tls import enable_bulk_mode
 T = TypeVar("T")
 Bytes = bytes | bytearray
 ReadPartFunction = Callable[[int, int], Deferred[bytes | None]]
-"""Reads from a file, given the offset and the length. The result is None if the file has changed."""
+"""Reads from a file, given the offset and the length. The result is None if the file has changed, which aborts the
+response. An empty result at offset 0 denies the part.
+"""
+CompressFunction = Callable[[str, bytes], Deferred[bytes]]
+"""Compresses one chunk for a peer."""
 
-CHUNK_SIZE = 2**18
-"""Bytes per file read and per write."""
 LINE_MAX = 1_024
 """The maximum length in bytes of a request line or response header."""
 MAX_IGNORED_LINES = 1_000
@@ -65,12 +67,14 @@ class PieceLinkRequest(msgspec.Struct, frozen=True, tag_field="title", tag="#PIE
 
     `patient` is whether the uploader may decline. It is absent if the downloader sends no acknowledgements.
     `queue` is whether the request may have to wait for its turn.
+    `zstd` is whether the line is slow enough for compression. It is absent if the response must not be compressed.
     """
 
     file: str
     part: int | str
     patient: Any = None
     queue: Any = False
+    zstd: Any = None
 
 
 class PieceAck(msgspec.Struct, frozen=True, tag_field="title", tag="#GOT"):
@@ -91,6 +95,7 @@ class PieceResponseHeader(msgspec.Struct, frozen=True, tag_field="title", tag="#
         later: The request is declined, although the uploader has the part.
         busy: The request has not had its turn.
         ack: The uploader wants acknowledgements during this response, and at its end.
+        zstd: The `bytes` follow in chunks, which may be compressed.
     """
 
     bytes: int
@@ -99,6 +104,7 @@ class PieceResponseHeader(msgspec.Struct, frozen=True, tag_field="title", tag="#
     later: Any = False
     ack: Any = False
     busy: Any = False
+    zstd: Any = False
 
 
 def read_hint(hint: Any) -> int | None:

@@ -11,14 +11,15 @@ from OpenSSL import SSL
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
 
+from twisted_p2p.core.files.compression import CHUNK_SIZE, with_length
 from twisted_p2p.core.files.ledger import FirstCopy, UploadLedger
 from twisted_p2p.core.files.upload_queue import UploadQueue
 from twisted_p2p.net.file_traffic import BITMAP_PARTS, TrafficMeter, UploadLimit
 from twisted_p2p.net.piece_protocol import (
     BYTES_PER_ACK,
-    CHUNK_SIZE,
     IDLE_TIMEOUT,
     MAX_QUEUED_REQUESTS,
+    CompressFunction,
     FindPartFunction,
     PieceAck,
     PieceLink,
@@ -34,7 +35,7 @@ from twisted_p2p.net.piece_protocol import (
 READ_AHEAD_CHUNKS = 4
 """The number of chunks that are read from disk before the connection can accept them."""
 DISK_TIMEOUT = 3.0
-"""Seconds after which a response that waits for the disk is abandoned, to unblock the responses behind it."""
+"""Seconds after which a piece that waits for the disk is abandoned, if it blocks the responses for another file."""
 UNUSED_TIMEOUT = 5.0
 """Seconds without an uploaded piece after which a link counts as unused, and may be evicted."""
 TURN_TIMEOUT = 1.5
@@ -45,9 +46,12 @@ _decode_request = msgspec.json.Decoder(PieceLinkRequest | PieceAck).decode
 class _OutgoingChunk:
     """A queued write: an optional header line, followed by file data that may still be being read."""
 
-    def __init__(self, line: bytes, is_piece: bool, file: str = "") -> None:
+    def __init__(self, line: bytes, is_piece: bool, file: str = "", request: PieceLinkRequest | None = None) -> None:
         self.line, self.is_piece, self.file = line, is_piece, file
+        self.request = request
+        """The request whose response it begins."""
         self.data: bytes | None = None
+        self.is_denied = False
         self.reading: Deferred[None] | None = None
 
 
@@ -60,6 +64,7 @@ class UploadLink(PieceLink):
         report_unused: Called with True when no piece has been sent for a while, and with False when uploads resume.
         ledger: The first copies on all of the uploader's links.
         queue: Decides when it is this link's turn.
+        compress: None turns compression off.
     """
 
     def __init__(
@@ -73,9 +78,10 @@ class UploadLink(PieceLink):
         meter: TrafficMeter | None = None,
         ledger: UploadLedger | None = None,
         queue: UploadQueue | None = None,
+        compress: CompressFunction | None = None,
     ) -> None:
         super().__init__(peer, transport, clock, meter)
-        self._find = find
+        self._find, self._compress = find, compress
         self._rate_limiter = rate_limiter or UploadLimit(clock)
         self._ledger = ledger or UploadLedger()
         self._queue = queue or UploadQueue()
@@ -131,6 +137,9 @@ class UploadLink(PieceLink):
                 if self._disk_timer is None:
                     self._disk_timer = self._clock.callLater(DISK_TIMEOUT, self._on_disk_timeout, self._write_queue[0])
                 break
+            if self._write_queue[0].is_denied:
+                self._deny_first_response()
+                continue
             chunk = self._take_chunk()
             if chunk.line:
                 self._write(chunk.line)
@@ -153,24 +162,35 @@ class UploadLink(PieceLink):
         return chunk
 
     def _on_disk_timeout(self, chunk: _OutgoingChunk) -> None:
-        """Report a part as missing if its first chunk is still being read, to avoid head-of-line blocking."""
+        """Report a piece as missing if its first chunk is still being read, to avoid head-of-line blocking."""
         self._disk_timer = None
-        if self._write_queue and self._write_queue[0] is chunk and chunk.data is None and chunk.line:
-            while self._write_queue and (self._write_queue[0] is chunk or not self._write_queue[0].line):
-                reading = self._write_queue.popleft().reading
-                if reading is not None:
-                    reading.cancel()
-            if not self._write_queue:
-                self._current_upload = None
-            instead = _OutgoingChunk(encode_line(PieceResponseHeader(0, room=MAX_QUEUED_REQUESTS)), is_piece=False)
-            instead.data = b""
-            self._write_queue.appendleft(instead)
+        if self._write_queue and self._write_queue[0] is chunk and chunk.data is None and chunk.request:
+            requests = [each.request for each in self._write_queue] + [each for each, _ in self._incoming_requests]
+            # A downloader requests a piece again, but takes the denial of a batch as final.
+            if isinstance(chunk.request.part, int) and len({each.file for each in requests if each}) > 1:
+                self._deny_first_response()
         self._write_responses()
+
+    def _deny_first_response(self) -> None:
+        """Replace the first response of the write queue by an empty one, or close the link if it has begun."""
+        first = self._write_queue[0]
+        if not first.line:
+            self.end()
+            return
+        while self._write_queue and (self._write_queue[0] is first or not self._write_queue[0].line):
+            reading = self._write_queue.popleft().reading
+            if reading is not None:
+                reading.cancel()
+        if not self._write_queue:
+            self._current_upload = None
+        instead = _OutgoingChunk(encode_line(PieceResponseHeader(0, room=MAX_QUEUED_REQUESTS)), is_piece=False)
+        instead.data = b""
+        self._write_queue.appendleft(instead)
 
     def _read_ahead(self) -> None:
         """Start disk reads until the write queue is full."""
         while len(self._write_queue) < READ_AHEAD_CHUNKS and not self.has_ended:
-            line = b""
+            line, request = b"", None
             if self._current_upload is None:
                 if not self._incoming_requests:
                     return
@@ -187,10 +207,11 @@ class UploadLink(PieceLink):
                 found = None if is_busy else self._find(request.file, request.part)
                 header = self._begin_response(request, found, is_busy)
                 line = encode_line(header)
-                self._current_upload = None if found is None or not header.bytes else (0, found.size, found.read)
+                if found is not None and header.bytes:
+                    self._current_upload = 0, found.size, self._compressing(found.read) if header.zstd else found.read
                 self._is_uploading_piece = found is not None and request.part not in ("list", *BITMAP_PARTS)
                 self._uploading_file = request.file if self._is_uploading_piece else ""
-            chunk = _OutgoingChunk(line, self._is_uploading_piece, self._uploading_file)
+            chunk = _OutgoingChunk(line, self._is_uploading_piece, self._uploading_file, request)
             self._write_queue.append(chunk)
             if self._current_upload is None:
                 chunk.data = b""
@@ -200,6 +221,20 @@ class UploadLink(PieceLink):
             self._current_upload = (begin + size, end, read) if begin + size < end else None
             chunk.reading = read(begin, size).addCallback(self._on_chunk_read, chunk)
             chunk.reading.addErrback(lambda failure: failure.trap(CancelledError))
+
+    def _compressing(self, read: ReadPartFunction) -> ReadPartFunction:
+        """Return a reader that yields the compressed chunks of the current response."""
+        response, compress = self._responses, self._compress
+        assert compress is not None
+
+        async def read_chunk(offset: int, length: int) -> bytes | None:
+            if not (content := await read(offset, length)):
+                return content
+            chunk = await compress(self.peer, content)
+            self._queue.on_compressed(self._place, response, len(content) - len(chunk))
+            return with_length(chunk)
+
+        return lambda offset, length: Deferred.fromCoroutine(read_chunk(offset, length))
 
     def _is_declined(self, request: PieceLinkRequest) -> bool:
         now = self._clock.seconds()
@@ -233,7 +268,10 @@ class UploadLink(PieceLink):
                 self._first_copies.append((self._responses, copy))
             if len(self._first_copies) > 2 * MAX_QUEUED_REQUESTS:
                 self._ledger.on_lost(self._first_copies.popleft()[1])
-        return PieceResponseHeader(found.size, found.next, MAX_QUEUED_REQUESTS, ack=wants_ack)
+        # An upload limit pauses between chunks, so the downloader may take the line for a fast one.
+        is_slow = request.zstd is True or (request.zstd is False and self._rate_limiter.rate > 0)
+        is_compressed = is_slow and self._compress is not None
+        return PieceResponseHeader(found.size, found.next, MAX_QUEUED_REQUESTS, ack=wants_ack, zstd=is_compressed)
 
     def _on_ack(self, ack: PieceAck) -> None:
         """Handle an acknowledgement. It shows progress while the buffers of a slow line take minutes to drain."""
@@ -249,11 +287,11 @@ class UploadLink(PieceLink):
 
     def _on_chunk_read(self, data: bytes | None, chunk: _OutgoingChunk) -> None:
         """Store a chunk that has been read from its file, and continue writing."""
-        if not data:
+        if data is None:
             # The header has announced the length, so closing the link is the only way to abort the response.
             self.end()
         else:
-            chunk.data = data
+            chunk.data, chunk.is_denied = data, not data
             self._reset_timeout(IDLE_TIMEOUT)
             self._write_responses()
 

@@ -37,6 +37,12 @@ class PieceSelectorCase(SynchronousTestCase):
 class PieceSelectorTests(PieceSelectorCase):
     """The holders of a file of ten pieces."""
 
+    def test_pieces_are_taken_in_order_until_another_downloader_is_known(self):
+        self.swarm.set_holder("a", self.swarm.all)
+        self.assertEqual([self.choose("a", proposal=number) for number in (8, 3, None, 5)], [8, 9, 0, 1])
+        self.swarm.set_holder("b", 0, is_downloader=True)
+        self.assertEqual(self.choose("a", proposal=5), 5)
+
     def test_piece_is_requested_from_one_holder_unless_that_holder_is_silent(self):
         self.swarm.set_holder("a", self.swarm.all)
         self.swarm.set_holder("b", self.swarm.all)

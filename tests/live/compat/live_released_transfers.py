@@ -10,12 +10,15 @@ from pathlib import Path
 
 import pytest
 
+import twisted_p2p
 from tests.live.natlab import PORT, NatLab, available
 from tests.live.net.live_layouts import Layout, http_proxy
 from tests.live.processes import Peers, Process
 from tests.nodes.folders.trees import read_tree, write_tree
 from tests.released import RELEASES, unpack
 
+NO_ZSTD = "without-zstd"
+"""In place of a release: the current code, on a platform that lacks Zstandard."""
 PROGRAM = """
 import json, sys
 from twisted_p2p import Network
@@ -66,15 +69,27 @@ def transfer(source: Path, publisher: Process, *receivers: Process) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "prepare"), [("1.6.0", direct), ("1.5.0", direct), ("1.5.0", relay), ("1.5.0", http_proxy)]
+    ("version", "prepare"),
+    [
+        (NO_ZSTD, direct),
+        ("1.7.0", direct),
+        ("1.6.0", direct),
+        ("1.5.0", direct),
+        ("1.5.0", relay),
+        ("1.5.0", http_proxy),
+    ],
 )
 def test_files_and_folders_travel_in_both_directions(
     peers: Peers, tmp_path: Path, version: str, prepare: Callable[[NatLab, Peers], Layout]
 ) -> None:
     if why_not := available():
         pytest.skip(why_not)
-    release = next(each for each in RELEASES if each.name == version)
-    rng, code = random.Random(0), unpack(release / "code.tar.xz", tmp_path / "code")
+    rng, code = random.Random(0), tmp_path / "code"
+    if version == NO_ZSTD:
+        write_tree(code, {"backports/__init__.py": b"", "_zstd.py": b"raise ImportError"})
+        (code / "twisted_p2p").symlink_to(Path(twisted_p2p.__file__).parent)
+    else:
+        code = unpack(next(each for each in RELEASES if each.name == version) / "code.tar.xz", code)
     with NatLab(public=2, machines=[1, 1]) as lab:
         layout, nodes = prepare(lab, peers), list[Process]()
         for host, settings, seed, environment in (
@@ -91,6 +106,6 @@ def test_files_and_folders_travel_in_both_directions(
             root = tmp_path / f"round{number}"
             sizes = {"small": 1_000, "large": 2**20 + 1, "folder/large": 2**20 + 1}
             sizes |= {f"folder/{index}": 30_000 for index in range(12)}
-            write_tree(root, {path: rng.randbytes(size) for path, size in sizes.items()})
+            write_tree(root, {path: rng.randbytes(size).hex()[:size].encode() for path, size in sizes.items()})
             for name in "small", "large", "folder":
                 transfer(root / name, *route)

@@ -28,7 +28,7 @@ class FakePieceLink:
     """A fake piece link."""
 
     def __init__(self, relay="") -> None:
-        self.relay = relay
+        self.peer, self.relay = PEER, relay
         self.has_ended = self.is_doubted = False
         self.proposals = dict[str, int]()
 
@@ -206,6 +206,17 @@ class HiddenHolderTests(SynchronousTestCase):
         self.opening["ours"].errback(PeerAway())
         self.assertIsNone(self.successResultOf(self.link))
         self.clock.advance(1)
+        self.assertEqual(self.first_dial_of_the_next_link(), "theirs")
+
+    def test_late_dial_replaces_the_circuit_and_further_unexpected_links_are_closed(self):
+        self.reply.callback(True)
+        self.clock.advance(MIN_DIAL_WAIT)
+        circuit, late, surplus = links = FakePieceLink("a relay"), FakePieceLink(), FakePieceLink()
+        self.opening["ours"].callback(circuit)
+        self.pool.on_late_link(late)
+        self.pool.on_late_link(surplus)
+        self.assertEqual([link.has_ended for link in links], [True, False, True])
+        self.assertIs(self.successResultOf(Deferred.fromCoroutine(self.pool.open(PEER, "h", None))), late)
         self.assertEqual(self.first_dial_of_the_next_link(), "theirs")
 
     def test_holder_that_declines_is_dialled_at_once(self):

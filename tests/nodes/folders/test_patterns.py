@@ -13,6 +13,7 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.nodes.folders.trees import read_tree, write_tree
 from tests.scale import sized
 from tests.systems import posix_only
+from twisted_p2p.store.folders import patterns as pattern_module
 from twisted_p2p.store.folders.gitignore import parse_patterns
 from twisted_p2p.store.folders.patterns import PatternList, ancestry
 
@@ -95,3 +96,20 @@ class PatternTests(SynchronousTestCase):
 
     def test_file_from_a_windows_editor_is_parsed(self) -> None:
         self.assertEqual(parse_patterns(b"\xef\xbb\xbf.env\r\n# comment\r\n\r\n*.key\r"), [".env", "*.key"])
+
+
+class ManyAsteriskTests(SynchronousTestCase):
+    def test_patterns_that_would_backtrack_for_years_are_decided(self):
+        for pattern, path in ("*" * 40, "a" * 200), ("*a" * 40, "a" * 200), ("**/a/" * 30, "a/" * 100):
+            rules = PatternList([pattern + "b"])
+            self.assertEqual([rules.decide(path + last, False) for last in "bc"], [True, None])
+
+    def test_patterns_match_as_they_do_with_backtracking(self):
+        rng, tokens = random.Random(0), ["*", "*", "*", "a", "b", "/", "/**/", "?", "[ab]", "]"]
+        globs = ["".join(rng.choices(tokens, k=rng.randint(3, 9))) for _ in range(sized(100, 5_000))]
+        rules = PatternList(globs, is_lenient=True)
+        self.patch(pattern_module, "_without_backtracking", str)
+        plain = PatternList(globs, is_lenient=True)
+        for _ in range(200):
+            path = "/".join("".join(rng.choices("aab]", k=rng.randint(1, 4))) for _ in range(rng.randint(1, 5)))
+            self.assertEqual(rules.matching(path, True), plain.matching(path, True))

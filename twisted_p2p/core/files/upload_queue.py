@@ -189,6 +189,12 @@ class UploadQueue:
         link.served_at = now
         link.uploads.append(_SentPiece(response, size, now))
 
+    def on_compressed(self, link: QueuedLink, response: int, saved: int) -> None:
+        """Shrink a response by `saved` bytes, so that the capacity is measured in bytes on the wire."""
+        for upload in link.uploads:
+            if upload.response == response:
+                upload.size -= saved
+
     def on_acknowledged(self, link: QueuedLink, responses: int, now: float) -> None:
         """Record that the first `responses` responses of a link are complete."""
         while link.uploads and link.uploads[0].response <= responses:

@@ -117,7 +117,7 @@ class GroupOptions:
             changes |= {name: min(getattr(config, name), most) for name, most in _EPHEMERAL_LIMITS.items()}
         return PeerSettings(
             network=network_of(self.name),
-            config=attrs.evolve(config, **changes),
+            config=attrs.evolve(config, compression=config.compression if main.config.compression else 0, **changes),
             data_dir=None if self.ephemeral or main.data_dir is None else group_directory(main.data_dir, self.name),
             synchronous=main.synchronous if self.synchronous is None else self.synchronous,
             history=self.history,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
+import itertools
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -33,6 +34,10 @@ _PRIVATE_USE = 0x10FF00
 _ANY_DIRECTORIES, _NOTHING = chr(_PRIVATE_USE), chr(_PRIVATE_USE + 1)
 _PLACEHOLDERS = {_PRIVATE_USE: "(?:.*/)?"} | {_PRIVATE_USE + code: re.escape(chr(code)) for code in range(32, 127)}
 """Characters that pass through pathspec unchanged, and the regular expressions that replace them afterwards."""
+_MAX_FREE_ASTERISKS = 3
+"""With more asterisks, backtracking could take minutes: each multiplies the time by the length of the name."""
+_ANY_TEXT, _ANY_LEVELS = "[^/]*", "(?:/.+)?"
+"""The regular expressions that pathspec writes for "*" and "/**"."""
 
 
 class _CompiledPattern(NamedTuple):
@@ -150,10 +155,29 @@ def _translate(glob: str, placeholders: Mapping[int, str] | None = None) -> re.P
         glob += "/*"
     try:
         regex, _ = GitIgnoreSpecPattern.pattern_to_regex(f"/{glob}{_END}")
-        # Names may contain line feeds.
-        return None if regex is None else re.compile(regex.translate(placeholders or {}), re.DOTALL)
+        if regex is None:
+            return None
+        if glob.count("*") > _MAX_FREE_ASTERISKS:
+            regex = _without_backtracking(regex)
+        return re.compile(regex.translate(placeholders or {}), re.DOTALL)  # Names may contain line feeds.
     except (ValueError, re.error):
         return None
+
+
+def _without_backtracking(regex: str) -> str:
+    """Commit to the first match of the text between two wildcards, as `fnmatch` does. A later one is never better."""
+    numbers = itertools.count()
+
+    def commit(text: str, wildcard: str, lazy: str, ending: str) -> str:
+        first, *others = text.split(wildcard)
+        # Python 3.10 has no atomic groups, but a look-ahead never backtracks.
+        inner = (f"(?=(?P<g{n}>{lazy}{each}{ending}))(?P=g{n})" for each, n in zip(others[:-1], numbers, strict=False))
+        return first + "".join(inner) + wildcard + others[-1] if others else first
+
+    # Names are separated by a slash outside "[^/]", or by the wildcard for directories.
+    names = re.split(rf"({re.escape(_ANY_LEVELS)}|/(?!\]))", regex)
+    regex = "".join(commit(name, _ANY_TEXT, "[^/]*?", "") for name in names)
+    return commit(regex, _ANY_LEVELS, "(?:/.+?)??", "(?=/)")
 
 
 class ShellPatterns:
