@@ -1,0 +1,77 @@
+"""`p2p share --once` on a public host, and `p2p fetch INVITATION` behind NAT."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+import sys
+
+import attrs
+import pytest
+
+from tests.live.natlab import PORT, NatLab, available
+from tests.nodes.folders.trees import read_tree, write_tree
+from twisted_p2p.core.invitation import read_invitation
+
+
+@pytest.fixture
+def lab():
+    if why_not := available():
+        pytest.skip(why_not)
+    with NatLab(public=1, machines=[1, 1]) as made:
+        yield made
+
+
+@pytest.fixture
+def p2p(peers, tmp_path):
+    """Start commands, and check afterwards that they have left no file in the home or temporary folder."""
+    home = tmp_path / "home"
+    home.mkdir()
+    environment = [f"{name}={home}" for name in ("HOME", "XDG_STATE_HOME", "TMPDIR")]
+    yield lambda host, *words: peers.process(
+        *host.command, "env", *environment, sys.executable, "-m", "twisted_p2p", *words
+    )
+    assert [path for path in home.rglob("*") if not path.is_dir()] == []
+
+
+def invitation_of(sender):
+    sender.wait_output("p2p fetch p2p:")
+    return sender.stdout.split()[-1]
+
+
+def test_file_needs_the_key_and_replaces_nothing_and_is_offered_once(lab, p2p, tmp_path):
+    content, inbox, home = os.urandom(3_000_000), tmp_path / "inbox", lab.lans[0][0]
+    write_tree(tmp_path, {"film": content, "inbox/film": b"mine"})
+    sender = p2p(lab.public[0], "share", "--once", tmp_path / "film")
+    invitation = invitation_of(sender)
+    wrong = attrs.evolve(read_invitation(invitation), key=bytes(32)).line()
+    assert p2p(home, "fetch", wrong, inbox / "stolen", "--timeout", "2").wait_end() == 1
+    assert p2p(home, "fetch", invitation, inbox).wait_end() == 1
+    sender.wait_output("The fetch has failed")
+    receiver = p2p(home, "fetch", "-", inbox / "copy")
+    receiver.say(invitation)
+    assert (receiver.wait_end(), sender.wait_end(), receiver.stderr) == (0, 0, "")
+    assert read_tree(inbox) == {"film": b"mine", "copy": content}
+    late = p2p(home, "fetch", invitation, inbox / "late", "--timeout", "2")
+    assert (late.wait_end(), "Cannot reach the sender" in late.stderr) == (1, True)
+
+
+def test_interrupted_folder_resumes_through_a_forwarded_port_and_gets_a_safe_name(lab, p2p, tmp_path):
+    source, inbox = tmp_path / ".ssh", tmp_path / "inbox"
+    write_tree(source, {"sub/note": b"text", "film": os.urandom(60_000_000)})
+    lab.forward(1)
+    sender = p2p(lab.lans[1][0], "share", "--once", source, "--port", f"{PORT}", "--advertise", lab.router(1))
+    command = lab.lans[0][0], "fetch", invitation_of(sender), f"{inbox}/", "--json"
+    stall = "add rule ip p2p passing quota over 30 mbytes drop"
+    subprocess.run([*lab.on_router(0), "nft", stall], check=True)
+    first = p2p(*command)
+    first.wait_for(lambda: [*inbox.glob("*.part/sub/note")] or None, "the first file")
+    first.stop(signal.SIGTERM)
+    subprocess.run([*lab.on_router(0), "nft", "flush chain ip p2p passing"], check=True)
+    second = p2p(*command)
+    assert (second.wait_end(), sender.wait_end()) == (0, 0)
+    assert json.loads(second.stdout.splitlines()[0])["size"] == 60_000_000
+    assert (os.listdir(inbox), sorted(os.listdir(inbox / "_ssh"))) == (["_ssh"], ["film", "sub"])
+    assert read_tree(inbox / "_ssh") == read_tree(source)
