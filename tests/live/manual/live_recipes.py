@@ -116,6 +116,53 @@ def test_candidates_agree_on_the_lowest_id_and_replace_a_killed_leader(peers: Pe
             candidates.pop(leader).stop(signal.SIGKILL)
 
 
+def test_raft_keeps_committing_while_a_peer_is_stalled_and_that_peer_catches_up(peers: Peers) -> None:
+    def commit(process: Process) -> int:
+        """Count once more. The first attempts may reach a leader that is stalled."""
+
+        def attempt() -> re.Match[str] | None:
+            lines = process.stdout.count("\n")
+            process.say("")
+            process.wait_for(lambda: process.stdout.count("\n") > lines, "a result")
+            return re.search(r"Committed (\d+)\.\n\Z", process.stdout)
+
+        return int(wait_until(attempt, "a commit")[1])
+
+    create_key, run = shown("consensus", "consensus.py").splitlines()
+    finish(peers.process("sh", "-c", create_key))
+    a = start(peers, run)
+    b, c = (start(peers, run.replace(" a ", f" {name} "), address_of(a)) for name in "bc")
+    for each in b, c:
+        each.wait_output("to count.\n")
+    numbers = [commit(c)]
+    c.send_signal(signal.SIGSTOP)
+    numbers += [commit(each) for each in (a, b) * 3]
+    c.send_signal(signal.SIGCONT)
+    numbers.append(commit(c))
+    assert numbers == sorted({*numbers})
+    c.end_input()
+    assert c.wait_end() == 0 and "Traceback" not in a.stderr + b.stderr + c.stderr
+
+
+def address_of(process: Process) -> str:
+    return "127.0.0.1:" + process.wait_for(lambda: re.search(r"on port (\d+)\.", process.stdout), "its port")[1]
+
+
+def test_shared_text_flows_past_a_stalled_peer_and_reaches_it_afterwards(peers: Peers) -> None:
+    with Network(network="shared-text") as seed:
+        run = shown("shared-text", "shared_text.py")
+        ann, bob, stalled = (start(peers, run, f"127.0.0.1:{seed.port}") for _ in range(3))
+        stalled.say("zwölf")
+        for each in ann, bob:
+            each.wait_output("Text: zwölf \n")
+        stalled.send_signal(signal.SIGSTOP)
+        ann.say(*(words := [f"w{n}" for n in range(100)]))
+        bob.wait_output(text := f"Text: zwölf {' '.join(words)} \n")
+        stalled.send_signal(signal.SIGCONT)
+        stalled.wait_output(text)
+    assert "Traceback" not in ann.stderr + bob.stderr + stalled.stderr
+
+
 def test_durable_jobs_complete_although_the_submitter_is_killed_before_and_during_the_work(peers: Peers) -> None:
     run_worker, run_submitter = shown("durable-jobs", "jobs.py work").splitlines()
     resume = run_submitter.partition(" 1 ")[0]

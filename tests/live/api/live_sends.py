@@ -1,0 +1,115 @@
+"""Replies with `send`, buffered sends and stops, with real threads, event loops and an older peer."""
+
+import asyncio
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from tests.live.patient import PATIENT
+from tests.live.processes import TIMEOUT, wait_until
+from tests.released import HERE, unpack
+from twisted_p2p import AsyncNetwork, Network, NoAnswer, NoHandler
+
+
+@pytest.fixture
+def pair():
+    with Network(config=PATIENT) as ann, Network(config=PATIENT) as bob:
+        bob.join_network(*ann.address)
+        wait_until(lambda: ann.peers, "the join")
+        yield ann, bob
+
+
+@pytest.mark.parametrize("concurrency", [None, 1])
+def test_threads_send_under_the_lock_of_their_handlers_and_the_stop_handles_the_rest(pair, concurrency):
+    both = threading.Barrier(2, timeout=TIMEOUT)
+
+    def run(peer, other):
+        got, lock = [], threading.Lock()
+
+        @peer.on_direct(concurrency=concurrency)
+        def store(message):
+            with lock:
+                got.append(message.value)
+
+        with lock:
+            both.wait()
+            for number in range(6):
+                peer.send(other, number, timeout=TIMEOUT)
+        both.wait()
+        peer.stop()
+        return got
+
+    with ThreadPoolExecutor(2) as pool:
+        results = [*pool.map(run, pair, [each.id for each in pair[::-1]])]
+    wait_until(lambda: results == [[*range(6)]] * 2, "the last handlers")
+
+
+def test_handler_that_stops_its_peer_is_followed_by_the_confirmed_messages(pair, caplog):
+    (ann, bob), got = pair, []
+
+    @ann.on_direct
+    def report(request):
+        for number in range(1, 4):
+            ann.send(request.origin, number)
+
+    @bob.on_direct
+    def handle(message):
+        if not message.value:
+            bob.ask(message.origin, None, timeout=TIMEOUT)
+            bob.stop()
+        got.append(message.value)
+
+    ann.send(bob.id, 0)
+    wait_until(lambda: got == [0, 1, 2, 3], "the confirmed messages")
+    assert "3 confirmed direct messages are not handled yet" in caplog.text
+
+
+def test_stop_flushes_buffered_messages_and_reports_the_refused_one(pair):
+    (ann, bob), got, failures = pair, [], []
+    bob.on_direct(lambda message: got.append(message.value), "n")
+    ann.on_send_failure(failures.append)
+    for number in range(301):
+        ann.send(bob.id, number, "n" if number else "unknown", wait=False)
+    ann.stop()
+    assert [(each.value, type(each.error)) for each in failures] == [(0, NoHandler)]
+    wait_until(lambda: got == [*range(1, 301)], "all messages")
+
+
+def test_request_that_expires_in_the_queue_of_its_caller_is_logged_with_the_remedy(pair, caplog):
+    (ann, bob), gate = pair, threading.Event()
+    bob.on_direct(lambda request: gate.wait(TIMEOUT))
+    ann.send(bob.id, 0)
+    with pytest.raises(NoAnswer):
+        ann.ask(bob.id, 0, timeout=0.2)
+    wait_until(lambda: "pass concurrency" in caplog.text, "the warning")
+    gate.set()
+
+
+RELEASED_REPLIER = """
+import sys
+from twisted_p2p import Network
+with Network() as peer:
+    peer.on_direct(lambda message: peer.send(message.origin, message.value - 1))
+    peer.join_network("127.0.0.1", int(sys.argv[1]))
+    input()
+"""
+
+
+def test_asyncio_peer_and_release_1_7_0_reply_to_each_other(peers, tmp_path):
+    program = unpack(HERE / "1.7.0" / "code.tar.xz", tmp_path / "code") / "program.py"
+    program.write_text(RELEASED_REPLIER)
+
+    async def main():
+        async with AsyncNetwork(config=PATIENT) as peer:
+            finished = asyncio.Queue()
+            peer.on_direct(lambda ball: peer.send(ball.origin, ball.value) if ball.value else finished.put(ball))
+            peers.process(sys.executable, program, str(peer.port))
+            [other] = await asyncio.to_thread(wait_until, lambda: peer.peers, "the released peer")
+            for _ in range(4):
+                await peer.send(other, 20, wait=False)
+            for _ in range(4):
+                assert (await asyncio.wait_for(finished.get(), TIMEOUT)).origin == other.id
+
+    asyncio.run(main())
