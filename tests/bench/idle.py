@@ -3,7 +3,8 @@
     python -m tests.bench.idle [--profiles LAN WAN METERED] [--seconds 600]
 
 Each profile runs alone, with a followed folder, and with a group as well. All networks run side by side, and need
-little CPU. A figure is the mean of the four followers. Needs Linux and root.
+little CPU. A figure is the mean of the four followers. LAN discovery is not counted, because it does not cross a
+router. Needs Linux and root.
 """
 
 from __future__ import annotations
@@ -35,11 +36,11 @@ def measure(profile: str, features: tuple[str, ...], seconds: float) -> float:
             peers[-1].wait_output("started")
         time.sleep(min(SETTLING_SECONDS, seconds))
         lines = [each[host] for host in lab.hosts[1:] for each in (lab.uplinks, lab.downlinks)]
-        before = sum(line.ip_bytes for line in lines)
+        before = sum(line.tcp_bytes for line in lines)
         time.sleep(seconds)
         for peer in peers:
             assert peer.popen.poll() is None and "event failed" not in peer.stdout, peer.output
-        return (sum(line.ip_bytes for line in lines) - before) / len(peers[1:]) * 86_400 / seconds / 1e6
+        return (sum(line.tcp_bytes for line in lines) - before) / len(peers[1:]) * 86_400 / seconds / 1e6
 
 
 def main() -> None:

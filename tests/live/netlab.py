@@ -70,7 +70,7 @@ class Line:
         carried: The bytes of all frames that the line has accepted, including their headers.
         payload: The bytes that those frames carry for TCP or uTP.
         queue: The size of the queue, in seconds at that rate.
-        ip_bytes: The bytes of the IPv4 packets among those frames, for which a carrier would charge.
+        tcp_bytes: The bytes of the TCP packets among those frames, with their IP headers.
         fades: The start and the end of each period without signal, in order.
         drops_in_fades: Whether frames are lost during a fade. Otherwise they wait in the queue.
     """
@@ -79,7 +79,7 @@ class Line:
     carried: int = 0
     payload: int = 0
     queue: float = QUEUE_SECONDS
-    ip_bytes: int = 0
+    tcp_bytes: int = 0
     fades: Sequence[tuple[float, float]] = ()
     drops_in_fades: bool = False
     _free_at: float = 0.0
@@ -93,7 +93,7 @@ class Line:
             return None
         self.carried += len(frame)
         self.payload += _payload_size(frame)
-        self.ip_bytes += len(frame) - 14 if frame[12:14] == b"\x08\x00" else 0
+        self.tcp_bytes += len(frame) - 14 if frame[12:14] == b"\x08\x00" and frame[23] == socket.IPPROTO_TCP else 0
         if not self.rate:
             return self._after_fade(now)
         self._free_at = self._after_fade(max(self._free_at, now)) + len(frame) / self.rate
