@@ -10,6 +10,7 @@ The network is named "chat", so `p2p run --network chat` can join it. Press Ctrl
 """
 
 import os
+import re
 import sys
 
 from twisted_p2p import MessageTooBig, Network, NotJSON, P2PError
@@ -17,7 +18,7 @@ from twisted_p2p import MessageTooBig, Network, NotJSON, P2PError
 
 def sanitise(value):
     """Replace control characters, so that untrusted text cannot manipulate the terminal."""
-    return "".join(c if c.isprintable() else "?" for c in str(value))
+    return re.sub(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]", "?", str(value))
 
 
 def main():

@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import posix_only
 
 REPORTS = "\x1b[31m", "\x1b[38;5;196m", "\x1b[0m", "\x1b[M", "\x1b[<0;1;1M", "\x1b[12;40R", "\x1b[?25l", "\x1b[2K"
+REPORTS += ("\x1b(B\x1b[m",)  # tput sgr0
 PASTE_START, PASTE_END = "\x1b[200~", "\x1b[201~"
 LEFT, SHIFT_LEFT, CTRL_SPACE, CTRL_W = "\x1b[D", "\x1b[1;2D", "\x00", "\x17"
 

@@ -13,6 +13,7 @@ from tests.live.manual.live_examples import DOCS
 from tests.live.manual.live_recipes import shown
 from tests.live.natlab import NatLab, available
 from tests.released import HERE, unpack
+from twisted_p2p import Network
 
 
 @pytest.fixture
@@ -79,3 +80,18 @@ def test_message_and_tick_pass_through_an_older_peer_that_cannot_read_them(lab, 
     assert f'"{server.find("message")[0]["topic"]}"'.encode() in stored
     # Bytes values are stored as Base64, in which the text could have any of three alignments.
     assert not re.search(b"swordfish|c3dvcmRmaXNo|N3b3JkZmlz|zd29yZGZpc", stored)
+
+
+def test_old_mailbox_forgotten_contact_all_scripts_unsent_lines_and_ctrl_c(lab, peers, tmp_path):
+    with Network() as gone:
+        contact = gone.id
+    text = "山田\u3000太郎 می\u200cروم 10\u00a0km 👩\u200d💻"
+    with closing(sqlite3.connect(tmp_path / "ann.db")) as db, db:  # as release 1.7.0 writes it
+        db.execute("CREATE TABLE mail (peer, key, text, state, cursor, UNIQUE (peer, key))")
+        db.execute("INSERT INTO mail VALUES (?, 'A1', ?, '✓', 1)", (contact, f"{text}\x1b[2J\u202e"))
+    ann = peers.process(*lab.public[0].command, sys.executable, DOCS / "examples/messenger.py", "ann")
+    ann.say("/history", "/who", "hello", f"@{'0' * 64} invalid", f"@{contact.upper()} again")
+    ann.wait_output(f"to  ({contact[:8]}) again")
+    assert f"{text}?[2J?\nforgotten  ({contact[:8]}) {contact}\nNot sent: type @NAME" in ann.stdout
+    assert ann.stdout.count("Not sent") == 2
+    assert ann.stop(signal.SIGINT) == 0 and "Traceback" not in ann.stderr
