@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import io
+import re
 import tarfile
 from pathlib import Path
 
 from tests.systems import write_secret
 
+
+def version_of(release: Path) -> tuple[int, ...]:
+    """Return the numbers of a release's version. As text, 1.10.0 would sort before 1.2.0."""
+    return tuple(map(int, re.findall(r"\d+", release.name)))
+
+
 HERE = Path(__file__).parent
-RELEASES = sorted(file.parent for file in HERE.glob("*/surface.json"))
-BEFORE_1 = [release for release in RELEASES if release.name < "1"]
+RELEASES = sorted((file.parent for file in HERE.glob("*/surface.json")), key=version_of)
+BEFORE_1 = [release for release in RELEASES if version_of(release) < (1,)]
 """The releases without dictionaries, and without direct connections between NATed peers."""
-BEFORE_1_2 = [release for release in RELEASES if release.name < "1.2"]
+BEFORE_1_2 = [release for release in RELEASES if version_of(release) < (1, 2)]
 """The releases without validators, streamed replies and member lists."""
-BEFORE_1_3 = [release for release in RELEASES if release.name < "1.3"]
+BEFORE_1_3 = [release for release in RELEASES if version_of(release) < (1, 3)]
 """The releases without bytes, groups and service calls, and without a declared public API."""
-BEFORE_1_4 = [release for release in RELEASES if release.name < "1.4"]
+BEFORE_1_4 = [release for release in RELEASES if version_of(release) < (1, 4)]
 """The releases without routes, and without protection for unsent messages."""
 
 

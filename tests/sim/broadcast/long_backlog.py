@@ -5,7 +5,7 @@ from pathlib import Path
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import BEFORE_1_4
+from tests.released import BEFORE_1_4, version_of
 from tests.released.peers import add_released
 from tests.scale import sized
 from twisted_p2p.core.actions import BacklogDropped
@@ -332,7 +332,7 @@ class ReleasedReceiverTests(BacklogCase):
             self.outage(release, 4)
             self.world.run(120)
             self.assertEqual(self.received(self.hub), [message for _, message in self.sensor.sent])
-            gaps = [(1, 3)] if release.name <= "1.1.0" else []
+            gaps = [(1, 3)] if version_of(release) <= (1, 1, 0) else []
             self.assertEqual([(gap.first, gap.last) for gap in self.hub.gaps], gaps)
 
 

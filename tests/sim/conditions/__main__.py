@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tests.released import RELEASES
+from tests.released import RELEASES, version_of
 from tests.sim.conditions import broadcasts, comparison, transfers
 from tests.sim.conditions.environments import describe
 from tests.sim.conditions.verdicts import Finding, Verdict, passes
@@ -27,7 +27,7 @@ from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
 PROGRAM = "python -m tests.sim.conditions"
 KINDS = ("broadcasts", "transfers")
-REFERENCES = [release.name for release in RELEASES if release.name >= "1.5"]
+REFERENCES = [release.name for release in RELEASES if version_of(release) >= (1, 5)]
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
