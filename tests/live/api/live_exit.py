@@ -98,7 +98,8 @@ def test_ctrl_c_prints_one_traceback_and_delivers_broadcasts_from_exit_handlers(
     program.send_signal(signal.SIGINT)
     errors = program.communicate(timeout=TIMEOUT)[1]
     assert errors.count("Traceback") == 1
-    assert errors.endswith("KeyboardInterrupt\n")
+    unanswered = "1 received messages were not delivered: their callback raised NotRunning during the stop.\n"
+    assert errors.removesuffix(unanswered).endswith("KeyboardInterrupt\n")
     last = list(iter(lambda: messages.get(timeout=TIMEOUT), "registered before the start"))
     assert "registered after the start" in last
 

@@ -22,7 +22,7 @@ WORKING = {
     **dict.fromkeys(("network", "nodes_in_network", "peer", "peers", "port", "shared_folders")),
     **dict.fromkeys(("members", "offline_peers"), ()),
     **dict.fromkeys(("on_change", "on_direct", "on_fork", "on_gap", "on_message", "on_messages"), (repr,)),
-    **dict.fromkeys(("validate", "remove_callback"), (repr,)),
+    **dict.fromkeys(("on_send_failure", "validate", "remove_callback"), (repr,)),
     **dict.fromkeys(("dictionary", "sign", "subscribe"), ("x",)),
     "about": (OTHER,),
     "set_about": ({},),

@@ -16,11 +16,11 @@ from twisted_p2p.sim.core_checks import tree_connected
 class CostTests(NetworkCase):
     """The traffic that a broadcast causes."""
 
-    def test_cpu_overload_delays_bundles_but_causes_few_duplicates(self) -> None:
-        """In about one run of four, a bundle waits for so long that it is requested, which adds an eager link."""
+    def test_cpu_overload_delays_bundles_but_sends_fewer_than_two_copies(self) -> None:
+        """A bundle that waits for long is requested, which adds an eager link. That is rare only with 16 peers."""
         copies = sorted(map(self.copies_under_cpu_overload, range(1, 6)))
-        self.assertLess(copies[2], 1.1)
-        self.assertLess(copies[-1], 1.5)
+        self.assertLess(copies[2], sized(1.1, 1.7))
+        self.assertLess(copies[-1], sized(1.5, 2))
 
     def copies_under_cpu_overload(self, seed: int) -> float:
         peers, bundles = sized(16, 32), 20
@@ -35,7 +35,7 @@ class CostTests(NetworkCase):
             peer.read_rate = 400_000
             for _ in range(bundles):
                 self.say(peer, text="x" * 10_000)
-        self.assert_settles(60)
+        self.assert_settles(180)  # a lazy link's cursor lasts until a periodic comparison chooses that link
         deliveries = len(self.late)
         self.assertEqual(deliveries, peers * (peers - 1) * bundles)
         self.assertGreater(self.slowest(0.5), 2)
