@@ -120,6 +120,7 @@ def fetch(screen: Screen, options: Namespace) -> int:
         invitation = read_join(options.file)
         if read_invitation(invitation).network != NETWORK:
             raise CommandLineError("this invitation is not from p2p share --once; join with p2p run --join -")
+        screen.arguments = [invitation]  # It is complete, so the path is no part of it, and errors may show that.
         receiver = stack.enter_context(Network(network=NETWORK))
         screen.bar.show_text("Connecting to the sender.")
         _join(receiver, invitation, min(options.timeout, JOIN_TIMEOUT))

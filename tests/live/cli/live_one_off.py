@@ -48,7 +48,8 @@ def test_file_needs_the_key_and_replaces_nothing_and_is_offered_once(lab, p2p, t
     invitation = invitation_of(sender)
     wrong = attrs.evolve(read_invitation(invitation), key=bytes(32)).line()
     assert p2p(home, "fetch", wrong, inbox / "stolen", "--timeout", "2").wait_end() == 1
-    assert p2p(home, "fetch", invitation, inbox).wait_end() == 1
+    refused = p2p(home, "fetch", invitation, inbox)
+    assert (refused.wait_end(), f"{inbox}/film already exists" in refused.stderr) == (1, True)
     sender.wait_output("The fetch has failed")
     receiver = p2p(home, "fetch", "-", inbox / "copy")
     receiver.say(invitation)

@@ -44,7 +44,7 @@ def decompress(chunk: bytes | bytearray, size: int) -> bytes:
     """Decompress an untrusted frame to exactly `size` bytes, in bounded memory. Raises ValueError."""
     reader = zstd.ZstdDecompressor(options={zstd.DecompressionParameter.window_log_max: _MAX_WINDOW_LOG})
     try:
-        content = reader.decompress(chunk, size + 1)
+        content: bytes = reader.decompress(chunk, size + 1)
     except zstd.ZstdError as error:
         raise ValueError(error) from None
     if len(content) != size or not reader.eof or reader.unused_data:
