@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import random
 import sys
 import tempfile
 import time
@@ -40,7 +41,7 @@ REPORT_TIMEOUT = 60.0
 
 
 def content(number: int) -> bytes:
-    return number.to_bytes(8, "big") * (FILE_BYTES // 8)
+    return random.Random(number).randbytes(FILE_BYTES)
 
 
 def watch(peer: AsyncNetwork, problems: Counter[str]) -> None:

@@ -33,6 +33,7 @@ RUNS = {
     "messages": sized(50, 300),
     "core": sized(10, 300),
     "pieces": sized(30, 150),
+    "zstd": sized(30, 300),
     "trunk": sized(30, 300),
     "archive": sized(200, 1000),
     "dictionary": sized(60, 300),
@@ -95,6 +96,10 @@ class CorpusTests(SynchronousTestCase):
         """A piece link matches responses to requests for any input, with linear copying."""
         self.run_target("pieces")
 
+    def test_zstd(self) -> None:
+        """Compressed chunks yield exactly the announced number of bytes, or an error."""
+        self.run_target("zstd")
+
     def test_trunk(self) -> None:
         """A trunk's channels receive the same data for any read boundaries, and all its state is released."""
         self.run_target("trunk")
@@ -148,7 +153,7 @@ class CorpusTests(SynchronousTestCase):
             self.assertTrue(hasattr(self, f"test_{name.replace('-', '_')}"), name)
         self.assertEqual(sorted(folder.name for folder in CORPUS.iterdir()), sorted(TARGETS))
         files = [file for file in CORPUS.rglob("*") if file.is_file()]
-        self.assertLess(len(files), 220)
+        self.assertLess(len(files), 222)
         self.assertLess(sum(file.stat().st_size for file in files), 300 * 1024)
 
 
