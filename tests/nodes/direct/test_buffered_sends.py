@@ -93,6 +93,24 @@ class BrokenLinkTests(SendCase):
         asked = [self.ann.ask(self.bob.peer, 0, "ask") for _ in range(20)]
         self.assertEqual([*map(self.network.result, asked)], [None] * 20)
 
+    def test_messages_that_are_buffered_while_dials_fail_arrive_afterwards(self):
+        self.network.partition([self.ann], [self.bob])
+        self.network.advance(9)
+        self.send(range(3))
+        self.network.advance(9)
+        self.network.heal()
+        self.assert_all_arrive(3, seconds=35)
+
+    def test_ban_drops_the_queued_messages_of_its_peer(self):
+        gate = self.hold()
+        self.send(range(3))
+        self.network.advance(1)
+        self.bob.ban(self.ann.peer)
+        self.network.advance(1)
+        gate.callback(None)
+        self.network.advance(1)
+        self.assertEqual(self.got, [0])
+
     def test_messages_to_a_live_but_unreachable_peer_fail_in_the_end(self):
         self.patch(request_client, "_MAX_SETBACKS", 3)
         self.network.partition([self.ann], [self.bob])
@@ -112,6 +130,13 @@ class BusyRecipientTests(SendCase):
         gate.callback(None)
         self.assert_all_arrive(70)
         self.assertEqual({*map(self.successResultOf, sent)}, {None})
+
+    def test_limit_per_peer_bounds_its_queued_messages(self):
+        self.patch(request_server, "MAX_OPEN_PER_PEER", 5)
+        self.hold()
+        self.send(range(20))
+        self.network.advance(1)
+        self.assertEqual(len(self.bob.shell.core.responder.open[self.ann.peer]), 5)
 
     def test_small_message_does_not_pass_a_large_one_for_which_there_is_no_room(self):
         limit = self.patch(request_server, "MAX_OPEN_BYTES", 100)
@@ -190,6 +215,14 @@ class DepartureTests(SendCase):
         self.assertGreater(self.stop(), 15)
         self.assertIsNone(self.successResultOf(last))
         self.assert_all_arrive(4, seconds=0)
+
+    def test_stop_waits_for_the_dial_of_a_last_message(self):
+        self.network.advance(5)
+        reset_links(self.network, self.bob)
+        self.result = lambda: deferLater(self.network.world, 1)
+        self.send(range(3))
+        self.stop()
+        self.assert_all_arrive(3, seconds=0)
 
     def test_stop_waits_for_a_large_message_on_a_slow_line(self):
         self.network.world.shape(self.network._peers[self.ann], 16_000)

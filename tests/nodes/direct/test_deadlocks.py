@@ -96,7 +96,7 @@ class BackpressureTests(CycleCase):
         monitor.check()
         self.assertIn("send-stalled", monitor.codes())
         gate.callback(None)
-        self.network.advance(1)
+        self.network.advance(11)
         monitor.check()
         self.assertNotIn("send-stalled", monitor.codes())
 
@@ -107,6 +107,15 @@ class BackpressureTests(CycleCase):
         self.burst(producer, worker, range(9))
         self.assertFalse(self.network.world.run_until(lambda: worker.directs.inbox.owed, 6))
         self.assertEqual(self.confirmed, [*range(9)])
+
+    def test_token_of_another_peer_proves_no_cycle(self):
+        nodes = self.make_nodes(4)
+        for node, to in zip(nodes[1:3], nodes[2:], strict=True):
+            node.on_direct(lambda job, node=node, to=to: node.send(to.peer, 0))
+        nodes[3].on_direct(lambda job: Deferred())
+        self.burst(nodes[0], nodes[1], range(9))
+        self.network.advance(3)
+        self.assertEqual(self.confirmed, [0, 1, 2])
 
     def test_buffered_messages_close_no_cycle(self):
         ann, bob = self.make_nodes(2)
@@ -151,7 +160,7 @@ class EarlyConfirmationTests(CycleCase):
     def test_stop_waits_while_the_handlers_progress(self):
         self.work = 6
         self.network.result(self.bob.stopService())
-        self.assertEqual(self.got, self.confirmed)
+        self.assertEqual((self.got, self.bob.directs.inbox.owed), (self.confirmed, 0))
 
     def test_hurried_stop_reports_the_rest_which_is_handled_later(self):
         self.work, events = 6, logged(self)
@@ -167,6 +176,16 @@ class EarlyConfirmationTests(CycleCase):
 
     def test_request_overtakes_stalled_messages(self):
         self.assertEqual(self.network.result(self.ann.ask(self.bob.peer, 0, "count"), 2), 1)
+        self.gate.callback(None)
+        self.assertEqual(self.network.result(self.ann.ask(self.bob.peer, 0, "count")), 5)
+
+    def test_backpressure_returns_as_soon_as_the_recipient_no_longer_waits(self):
+        self.work = 0.5
+        self.gate.callback(None)
+        self.network.advance(0.05)
+        self.burst(self.ann, self.bob, [5])
+        self.network.advance(2)
+        self.assertNotIn(5, self.confirmed)
 
     def test_limits_per_sender_and_in_total_bound_the_confirmed_messages(self):
         self.patch(inbox, "MAX_OWED_PER_SENDER", 10 * inbox.MIN_COST)
