@@ -56,7 +56,8 @@ class FastSeederTests(SynchronousTestCase):
         self.assert_time_within(2, "unequal-downlinks")
 
     def test_last_pieces_do_not_wait_at_busy_peers_while_the_seeder_is_idle(self) -> None:
-        self.assert_time_within(1.8, "fast-seeder")
+        """By seed, the factor is 1.6 to 2.05 with the rule, and about 2.5 without it."""
+        self.assert_time_within(2.2, "fast-seeder")
 
 
 class SmallFileTests(SynchronousTestCase):
