@@ -73,7 +73,7 @@ class CutOffTests(SynchronousTestCase):
         self.network.advance(30)
         self.assertEqual(self.changed(Kind.FAILED), [])
 
-    def test_change_of_about_is_one_event_and_a_restart_is_none(self):
+    def test_change_of_about_is_one_update_and_a_restart_is_one_join(self):
         self.begin()
         other = self.others[0]
         self.network.kill(other)
@@ -84,4 +84,4 @@ class CutOffTests(SynchronousTestCase):
         self.node.on_change(lambda each: each.kind is Kind.UPDATED and abouts.append(self.node.about(each.peer)))
         other.set_about({"role": "leader"})
         self.network.advance(15)
-        self.assertEqual((abouts, self.changed(Kind.JOINED)), ([{"role": "leader"}], []))
+        self.assertEqual((abouts, self.changed(Kind.JOINED)), ([{"role": "leader"}], [other.peer]))
