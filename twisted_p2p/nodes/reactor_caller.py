@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.replies.producers import ReactorProducer
+from twisted_p2p.nodes.sends.drain import in_direct_handler
 
 _program_context: ContextVar[Context] = ContextVar("program_context")
 """In a job's context, the context from which it was copied."""
@@ -28,6 +29,7 @@ def _new_job_context() -> Context:
     program = _program_context.get(copy_context())
     context = program.copy()
     context.run(_program_context.set, program)
+    context.run(in_direct_handler.set, True)
     return context
 
 

@@ -66,6 +66,20 @@ def test_handler_that_stops_its_peer_is_followed_by_the_confirmed_messages(pair,
     assert "3 confirmed direct messages are not handled yet" in caplog.text
 
 
+def test_iterator_sends_to_a_caller_that_reads_it_in_a_message_handler(pair):
+    (ann, bob), got = pair, []
+
+    @ann.on_direct
+    def produce(request):
+        ann.send(request.origin, "progress", "note")
+        yield "item"
+
+    bob.on_direct(lambda message: got.extend(bob.ask_stream(message.origin, None)))
+    bob.on_direct(lambda message: got.append(message.value), "note")
+    ann.send(bob.id, 0)
+    wait_until(lambda: got == ["item", "progress"], "the stream and the message")
+
+
 def test_stop_flushes_buffered_messages_and_reports_the_refused_one(pair):
     (ann, bob), got, failures = pair, [], []
     bob.on_direct(lambda message: got.append(message.value), "n")

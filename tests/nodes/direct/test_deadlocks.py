@@ -10,6 +10,7 @@ from tests.logs import logged, texts
 from twisted_p2p import AskError, NoHandler, P2PError
 from twisted_p2p.nodes.sends import inbox
 from twisted_p2p.nodes.sends.deadlocks import MAX_TOKENS, PROBE_TOPIC
+from twisted_p2p.nodes.wire_errors import NO_HANDLER
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.overview import NodeOverview
 
@@ -110,7 +111,7 @@ class BackpressureTests(CycleCase):
 
     def test_token_of_another_peer_proves_no_cycle(self):
         nodes = self.make_nodes(4)
-        for node, to in zip(nodes[1:3], nodes[2:], strict=True):
+        for node, to in nodes[1:3], nodes[2:]:
             node.on_direct(lambda job, node=node, to=to: node.send(to.peer, 0))
         nodes[3].on_direct(lambda job: Deferred())
         self.burst(nodes[0], nodes[1], range(9))
@@ -127,6 +128,46 @@ class BackpressureTests(CycleCase):
         self.assertEqual([each.directs.inbox.owed for each in (ann, bob)], [0, 0])
 
 
+class SlowWorkerTests(CycleCase):
+    """A producer sends jobs from outside its handlers. The worker is busy, and independently waits for the producer."""
+
+    def setUp(self):
+        self.producer, self.worker = self.make_nodes(2)
+        for node in self.producer, self.worker:
+            node.on_direct(lambda _: Deferred())
+
+    def count_owed(self, seconds=4):
+        self.burst(self.producer, self.worker, range(100))
+        self.network.advance(seconds)
+        return self.worker.directs.inbox.owed
+
+    def test_live_feed_confirms_nothing_early(self):
+        async def read():
+            return [each async for each in self.worker.ask_stream(self.producer.peer, 0)]
+
+        reading = Deferred.fromCoroutine(read())
+        self.assertEqual(self.count_owed(), 0)
+        self.assertNoResult(reading)
+
+    def test_long_poll_confirms_two_jobs_early(self):
+        self.worker.ask(self.producer.peer, 0)
+        self.assertEqual(self.count_owed(), 2)
+
+    def test_jobs_in_both_directions_raise_the_allowance_only_linearly(self):
+        self.burst(self.worker, self.producer, range(100))
+        self.assertIn(self.count_owed(), range(12, 17))
+
+
+class SlowWorkerOfOlderProducerTests(SlowWorkerTests):
+    def setUp(self):
+        def refuse(probe):
+            raise AskError(NO_HANDLER)
+
+        super().setUp()
+        self.producer.directs.set_internal_handler(PROBE_TOPIC, refuse)
+        self.producer.directs.inbox.on_blocked = bool
+
+
 class EarlyConfirmationTests(CycleCase):
     """Bob's first handler waits for Ann until `gate` fires. Each takes `self.work` seconds."""
 
@@ -134,10 +175,11 @@ class EarlyConfirmationTests(CycleCase):
 
     def setUp(self):
         (self.ann, self.bob), self.gate, self.work = self.make_nodes(2), Deferred(), 0
-        self.ann.on_direct(lambda request: self.gate)
+        self.ann.on_direct(lambda request: self.burst(self.ann, self.bob, range(1, 5)) or self.gate)
+        self.ann.on_direct(lambda request: self.burst(self.ann, self.bob, range(5, 30)), "more")
         self.bob.on_direct(self.handle, "n", type=int, concurrency=self.concurrency)
         self.bob.on_direct(lambda request: len(self.got), "count")
-        self.burst(self.ann, self.bob, range(5))
+        self.burst(self.ann, self.bob, [0])
         self.network.advance(1.5)
         self.assertEqual((self.got, self.confirmed), ([0], [*range(5)]))
 
@@ -148,7 +190,7 @@ class EarlyConfirmationTests(CycleCase):
         await deferLater(self.network.world, self.work)
 
     def test_errors_still_reach_the_sender(self):
-        self.assertRaises(NoHandler, self.network.result, self.ann.send(self.bob.peer, 0, "unknown"), 5)
+        self.assertRaises(NoHandler, self.network.result, self.ann.send(self.bob.peer, 0, "unknown"), 15)
         self.assertRaises(AskError, self.network.result, self.ann.send(self.bob.peer, "text", "n"), 5)
 
     def test_removed_handler_gets_its_confirmed_messages(self):
@@ -190,7 +232,7 @@ class EarlyConfirmationTests(CycleCase):
     def test_limits_per_sender_and_in_total_bound_the_confirmed_messages(self):
         self.patch(inbox, "MAX_OWED_PER_SENDER", 10 * inbox.MIN_COST)
         total = self.patch(inbox, "MAX_OWED", 7 * inbox.MIN_COST)
-        self.burst(self.ann, self.bob, range(5, 30))
+        self.bob.ask(self.ann.peer, 0, "more")
         self.network.advance(5)
         self.assertEqual(len(self.confirmed), 1 + 7)
         total.restore()

@@ -6,6 +6,8 @@ A token that returns proves a cycle, and the peer confirms the messages of the l
 they reveal neither peers nor groups.
 
 The vertices are peers rather than handlers, because a handler can wait for a lock whose holder is in `send`.
+Such a handler looks like a slow one, so a token is marked if it follows a `send` outside all handlers. Its cycle is
+only suspected, and the allowance grows slowly.
 """
 
 from __future__ import annotations
@@ -20,8 +22,9 @@ import msgspec
 
 from twisted_p2p.core.actions import RequestOutcome
 from twisted_p2p.core.bounded_dict import put_bounded
+from twisted_p2p.core.direct.channel import OutgoingRequest
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
-from twisted_p2p.core.queries import awaited_peers, open_topics
+from twisted_p2p.core.queries import awaited_calls, awaited_peers, open_topics
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.direct_messaging import Direct, DirectMessaging
@@ -37,6 +40,10 @@ CYCLE_MEMORY = 1.0
 """The seconds for which a cycle needs no new proof. Peers that keep replying to each other deadlock at every step."""
 MAX_TOKENS, MAX_SEEN_TOKENS = 64, 4_096
 """The number of tokens in one probe, and of those that are remembered as passed on."""
+VIA_MESSAGE, VIA_REQUEST = "?", "!"
+"""Wire format: the suffix of a token whose cycle assumes that a message's or a request's handler waits for a lock."""
+_SECONDS_PER_MESSAGE = {VIA_MESSAGE: 0.25, VIA_REQUEST: 2.5}
+"""How the allowance grows in a suspected cycle. Both are guesses. Requests often stay open for other reasons."""
 
 _Tokens = Annotated[list[Annotated[str, msgspec.Meta(max_length=32)]], msgspec.Meta(max_length=MAX_TOKENS)]
 
@@ -56,6 +63,20 @@ class _WatchedNode:
 
 _Edge = tuple[_WatchedNode, str]
 """A remote peer that the application waits for, and the node in which it does."""
+
+
+def _calls_on(edge: _Edge) -> list[OutgoingRequest]:
+    node, peer = edge
+    return [each for each in awaited_calls(node.shell.core, peer) if _is_application_topic(each.topic)]
+
+
+def _marked(token: str, mark: str) -> str:
+    return token if token.endswith(VIA_REQUEST) else token.removesuffix(VIA_MESSAGE)[:31] + mark
+
+
+def _mark_for_requests(topics: list[str]) -> str | None:
+    """Return the mark for a cycle through open requests, or None for streams alone: a live feed is always open."""
+    return VIA_REQUEST if any(each != STREAM_TOPIC for each in topics) else None
 
 
 class DeadlockBreaker:
@@ -122,7 +143,7 @@ class DeadlockBreaker:
         if stalls := self._stalls():
             self._check_in(min(MAX_PROBE_INTERVAL, max(STALL_TIME, interval * 1.25)))
             if interval and max(stalls) > STALL_TIME / 2:
-                self._pass_on([f"{self._prefix}{next(self._rounds)}"])
+                self._pass_on([f"{self._prefix}{next(self._rounds)}"], VIA_MESSAGE)
 
     def _break_known_cycles(self) -> None:
         now = self._clock.seconds()
@@ -132,20 +153,26 @@ class DeadlockBreaker:
                 for node in self._nodes:
                     node.inbox.confirm_early(sender)
 
-    def _on_cycle(self, sender: str) -> None:
+    def _on_cycle(self, sender: str, mark: str) -> None:
         self._cycles[sender] = self._clock.seconds() + CYCLE_MEMORY
         for node in self._nodes:
-            node.inbox.widen(sender)
+            node.inbox.widen(sender, _SECONDS_PER_MESSAGE.get(mark))
         self._break_known_cycles()
 
     # --- probes
 
-    def _pass_on(self, tokens: list[str]) -> None:
+    def _pass_on(self, tokens: list[str], mark: str | None) -> None:
+        """Probe each awaited peer. If only sends outside handlers wait for it, add `mark`, or with None skip it."""
         for edge in self._edges():
+            passed = tokens
+            if all(each.is_outside_handler for each in _calls_on(edge)):
+                if mark is None:
+                    continue
+                passed = [_marked(each, mark) for each in tokens]
             if (waiting := self._next_tokens.get(edge)) is None:
-                self._send(edge, tokens)
+                self._send(edge, passed)
             else:
-                waiting[:] = [*waiting, *tokens][-MAX_TOKENS:]
+                waiting[:] = [*waiting, *passed][-MAX_TOKENS:]
 
     def _send(self, edge: _Edge, tokens: list[str]) -> None:
         self._next_tokens[edge] = []
@@ -157,9 +184,17 @@ class DeadlockBreaker:
         if not isinstance(outcome, RequestOutcome) or edge not in self._edges():
             return
         if from_wire(outcome.why) == NO_HANDLER:
-            self._on_cycle(edge[1])  # an older peer returns no token, but waits for each of its messages
+            self._on_older_peer(edge)
         elif tokens and outcome.fault is None:
             self._send(edge, tokens)
+
+    def _on_older_peer(self, edge: _Edge) -> None:
+        """Assume a cycle, because an older peer returns no token, but waits for each of its messages."""
+        calls = _calls_on(edge)
+        if messages := [each for each in calls if not each.answer]:
+            self._on_cycle(edge[1], VIA_MESSAGE if all(each.is_outside_handler for each in messages) else "")
+        elif mark := _mark_for_requests([each.topic for each in calls]):
+            self._on_cycle(edge[1], mark)
 
     def _on_probe(self, node: _WatchedNode, probe: Direct) -> None:
         try:
@@ -167,11 +202,13 @@ class DeadlockBreaker:
         except msgspec.ValidationError:
             raise AskError("The probe is not a list of tokens.") from None
         is_stalled = node.inbox.stalls().get(probe.origin, 0.0) > STALL_TIME / 2
-        if not (is_stalled or any(map(_is_application_topic, open_topics(node.shell.core, probe.origin)))):
+        topics = [*filter(_is_application_topic, open_topics(node.shell.core, probe.origin))]
+        if not (is_stalled or topics):
             return
-        if is_stalled and any(each.startswith(self._prefix) for each in tokens):
-            self._on_cycle(probe.origin)
+        for token in tokens:
+            if is_stalled and token.startswith(self._prefix):
+                self._on_cycle(probe.origin, token[-1])
         if news := [each for each in tokens if each not in self._seen and not each.startswith(self._prefix)]:
             for token in news:
                 put_bounded(self._seen, token, None, MAX_SEEN_TOKENS)
-            self._pass_on(news)
+            self._pass_on(news, VIA_MESSAGE if is_stalled else _mark_for_requests(topics))

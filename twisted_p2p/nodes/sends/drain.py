@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -18,8 +18,24 @@ DRAIN_TIMEOUT = 10.0
 _POLL_INTERVAL = 0.02
 
 in_direct_handler = ContextVar("in_direct_handler", default=False)
-"""Whether the caller is an `on_direct` handler of a `Network` or `AsyncNetwork`."""
+"""Whether the caller is an `on_direct` handler."""
 _log = Logger()
+
+A = TypeVar("A")
+R = TypeVar("R")
+
+
+def as_caller(function: Callable[[A], R]) -> Callable[[A], R]:
+    """Wrap a function for the reactor thread, so that it sees the caller's `in_direct_handler`."""
+
+    def call(argument: A) -> R:
+        token = in_direct_handler.set(True)
+        try:
+            return function(argument)
+        finally:
+            in_direct_handler.reset(token)
+
+    return call if in_direct_handler.get() else function
 
 
 @attrs.define(eq=False, repr=False)

@@ -24,7 +24,7 @@ from twisted_p2p.nodes.wire_errors import HANDLER_FAILED
 MAX_OWED_PER_SENDER, MAX_OWED, MIN_COST = 16 * 2**20, 64 * 2**20, 16 * 2**10
 """The limits on owed messages, in bytes of JSON. Each counts as at least `MIN_COST`, which allows 1,024 per sender."""
 DOUBLING_TIME = 0.25
-"""A queue may owe one message, doubled for each such period of one stall. A slow handler thus owes only a few."""
+"""A queue may owe one message, doubled for each such period of one stall."""
 OVERTAKE_AFTER = 1.0
 """The seconds of a stall after which requests pass the owed messages, whose handlers may be waiting for them."""
 
@@ -193,12 +193,14 @@ class Inbox:
         now, queues = self._clock.seconds(), {} if self.has_ended else self._queues
         return {sender: now - queue.advanced_at for sender, queue in queues.items() if queue.is_blocked}
 
-    def widen(self, sender: str) -> None:
-        """Let a queue owe more messages, because a deadlock persists."""
+    def widen(self, sender: str, interval: float | None) -> None:
+        """Let a queue owe more messages, because a cycle persists: one per `interval` seconds, or else by doubling."""
         if (queue := self._queues.get(sender)) is not None:
             now = self._clock.seconds()
             queue.deadlocked_at = min(queue.deadlocked_at, now)
-            if now >= queue.deadlocked_at + DOUBLING_TIME * queue.capacity.bit_length():
+            if interval is not None:
+                queue.capacity = max(queue.capacity, 1 + int((now - queue.deadlocked_at) / interval))
+            elif now >= queue.deadlocked_at + DOUBLING_TIME * queue.capacity.bit_length():
                 queue.capacity = min(2 * queue.capacity, MAX_OWED_PER_SENDER // MIN_COST)
 
     def confirm_early(self, sender: str) -> None:

@@ -16,6 +16,7 @@ from twisted_p2p.errors import P2PError, SendBufferFull
 from twisted_p2p.net.log_limits import RateLimitedLog
 from twisted_p2p.nodes.direct_messaging import DirectMessaging, decode_answer, describe_request, value_of
 from twisted_p2p.nodes.members import ExpulsionGuard
+from twisted_p2p.nodes.sends.drain import in_direct_handler
 
 SEND_BUFFER, MESSAGE_OVERHEAD = 16 * 2**20, 2**10
 """The unconfirmed bytes for one peer at which `send(wait=False)` fails, and what each message adds to its JSON."""
@@ -86,6 +87,7 @@ class MessageSender:
         """Send a message. See `Network.send`."""
         to, message = self._directs.prepare(peer, value, topic, answer=False)
         if wait:
+            message.is_outside_handler = not in_direct_handler.get()
             return self._watch(self._submit(to, message, timeout), to)
         if self._buffered[to] >= SEND_BUFFER:
             raise SendBufferFull(f"{SendBufferFull.__doc__} {describe_request(to, topic)}")
