@@ -20,6 +20,7 @@ from twisted.logger import globalLogPublisher
 
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p import LAN, NoHandler, NotRunning, P2PError, PeerAway, PeerLost
+from twisted_p2p.nodes.sends.sender import REPORT_DELAY
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.nat_routers import NatPortPolicy
@@ -80,7 +81,7 @@ class Program:
         return self.run.rng.choice([each for each in self.run.ids if each != self.node.peer])
 
     def fail(self, sent, error):
-        sent.error, sent.failed_at = error, self.run.world.now
+        sent.error, sent.failed_at = error, self.run.world.now - (0 if sent.waits else REPORT_DELAY + 1e-6)
 
     async def call(self, deferred):
         self.open_calls += 1

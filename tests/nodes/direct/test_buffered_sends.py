@@ -180,6 +180,13 @@ class DepartureTests(SendCase):
         [line] = [each for each in texts(events) if "direct message" in each]
         self.assertIn(f"{self.bob.peer[:8]} has not confirmed 70 direct messages", line)
 
+    def test_callback_that_resends_to_a_departed_peer_does_not_spin(self):
+        self.network.result(self.bob.stopService())
+        self.ann.on_send_failure(lambda failure: len(self.failures) < 100 and self.send([0]))
+        self.send([0])
+        self.network.advance(2.2)
+        self.assertEqual(len(self.failures), 4)
+
     def test_quick_restart_is_one_join_and_the_new_run_gets_only_what_is_sent_from_then_on(self):
         self.hold()
         self.send(range(70))

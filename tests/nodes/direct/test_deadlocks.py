@@ -200,9 +200,14 @@ class EarlyConfirmationTests(CycleCase):
         self.assertEqual(self.got, self.confirmed)
 
     def test_stop_waits_while_the_handlers_progress(self):
-        self.work = 6
-        self.network.result(self.bob.stopService())
+        self.work = 30
+        self.network.result(self.bob.stopService(), 160)
         self.assertEqual((self.got, self.bob.directs.inbox.owed), (self.confirmed, 0))
+
+    def test_stop_gives_up_on_a_stuck_handler(self):
+        self.work, events = 1000, logged(self)
+        self.network.result(self.bob.stopService(), 125)
+        self.assertEqual("".join(texts(events)).count("4 confirmed direct messages are not handled yet"), 1)
 
     def test_hurried_stop_reports_the_rest_which_is_handled_later(self):
         self.work, events = 6, logged(self)

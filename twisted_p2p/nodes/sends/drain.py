@@ -13,8 +13,10 @@ from twisted.logger import Logger
 
 from twisted_p2p.nodes.sends.inbox import Inbox
 
-DRAIN_TIMEOUT = 10.0
-"""The seconds for which a stop waits for the next handler to start or return."""
+STUCK_TIMEOUT, HURRIED_TIMEOUT = 120.0, 10.0
+"""The seconds for which a stop waits for the next handler, and for all of them if the user has ended its wait."""
+_NOTICE_DELAY = 1.0
+"""An interrupted stop still lasts this long."""
 _POLL_INTERVAL = 0.02
 
 in_direct_handler = ContextVar("in_direct_handler", default=False)
@@ -44,29 +46,38 @@ class InboxDrain:
 
     Attributes:
         find_inboxes: returns the inboxes to wait for.
-        is_over: whether the wait has ended. Any thread may set it, if the messages wait for the caller of `stop`.
+        is_over: whether the wait has ended. It is set beforehand if the messages wait for the caller of `stop`.
+        waited_at: when the wait was last continued.
     """
 
     _clock: Any
     find_inboxes: Callable[[], list[Inbox]]
     _is_hurried: Callable[[], bool]
     is_over: bool = False
-    _has_reported: bool = False
+    waited_at: float = 0.0
+    _reported: int = 0
 
     def count_owed(self) -> int:
         """Return the number of messages that were confirmed early, and are not handled yet. Thread-safe."""
         return sum(each.owed for each in self.find_inboxes())
 
-    async def wait(self) -> None:
-        """Wait for as long as the handlers make progress, unless the user has ended the stop's wait."""
-        deadline = self._clock.seconds() + DRAIN_TIMEOUT
-        while (owed := self.count_owed()) and not self.is_over and self._clock.seconds() < deadline:
+    async def wait(self, is_in_handler: bool) -> None:
+        """Wait while the handlers make progress. A handler that stops its node may itself be holding them up."""
+        began = self._clock.seconds()
+        timeout = HURRIED_TIMEOUT if is_in_handler else STUCK_TIMEOUT
+        while self.count_owed() and not self.is_over:
             await deferLater(self._clock, _POLL_INTERVAL)
-            if not self._is_hurried():
-                deadline = max([deadline, *(each.progress_at + DRAIN_TIMEOUT for each in self.find_inboxes())])
-        if owed and not self._has_reported:
+            now = self.waited_at = self._clock.seconds()
+            progress_at = max([began, *(each.progress_at for each in self.find_inboxes())])
+            self.is_over |= now >= (began + HURRIED_TIMEOUT if self._is_hurried() else progress_at + timeout)
+            if now >= began + _NOTICE_DELAY and not self._reported:
+                self._report()
+        self._report()
+
+    def _report(self) -> None:
+        if (owed := self.count_owed()) and owed != self._reported:
+            self._reported = owed
             _log.warn("{n} confirmed direct messages are not handled yet, and are lost if the program exits.", n=owed)
-        self.is_over = self._has_reported = True
 
     def when_empty(self) -> Deferred[None]:
         """Return a Deferred that fires once all messages are handled, however long that takes."""

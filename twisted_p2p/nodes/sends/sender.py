@@ -17,13 +17,14 @@ from twisted_p2p.net.log_limits import RateLimitedLog
 from twisted_p2p.nodes.direct_messaging import DirectMessaging, decode_answer, describe_request, value_of
 from twisted_p2p.nodes.members import ExpulsionGuard
 from twisted_p2p.nodes.sends.drain import in_direct_handler
+from twisted_p2p.nodes.user_text import count
 
 SEND_BUFFER, MESSAGE_OVERHEAD = 16 * 2**20, 2**10
 """The unconfirmed bytes for one peer at which `send(wait=False)` fails, and what each message adds to its JSON."""
 STALLED_AFTER, WARNING_INTERVAL = 10.0, 60.0
 """The seconds without a confirmation after which a waiting `send` is reported, and the seconds between two warnings."""
-REPORT_DELAY = 1.0
-"""The seconds for which lost messages are counted before they are logged."""
+REPORT_DELAY = 0.5
+"""The seconds for which lost messages are collected. This also paces a callback that sends them again."""
 STALL_ADVICE = (
     "That peer's handler is slow or stuck, or the peers are in a deadlock with full buffers. Pass wait=False or a "
     "timeout to send(), above all in a handler or under a lock."
@@ -78,8 +79,8 @@ class MessageSender:
         self._log = RateLimitedLog(_log, clock.seconds)
         self._buffered = Counter[str]()
         self._waiting: dict[str, _WaitingSends] = {}
-        self._losses: dict[str, tuple[int, str]] = {}
-        """For each peer, the number of lost messages that are not logged yet, and the first one's error."""
+        self._losses: dict[str, list[SendFailure]] = {}
+        """The lost messages that are not reported yet, by peer."""
         self._warning_timer: Any = None
         self._report_timer: Any = None
 
@@ -101,11 +102,11 @@ class MessageSender:
         return self._expulsion.run(lambda: submit(to, message, timeout).addCallback(value_of, to, message.topic))
 
     def end(self) -> None:
-        """Log the remaining losses, because the node has stopped."""
+        """Report the remaining losses, because the node has stopped."""
         for timer in self._warning_timer, self._report_timer:
             if timer is not None and timer.active():
                 timer.cancel()
-        self._log_losses()
+        self._report_losses()
 
     # --- buffered messages
 
@@ -115,20 +116,19 @@ class MessageSender:
             del self._buffered[peer]
         if isinstance(result, Failure):
             if not self._losses:
-                self._report_timer = self._clock.callLater(REPORT_DELAY, self._log_losses)
-            count, error = self._losses.get(peer, (0, str(result.value)))
-            self._losses[peer] = count + 1, error
-            self._on_failure(
-                SendFailure(peer, decode_answer(message.value), message.topic, cast(P2PError, result.value))
-            )
+                self._report_timer = self._clock.callLater(REPORT_DELAY, self._report_losses)
+            failure = SendFailure(peer, decode_answer(message.value), message.topic, cast(P2PError, result.value))
+            self._losses.setdefault(peer, []).append(failure)
 
-    def _log_losses(self) -> None:
+    def _report_losses(self) -> None:
         losses, self._losses = self._losses, {}
-        for peer, (count, error) in losses.items():
-            messages = "1 direct message" if count == 1 else f"{count:,} direct messages"
+        for peer, failures in losses.items():
+            messages, error = count(len(failures), "direct message"), str(failures[0].error)
             self._log.warn(
                 "{peer} has not confirmed {messages}: {error!r}", peer=peer[:8], messages=messages, error=error
             )
+            for failure in failures:
+                self._on_failure(failure)
 
     # --- waiting calls
 
