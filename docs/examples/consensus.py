@@ -6,7 +6,7 @@ import sys
 
 from pysyncobj import SyncObj, SyncObjConf, SyncObjException
 from pysyncobj.batteries import ReplCounter
-from pysyncobj.node import Node
+from pysyncobj.node import Node as RaftNode
 from pysyncobj.transport import Transport
 
 from twisted_p2p import Direct, Network, P2PError
@@ -17,10 +17,10 @@ peer = Network(network="consensus", network_key_file=key_file, data_dir=f"raft-{
 
 
 class PeerTransport(Transport):
-    def __init__(self, raft: SyncObj, me: Node, others: set[Node]) -> None:
+    def __init__(self, raft: SyncObj, me: RaftNode, others: set[RaftNode]) -> None:
         super().__init__(raft, me, others)
         self.others = others
-        self.ids: dict[Node, str] = {}
+        self.ids: dict[RaftNode, str] = {}
         self.inbox: queue.Queue[Direct] = queue.Queue(1000)
         peer.on_direct(self.inbox.put, topic="raft")
         raft.addOnTickCallback(self.tick)
@@ -28,16 +28,16 @@ class PeerTransport(Transport):
     def tick(self) -> None:
         """Report connections and messages in PySyncObj's own thread."""
         before = self.ids
-        self.ids = {Node(each.nick): each.id for each in peer.peers if Node(each.nick) in self.others}
+        self.ids = {RaftNode(each.nick): each.id for each in peer.peers if RaftNode(each.nick) in self.others}
         for node in before.keys() - self.ids.keys():
             self._onNodeDisconnected(node)
         for node in self.ids.keys() - before.keys():
             self._onNodeConnected(node)
         for _ in range(self.inbox.qsize()):
             sender, message = pickle.loads(self.inbox.get().value)  # noqa: S301 (see above)
-            self._onMessageReceived(Node(sender), message)
+            self._onMessageReceived(RaftNode(sender), message)
 
-    def send(self, node: Node, message: object) -> bool:
+    def send(self, node: RaftNode, message: object) -> bool:
         try:
             peer.send(self.ids[node], pickle.dumps((name, message)), topic="raft", wait=False)
         except (KeyError, P2PError):
@@ -47,7 +47,8 @@ class PeerTransport(Transport):
 
 with peer:
     counter, options = ReplCounter(), SyncObjConf(journalFile=f"raft-{name}.log", fullDumpFile=f"raft-{name}.dump")
-    raft = SyncObj(name, {"a", "b", "c"} - {name}, options, [counter], nodeClass=Node, transportClass=PeerTransport)
+    others = {"a", "b", "c"} - {name}
+    raft = SyncObj(name, others, options, [counter], nodeClass=RaftNode, transportClass=PeerTransport)
     try:
         peer.join_network(addresses or None)
         print(f"Listening on port {peer.port}. Press Enter to count.", flush=True)

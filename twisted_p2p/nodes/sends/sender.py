@@ -76,7 +76,7 @@ class MessageSender:
     ) -> None:
         self._clock, self._directs, self._expulsion = clock, directs, expulsion
         self._on_failure, self._on_waiting = on_failure, on_waiting
-        self._log = RateLimitedLog(_log, clock.seconds)
+        self._log = RateLimitedLog(_log, lambda: clock.seconds())
         self._buffered = Counter[str]()
         self._waiting: dict[str, _WaitingSends] = {}
         self._losses: dict[str, list[SendFailure]] = {}
