@@ -30,9 +30,9 @@ MAX_KEEPALIVE_INTERVAL = 100
 """A relay may close a circuit that has been idle for 120 seconds."""
 IDLE_TIMEOUT, RELAYED_IDLE_TIMEOUT = 60.0, 5.0
 """Seconds after which a trunk without channels is closed. A relayed trunk occupies one of its relay's circuits."""
-MAX_LATE_BYTES = 2**20
-"""The limit on the lines that an older dialler sends while it waits for our `#PIECES`."""
-_LATE_TEXT = re.compile(rb"\A[^\x00-\x06]+")
+MAX_LATE_BYTES = 32 * 2**20
+"""The limit on the lines that an older dialler sends while it waits for our `#PIECES`. They may be responses."""
+LATE_TEXT = re.compile(rb"[^\x00-\x06]+")
 """Such lines, or any part of them. JSON contains none of the bytes with which a frame begins."""
 
 
@@ -301,7 +301,7 @@ class Trunk:
             self._deliver(number, received)
 
     def _skip_late_lines(self, data: bytes) -> bytes:
-        rest = _LATE_TEXT.sub(b"", data)
+        rest = data[match.end() :] if (match := LATE_TEXT.match(data)) else data
         self._late_bytes += len(data) - len(rest)
         if self._late_bytes > MAX_LATE_BYTES:
             self.close()
