@@ -222,7 +222,8 @@ class ConnectionManager:
         origin = "inbound" if link.dial is None else f"dial {link.dial}"
         self.debug("Link {link} with {at} ({how}).", link=link.number, at=address_text(host, ports[1]), how=origin)
         proves = self._credentials is not None or self.is_authenticated
-        self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports))
+        rtt = 0.0 if link.proxied else link.buffer.tcp_rtt()
+        self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports, rtt))
 
     def on_link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
         """Report the peer id that TLS has authenticated. `binding` is the connection's unique channel binding."""

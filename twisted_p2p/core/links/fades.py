@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.config import LAN, WAN, Config
-from twisted_p2p.core.ip_ranges import is_this_machine
+from twisted_p2p.core.ip_ranges import is_public, is_this_machine
 from twisted_p2p.core.links.link_state import Link
 
 MAX_LAN_RTT = 0.015
@@ -20,6 +20,16 @@ _HANDSHAKE_ROUND_TRIPS = 3
 """TLS and the HELLOs take one round trip each, and the third allows for a retransmission."""
 _LOOKUP_ROUND_TRIPS = 4
 """A request on a new link takes this many round trips."""
+
+
+def _is_local(link: Link) -> bool:
+    """Return whether a link ends in this machine or its LAN, however slowly the remote process responds.
+
+    TCP measures only the way to the first proxy, so its round trip counts only for the peer's own private address.
+    """
+    if 0 < link.timing.tcp_rtt <= MAX_LAN_RTT and link.record is not None and link.record.ip_addr == link.host:
+        return not is_public(link.host)
+    return bool(link.host) and is_this_machine(link.host)
 
 
 @attrs.define(eq=False, repr=False)
@@ -38,7 +48,7 @@ class FadeTolerance:
 
     def measure(self, link: Link, now: float) -> None:
         """Record the distance of a link that has opened or received a PONG. The handshake gives a first estimate."""
-        rtt = 0.0 if link.host and is_this_machine(link.host) else link.timing.least_rtt
+        rtt = 0.0 if _is_local(link) else link.timing.least_rtt
         if rtt is None:
             rtt = self._least_rtts.get(link.peer, (now - link.since) / 2)
         put_bounded(self._least_rtts, link.peer, rtt, self.config.max_peers)
