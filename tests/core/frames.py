@@ -165,6 +165,7 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
     wire.FoundPath: {"n": hexadecimal(32), "path": st.just(()) | paths, "sig": st.none() | signatures},
     wire.Letter: {"to": peers, "origin": peers, "box": sentences, "via": st.just(()) | paths},
     wire.Returned: {"to": peers, "back": st.just(()) | paths},
+    wire.Silence: {"peer": peers, "ended": st.booleans()},
     wire.Wave: {
         "wave": hashes,
         "wait": st.floats(0, 60),

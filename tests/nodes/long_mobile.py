@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.folders.trees import read_tree, write_tree
 from twisted_p2p import LAN, METERED, WAN, Config, Node, PeerLost
 from twisted_p2p.core.actions import Kind
+from twisted_p2p.sim.nat_routers import NatPortPolicy
 from twisted_p2p.testing import MemoryNetwork
 
 NEAR, DISTANT = (0.0005, 0.005), (0.04, 0.05)
@@ -103,12 +105,94 @@ class FadeTests(MobileCase):
         self.network.advance(1)
         self.assertEqual(workers(), {"fixed", "mobile"})
 
+    def test_job_for_the_only_worker_starts_when_its_fade_ends(self) -> None:
+        self.build([LAN] * 2)
+        self.mobile.on_direct(lambda _: "done", topic="job")
+        self.network.result(self.server.ask_any(1, topic="job"))
+        self.unplug()
+        self.network.advance(11)
+        call = self.server.ask_any(1, topic="job")
+        self.network.advance(3)
+        self.plug()
+        self.assertEqual(self.network.result(call, 2), "done")
+
+    def stop_during_fade(self, send: Callable[[int], object], is_volatile: bool = False) -> list[int]:
+        """Return the numbers that arrive if the mobile peer sends 200 and stops."""
+        self.build([LAN] * 2)
+        received = list[int]()
+        self.server.on_direct(lambda direct: received.append(direct.message))
+        self.server.on_message(lambda message: received.append(message.value))
+        self.unplug()
+        for number in range(200):
+            send(number)
+        self.network.advance(0.1)
+        stopped = self.world.peers[-1].leave(is_volatile=True) if is_volatile else self.mobile.stopService()
+        self.network.advance(18)
+        self.assertNoResult(stopped)
+        self.plug()
+        self.network.result(stopped, 5)
+        return received
+
+    def test_stop_during_a_fade_delivers_buffered_messages(self) -> None:
+        received = self.stop_during_fade(lambda number: self.mobile.send(self.server.id, number, wait=False))
+        self.assertEqual(received, [*range(200)])
+
+    def test_stop_during_a_fade_delivers_broadcasts(self) -> None:
+        received = self.stop_during_fade(lambda number: self.mobile.broadcast(number), is_volatile=True)
+        self.assertEqual(received, [*range(200)])
+
     def test_silent_peer_is_reported_in_the_documented_time(self) -> None:
         for config, latency, limit in (LAN, NEAR, 30), (LAN, DISTANT, 35), (WAN, DISTANT, 50), (METERED, DISTANT, 300):
             self.build([config] * 5, latency)
             self.unplug()
             self.network.advance(limit)
             self.assertEqual([len(node.peers) for node in self.nodes], [3, 3, 3, 3, 0], config)
+
+
+class RelayedFadeTests(MobileCase):
+    """`caller` reaches `mobile` only through `server`."""
+
+    def setUp(self) -> None:
+        self.network = MemoryNetwork(latency=DISTANT)
+        self.world = self.network.world
+        self.world.at_home, self.world.routers.usual = 1e-9, NatPortPolicy.DRAWS
+        self.server = self.network.node()
+        self.caller, self.mobile = self.behind_nat("20.1.1.1"), self.behind_nat("20.1.2.1")
+        self.network.advance(60)
+
+    def behind_nat(self, router: str) -> Node:
+        peer = self.world.add(home=router)
+        node = Node(self.world, join=[self.server.address], config=self.world.config, shell=lambda *_: peer)
+        self.network._peers[node] = peer
+        node.startService()
+        return node
+
+    def test_silent_worker_gets_no_new_jobs_until_it_responds(self) -> None:
+        def workers() -> set[str]:
+            calls = [self.caller.ask_any(1, topic="job") for _ in range(4)]
+            return {self.network.result(call, 2) for call in calls}
+
+        self.server.on_direct(lambda _: "fixed", topic="job")
+        self.mobile.on_direct(lambda _: "mobile", topic="job")
+        self.assertEqual(workers() | workers(), {"fixed", "mobile"})
+        self.unplug()
+        self.network.advance(11)
+        self.assertEqual(workers(), {"fixed"})
+        self.plug()
+        self.network.advance(1)
+        self.assertEqual(workers(), {"fixed", "mobile"})
+
+    def test_stop_during_a_fade_of_the_recipient_delivers_buffered_messages(self) -> None:
+        received = list[int]()
+        self.mobile.on_direct(lambda direct: received.append(direct.message))
+        self.unplug()
+        for number in range(200):
+            self.caller.send(self.mobile.id, number, wait=False)
+        stopped = self.caller.stopService()
+        self.network.advance(15)
+        self.plug()
+        self.network.result(stopped, 8)
+        self.assertEqual(received, [*range(200)])
 
 
 class LongRoundTripTests(MobileCase):

@@ -40,5 +40,8 @@ class ConnectionEvents(Protocol):
     def on_dial_failed(self, attempt: DialAttempt, reason: Reason) -> None:
         """Handle a failed connection attempt."""
 
+    def on_fade(self, link: Link, has_ended: bool) -> None:
+        """Handle a link that stays open although it has missed its ping timeout, or that responds again."""
+
     def on_pong_overdue(self, link: Link) -> None:
         """Handle a #PONG that takes longer than `probe_timeout` while no other data arrives."""
