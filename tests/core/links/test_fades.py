@@ -29,3 +29,7 @@ class FadeToleranceTests(SynchronousTestCase):
     def test_handshake_timeout_grows_with_the_dial_up_to_the_fade_timeout(self) -> None:
         timeouts = [FadeTolerance(LAN).handshake_timeout(rtt) for rtt in (0.01, 2, 60)]
         self.assertEqual(timeouts, [LAN.handshake_timeout, LAN.handshake_timeout + 6, LAN.fade_timeout])
+
+    def test_group_also_avoids_the_silent_peers_of_the_main_network(self) -> None:
+        main = FadeTolerance(LAN, silent={1: "a"})
+        self.assertEqual(FadeTolerance(LAN, silent={1: "b"}, main=main).silent_peers(), {"a", "b"})

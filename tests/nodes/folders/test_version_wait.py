@@ -48,6 +48,12 @@ class WaitTests(WaitCase):
         self.assertEqual(self.count_requests(version_wait.HOLD_TIME + 10), 1)
         self.check_update(self.following, limit=0.5)
 
+    def test_second_folder_replaces_the_request_only_once(self) -> None:
+        self.network.advance(5)
+        write_tree(self.root / "second", {"a": b"a"})
+        self.follow(self.bob, self.network.result(self.ann.share(self.root / "second")))
+        self.assertEqual((self.count_requests(10), self.held), (0, 1))
+
     def test_older_publisher_is_polled(self) -> None:
         self.ann.directs.remove_internal_handler(FOLDER_WAIT_TOPIC)
         self.assertIn(self.count_requests(10), (9, 10))
