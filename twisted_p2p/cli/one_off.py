@@ -28,10 +28,12 @@ from twisted_p2p.core.address_parsing import address_text
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY
 from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.errors import FileError, JoinError, P2PError
-from twisted_p2p.nodes.files.result_types import Progress, as_manifest_file, parse_file_descriptor
-from twisted_p2p.nodes.user_text import explain_join_failure, sanitise_text, size_text
+from twisted_p2p.nodes.files.result_types import FileAbsent, Progress, as_manifest_file, parse_file_descriptor
+from twisted_p2p.nodes.folders.content_download import CHANGED
+from twisted_p2p.nodes.user_text import count, explain_join_failure, sanitise_text, size_text
 from twisted_p2p.run.exit_codes import EXIT_SUCCESS
 from twisted_p2p.run.invitation_input import read_join
+from twisted_p2p.store.folders.scanning import UNREADABLE
 from twisted_p2p.store.partial_downloads import PART_SUFFIX, file_errors
 from twisted_p2p.store.safe_filenames import safe_name
 from twisted_p2p.system import disk
@@ -40,6 +42,8 @@ from twisted_p2p.threaded.network import Network
 NETWORK = "p2p-once"
 OFFER, PROGRESS, OUTCOME = "offer", "progress", "outcome"
 """The topics. The outcome is the receiver's error, or "" once the copy is verified."""
+OUTDATED = "outdated"
+"""The outcome if the sender no longer has what it offered, so that repeating the fetch is futile."""
 JOIN_TIMEOUT = 15.0
 _NEED_A_PEER = "data_dir", "config", "group", "topic"
 _DIAL_ERRORS = {
@@ -51,6 +55,8 @@ _UNREACHABLE_ADVICE = (
     "Check that p2p share --once is still running. A sender in another network needs an open or forwarded TCP port: "
     "p2p share --once PATH --port PORT --advertise PUBLIC_ADDRESS"
 )
+_SILENT_ADVICE = "If the sender has stopped, run p2p share --once again, and resume with its new invitation."
+_OUTDATED_ERROR = "The content has changed or vanished since it was shared. Run p2p share --once again."
 
 
 def share(screen: Screen, options: Namespace) -> int:
@@ -63,21 +69,40 @@ def share(screen: Screen, options: Namespace) -> int:
     with _as_command(screen) as stack:
         sender = _start_sender(stack, options)
         screen.bar.show_text("Computing the checksums.")
-        shared = sender.share(path, **arguments)
-        _print_skipped(screen, shared.get("skipped", {}))
-        for warning in shared.get("warnings", ()):
-            screen.print_error(warning)
-        offer = {key: shared[key] for key in ("file", "folder", "name", "size") if key in shared}
+        offer, skipped = _publish(sender, screen, path, arguments)
+        stamp = _file_stamp(path)
         reports = queue.Queue[Progress | str]()
-        sender.on_direct(lambda _: offer, topic=OFFER)
+        sender.on_direct(lambda _: offer if _file_stamp(path) == stamp else {}, topic=OFFER)
         sender.on_direct(lambda request: reports.put(request.value), topic=OUTCOME, type=str)
         sender.on_message(lambda message: reports.put(message.value), topic=PROGRESS, type=Progress)
         name, invitation = sanitise_text(offer["name"]), sender.invite(days=0)
         heading = f"Sharing {name} ({size_text(offer['size'])}) once. To download it, run this secret command:"
         _print(screen, options, offer | {"invitation": invitation}, heading, f"p2p fetch {invitation}")
         _await_copy(screen, options, reports, offer["size"])
-    _print(screen, options, {"verified": True}, f"The receiver has verified its copy of {name}.")
+    rest = f", without {count(skipped, 'skipped path')}" if skipped else ""
+    _print(screen, options, {"verified": True}, f"The receiver has verified its copy of {name}{rest}.")
     return EXIT_SUCCESS
+
+
+def _publish(sender: Network, screen: Screen, path: str, arguments: dict[str, Any]) -> tuple[dict[str, Any], int]:
+    """Share a path. Return the offer, and the number of skipped paths. Raises FileError."""
+    if os.path.isdir(path):
+        # The receiver fetches by id, so the rules for published names need not apply.
+        name = arguments.get("name") or os.path.basename(os.path.normpath(path))
+        shared = sender.share(path, **arguments | {"name": NETWORK}) | {"name": name}
+    else:
+        shared = sender.share(path, **arguments)
+    skipped = shared.get("skipped", {})
+    _print_skipped(screen, skipped)
+    for warning in shared.get("warnings", ()):
+        screen.print_error(warning)
+    if UNREADABLE in skipped.values():  # After a success, the user may delete the original.
+        raise FileError("The copy would lack the unreadable paths. Make them readable, or use --exclude.")
+    return {key: shared[key] for key in ("file", "folder", "name", "size") if key in shared}, len(skipped)
+
+
+def _file_stamp(path: str) -> tuple[int, float] | None:
+    return (os.path.getsize(path), os.path.getmtime(path)) if os.path.isfile(path) else None
 
 
 def _start_sender(stack: contextlib.ExitStack, options: Namespace) -> Network:
@@ -99,6 +124,8 @@ def _await_copy(screen: Screen, options: Namespace, reports: queue.Queue[Progres
             continue
         if not report:
             return
+        if report == OUTDATED:
+            raise RequestRejected(_OUTDATED_ERROR)
         if isinstance(report, str):
             screen.print_error(f"The fetch has failed ({report[:200]}). Waiting for the receiver to repeat it.")
         elif 0 <= report.done <= report.size <= size:
@@ -127,7 +154,12 @@ def fetch(screen: Screen, options: Namespace) -> int:
         try:
             path = _download(receiver, screen, options, path)
         except P2PError as error:
-            _report_outcome(receiver, type(error).__name__)  # The text would reveal local paths.
+            is_outdated = isinstance(error, FileAbsent) or CHANGED in str(error)
+            # The error's text would reveal local paths.
+            if not _report_outcome(receiver, OUTDATED if is_outdated else type(error).__name__):
+                raise RequestRejected(f"{error} {_SILENT_ADVICE}") from None
+            if is_outdated:
+                raise RequestRejected(_OUTDATED_ERROR) from None
             raise
         if not _report_outcome(receiver, ""):
             screen.print_error("The copy is complete, but the sender could not be notified.")
@@ -160,6 +192,8 @@ def _download(receiver: Network, screen: Screen, options: Namespace, path: str) 
         receiver.broadcast(progress, topic=PROGRESS)
 
     offer = receiver.ask_any(None, topic=OFFER, timeout=options.timeout, type=dict[str, Any])
+    if not offer:
+        raise FileAbsent(_OUTDATED_ERROR)
     file = parse_file_descriptor(as_manifest_file(offer)).file
     if "file" in offer:
         return str(receiver.fetch(offer, path, options.timeout, on_progress, overwrite=options.overwrite))

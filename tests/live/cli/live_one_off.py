@@ -76,3 +76,23 @@ def test_interrupted_folder_resumes_through_a_forwarded_port_and_gets_a_safe_nam
     assert json.loads(second.stdout.splitlines()[0])["size"] == 60_000_000
     assert (os.listdir(inbox), sorted(os.listdir(inbox / "_ssh"))) == (["_ssh"], ["film", "sub"])
     assert read_tree(inbox / "_ssh") == read_tree(source)
+
+
+@pytest.mark.parametrize("changed", ["note", "no\N{NO-BREAK SPACE}published name/note"])
+def test_changed_source_ends_both_commands(lab, p2p, tmp_path, changed):
+    write_tree(tmp_path, {changed: b"draft"})
+    sender = p2p(lab.public[0], "share", "--once", tmp_path / changed.split("/")[0])
+    invitation = invitation_of(sender)
+    (tmp_path / changed).write_bytes(b"final text")
+    for each in p2p(lab.lans[0][0], "fetch", invitation, tmp_path / "copy"), sender:
+        assert (each.wait_end(), "has changed or vanished" in each.stderr) == (1, True)
+
+
+def test_fetch_from_a_stopped_sender_advises_a_new_invitation(lab, p2p, tmp_path):
+    write_tree(tmp_path, {"film": os.urandom(3_000_000)})
+    sender = p2p(lab.public[0], "share", "--once", tmp_path / "film")
+    subprocess.run([*lab.on_router(0), "nft", "add rule ip p2p passing quota over 1 mbytes drop"], check=True)
+    receiver = p2p(lab.lans[0][0], "fetch", invitation_of(sender), tmp_path / "copy", "--json", "--timeout", "3")
+    receiver.wait_output("done")
+    sender.stop(signal.SIGTERM)
+    assert (receiver.wait_end(), "new invitation" in receiver.stderr) == (1, True)
