@@ -288,6 +288,22 @@ class PieceLinkTests(SynchronousTestCase):
         self.assertEqual([self.successResultOf(asked[number]) for number in (1, 3)], [b"awake", b"too"])
         self.assertTrue(all(each.called for each in reads), "the disk reads were cancelled")
 
+    def test_disk_timeout_of_a_finished_read_does_not_affect_later_requests(self) -> None:
+        for later in [], ["a", "b"]:
+            pair, reads = Pair({}), {file: Deferred[bytes | None]() for file in (FILE, *later)}
+            pair.uploader._find = lambda file, part, reads=reads: ServedPart(1, lambda *_: reads[file])
+            asked = [pair.downloader.get(FILE, 0, 1)]
+            pair.exchange()
+            pair.clock.advance(DISK_TIMEOUT - 1)
+            reads[FILE].callback(b"x")
+            asked += [pair.downloader.get(file, 0, 1) for file in later]
+            pair.exchange()
+            pair.clock.advance(1)
+            for file in later:
+                reads[file].callback(b"x")
+            pair.exchange()
+            self.assertEqual([self.successResultOf(each) for each in asked], [b"x"] * len(reads))
+
     def test_link_throttled_by_our_rate_limit_is_not_reported_unused(self) -> None:
         reports, clock = list[bool](), Clock()
         part = ServedPart(3_000, lambda begin, most: succeed(bytes(most)))

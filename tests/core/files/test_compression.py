@@ -22,6 +22,9 @@ class ChunkTests(SynchronousTestCase):
         stream = b"".join(with_length(compress(each)) for each in parts)
         self.assertEqual(read_chunks(stream, CHUNK_SIZE + 900, 999), b"".join(parts))
 
+    def test_length_prefix_has_four_bytes_in_network_order(self):
+        self.assertEqual(with_length(b"ab"), b"\0\0\0\2ab")
+
     def test_anything_but_one_frame_of_the_announced_size_is_rejected(self):
         frame = compress(bytes(900))
         for chunk in b"", b"junk", frame[:-1], frame * 2, compress(bytes(899)), compress(bytes(901)), bytes(901):
