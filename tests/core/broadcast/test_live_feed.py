@@ -39,8 +39,8 @@ class LiveFeedTests(HoleCase):
         self.assertEqual(self.grafts(self.one)[:1], [[(*STREAM, 2)]])
 
     def test_ordinary_network_waits_beyond_its_own_retention(self):
-        self.begin(retention_age=3.0)
+        self.begin(retention_age=1.0)
         self.one.send_lines(CAROL.bundle(1), CAROL.bundle(3))
-        self.stage.pass_time(3.1)
+        self.stage.pass_time(1.1)
         self.one.send_lines(*map(CAROL.bundle, (4, 2, 3, 4)))
         self.assertEqual((self.stage.seqs(STREAM), self.gaps), ([1, 2, 3, 4], []))
