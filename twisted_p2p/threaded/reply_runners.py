@@ -24,6 +24,9 @@ from twisted_p2p.threaded.interruptible_waits import interrupted_by
 
 _LOOP_ENDED = "The peer's application has stopped: its event loop has ended."
 
+_IO_NAMES = frozenset({"recv", "recv_into", "recvfrom", "readline", "select", "poll", "_selector", "_sslobj"})
+"""A call into C has no frame, so we guess that a function that uses one of these names is waiting for input."""
+
 
 def produce_in_thread(result: Any, direct: Direct) -> Any:
     """Return the result of a `Network` handler in a form that the reactor thread may use. Raises TypeError, NotJSON."""
@@ -55,9 +58,11 @@ class ThreadProducer(ItemProducer):
 
     @property
     def is_busy(self) -> bool:
-        """Whether the iterator runs, unless it merely waits for a `queue.Queue`, an event or a condition."""
+        """Whether the iterator runs, unless it merely waits for a socket, a queue, an event or a condition."""
         frame = sys._current_frames().get(self._thread_id) if self._thread_id else None
-        return frame is not None and frame.f_code is not threading.Condition.wait.__code__
+        if frame is None or frame.f_code is threading.Condition.wait.__code__:
+            return False
+        return _IO_NAMES.isdisjoint(frame.f_code.co_names)
 
     def start(self, buffer: ReplyBuffer) -> None:
         """Start the thread. Raises RuntimeError if the system cannot start one."""

@@ -7,6 +7,7 @@ import contextlib
 import queue
 import re
 import sys
+import socket
 import threading
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
@@ -222,3 +223,20 @@ def test_closed_stream_keeps_its_slot_only_while_its_generator_works(pair, kind,
         threading.Timer(0.5, gate.put, [None]).start()
     assert [*caller.ask_stream(server.id, False, timeout=TIMEOUT)] == [1 if kind == "works" else 2]
     gate.put(None)
+
+
+@pytest.mark.parametrize("read", [lambda feed: feed.recv(1), lambda feed: feed.makefile("rb").read(1)])
+def test_closed_stream_that_waits_for_a_socket_frees_its_slot(pair, read, monkeypatch) -> None:
+    monkeypatch.setattr(handlers, "_BUSY_CHECKS", 10**6)
+    (server, caller), (feed, source) = pair, socket.socketpair()
+
+    def follow(request):
+        yield "first"
+        if request.value:
+            yield read(feed)
+
+    server.on_direct(follow, concurrency=1)
+    with feed, source:
+        with caller.ask_stream(server.id, True) as stream:
+            next(stream)
+        assert [*caller.ask_stream(server.id, False, timeout=TIMEOUT)] == ["first"]
