@@ -334,6 +334,41 @@ class HandoffTests(SynchronousTestCase):
             self.stage.leave(is_volatile=True)
             self.stage.pass_time(0.3)
             self.assertEqual((self.stage.finished, self.stage.unsent), (True, discarded))
+            self.assertEqual(self.stage.core.leaving.unconfirmed, 0)
+
+    def test_last_peer_reports_what_the_neighbours_of_earlier_leavers_lack(self) -> None:
+        behind, level = [(*self.line.puppet.stream, 4)], [(*self.line.puppet.stream, 6)]
+        for notes, lost in (
+            ([("", 60, behind)], 2),
+            ([("", 60, [])], 5),
+            ([("", 60, level), ("", 60, behind)], 0),
+            ([("", 1, behind)], 0),
+            ([("server", 60, behind)], 2),
+            ([("server", 60, behind), ("", 60, level)], 0),
+            ([("program", 60, []), ("program", 60, behind)], 0),
+        ):
+            self.setUp()
+            self.line.send_lines(*map(self.line.puppet.bundle, range(1, 6)))
+            self.line.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True, True))
+            self.neighbour_leaves(wire.Frontier([], notes=notes))
+            self.stage.pass_time(10)
+            self.stage.leave(is_volatile=True)
+            expected = [UnsentAtLeave(lost, GiveUp.UNSTORED.value)] * bool(lost)
+            self.assertEqual((self.stage.finished, self.stage.unsent), (True, expected), notes)
+
+    def test_neighbour_that_stays_is_sent_what_a_slow_or_departed_neighbour_lacks(self) -> None:
+        for has_left in False, True:
+            self.setUp()
+            heir, own = self.stage.befriend(Puppet(0x20)), self.stage.core.eager_push.own
+            self.leave_with_backlog()
+            self.confirm(3)
+            if has_left:
+                self.neighbour_leaves()
+            self.confirm(5, heir)
+            self.stage.pass_time(1)
+            (notes,) = [frame.notes for frame in heir.take_kind(wire.Frontier) if frame.notes]
+            key = "" if has_left else self.line.puppet.stream[0][:8]
+            self.assertEqual((notes[0][::2], self.stage.unsent), ((key, [(*own, 4)]), []))
 
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()

@@ -1,0 +1,100 @@
+"""Passes on from one leaving peer to the next which bundles other members lack.
+
+The last peer to leave may never have been a neighbour of a restarting server. These notes let it report what that
+server will miss. They cause no wait.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+import attrs
+
+from twisted_p2p.core.copies import NeighbourCopies
+from twisted_p2p.core.interfaces import IMessageLog, Stream
+from twisted_p2p.core.links.link_state import Link
+from twisted_p2p.core.turn_context import TurnContext
+from twisted_p2p.core.wire.frames import MAX_NOTES, NOTE_KEY_LENGTH, LeaveNote
+
+_STORED = ""
+"""The key of the note with the highest positions of all departed peers that have a data directory."""
+_MAX_POSITIONS = 256
+"""The most positions in a note, and in a frame."""
+
+
+@attrs.frozen
+class _Note:
+    until: float
+    positions: dict[Stream, int]
+
+
+@attrs.define(eq=False, repr=False)
+class Shortfalls:
+    """The notes, by id prefix. A peer's note lists the streams in which it was behind, or none once it has left."""
+
+    turn: TurnContext
+    log: IMessageLog
+    copies: NeighbourCopies
+    _notes: dict[str, _Note] = attrs.field(factory=dict)
+
+    def observe(self, link: Link, ends: Mapping[Stream, int]) -> None:
+        """Note that a neighbour is leaving, and what it has stored; or else which of `ends` it has not reached."""
+        copies, key, ttl = self.copies, link.peer[:NOTE_KEY_LENGTH], self.turn.config.paused_timeout
+        holder = copies.holders.get(link.peer)
+        if holder is None or holder.link is not link:
+            return
+        if copies.may_restart(link):
+            stored = {stream: holder.lacks.get(stream, copies.positions.of(stream)) for stream in self._recent()}
+            self._merge(_STORED, ttl, stored)
+        if link.is_volatile or copies.may_restart(link):
+            self._merge(key, ttl, {})
+        elif behind := {stream: seq for stream, seq in holder.lacks.items() if seq < ends.get(stream, 1)}:
+            self._merge(key, ttl, behind)
+
+    def on_notes(self, notes: Iterable[LeaveNote]) -> None:
+        """Take over the notes of a leaving neighbour."""
+        for key, ttl, positions in notes:
+            if key != self.copies.membership.signer.peer[:NOTE_KEY_LENGTH]:
+                self._merge(key, ttl, {(origin, epoch): seq for origin, epoch, seq in positions})
+
+    def encode(self) -> list[LeaveNote]:
+        """Return the notes for the neighbours that remain."""
+        found, room = list[LeaveNote](), _MAX_POSITIONS
+        for key, note in sorted(self._current().items()):
+            if len(note.positions) <= room:
+                room -= len(note.positions)
+                positions = [(*stream, seq) for stream, seq in note.positions.items()]
+                found.append((key, int(note.until - self.turn.now), positions))
+        return found
+
+    def find_unstored(self, known: Mapping[Stream, range], ends: Mapping[Stream, int]) -> dict[Stream, range]:
+        """Add to `known` the recent bundles before `ends` that a member lacks, and remove those that one has stored."""
+        notes = self._current()
+        stored = notes[_STORED].positions if _STORED in notes else {}
+        firsts = self._recent() if notes else {}
+        if _STORED not in notes:
+            for stream, first in firsts.items():
+                behind = (note.positions.get(stream, ends.get(stream, 1)) for note in notes.values())
+                firsts[stream] = max(first, min(behind))
+        firsts |= {stream: seqs.start for stream, seqs in known.items()}
+        found = {each: range(max(first, stored.get(each, 1)), ends.get(each, 1)) for each, first in firsts.items()}
+        return {stream: seqs for stream, seqs in found.items() if seqs}
+
+    def _recent(self) -> dict[Stream, int]:
+        return self.log.history(self.turn.now, self.turn.config.paused_timeout, None)
+
+    def _current(self) -> dict[str, _Note]:
+        return {key: note for key, note in self._notes.items() if self.turn.now < note.until}
+
+    def _merge(self, key: str, ttl: float, positions: dict[Stream, int]) -> None:
+        until = self.turn.now + min(ttl, self.turn.config.paused_timeout)
+        if (old := self._notes.pop(key, None)) is not None and self.turn.now < old.until:
+            until = max(until, old.until)
+            if key == _STORED or (positions and old.positions):
+                positions |= {stream: max(seq, positions.get(stream, 1)) for stream, seq in old.positions.items()}
+            else:
+                positions = {}
+        self._notes[key] = _Note(until, dict([*positions.items()][:_MAX_POSITIONS]))
+        if len(self._notes) > MAX_NOTES:
+            peers = (each for each in self._notes if each != _STORED)
+            del self._notes[min(peers, key=lambda each: self._notes[each].until)]
