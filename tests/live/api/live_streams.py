@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 import queue
 import re
-import sys
 import socket
+import sys
 import threading
 import urllib.request
 from collections.abc import AsyncIterator, Iterator
