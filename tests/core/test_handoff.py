@@ -369,6 +369,7 @@ class HandoffTests(SynchronousTestCase):
             (notes,) = [frame.notes for frame in heir.take_kind(wire.Frontier) if frame.notes]
             key = "" if has_left else self.line.puppet.stream[0][:8]
             self.assertEqual((notes[0][::2], self.stage.unsent), ((key, [(*own, 4)]), []))
+            self.assertEqual([note[::2] for note in notes[1:]], [(self.line.puppet.stream[0][:8], [])] * has_left)
 
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()
