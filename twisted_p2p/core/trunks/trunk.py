@@ -250,9 +250,9 @@ class Trunk:
         now = self.owner.clock.seconds()
         if self.channels or self._opening:
             self._used_at = now
-        patience = max(SILENCE_TIMEOUT - KEEPALIVE_INTERVAL, self.owner.fade_timeout(self.peer))
+        timeout = max(SILENCE_TIMEOUT - KEEPALIVE_INTERVAL, self.owner.fade_timeout(self.peer))
         if (
-            now > min(self.heard_at + self._keepalive, self._response_due) + patience
+            now > min(self.heard_at + self._keepalive, self._response_due) + timeout
             or now - self._used_at > (RELAYED_IDLE_TIMEOUT if self.is_relayed else IDLE_TIMEOUT)
             or (self.is_congested and now - self._congested_at > CONGESTION_TIMEOUT)
         ):
