@@ -6,7 +6,7 @@ import json
 
 from hypothesis import example, given
 from msgspec import Raw
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core import frames
@@ -22,6 +22,7 @@ class WireTests(SynchronousTestCase):
     @given(frames.frames | frames.bundles)
     @for_every_kind()
     @example(BUNDLE)
+    @example(wire.Graft([], n=0))
     def test_every_frame_round_trips_through_each_release(self, frame: wire.Frame) -> None:
         for release in RELEASES:
             old = released(release, "core.wire")
@@ -33,7 +34,8 @@ class WireTests(SynchronousTestCase):
             back = old.encode(theirs)
             ours = wire.decode(back)
             self.assertIs(type(ours), type(frame))
-            self.assertLessEqual(json.loads(back).items(), json.loads(line).items())
+            # A release may write a default value that we omit.
+            self.assertLessEqual(json.loads(back).items(), (asdict(frame) | json.loads(line)).items())
             self.assertEqual(old.encode(old.decode(wire.encode(ours))), back)
 
     @given(frames.networks, frames.records, frames.claims, frames.bundles, frames.hexadecimal(32))
