@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from base64 import b64encode
 from functools import partial
 from statistics import median
 
@@ -82,9 +83,11 @@ class Deliveries:
             peer.listeners.append(partial(self._on_event, peer))
 
     def send(self, sender: SimPeer, size: int) -> None:
-        """Broadcast a message with `size` bytes of text."""
+        """Broadcast a message with `size` bytes of text: a dot that marks it, and random bytes in base64."""
+        number = len(self._sent)
+        text = b"." + b64encode(random.Random(number).randbytes(size))[: size - 1]
         self._sent.append((self._world.now, sender))
-        sender.broadcast([_MESSAGE % (len(self._sent) - 1, b"." * size)])
+        sender.broadcast([_MESSAGE % (number, text)])
 
     def _on_event(self, peer: SimPeer, event: object) -> None:
         if not isinstance(event, Deliver):
