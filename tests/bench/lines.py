@@ -7,7 +7,7 @@ load      8 peers at 2 Mbit/s all send, at a load that rises in steps to twice t
 burst     6 peers at 1 Mbit/s all send at 40 % of the capacity, except for 15 seconds at 150 %.
 backlog   One of 8 peers returns on a line of 1 Mbit/s, with three unsent messages of 200 kB.
 
-Every process has the default settings, and an emulated host of its own. The lines are the bottleneck, so several
+Compression is off, and every process has an emulated host of its own. The lines are the bottleneck, so several
 networks run side by side. If the reported CPU use is near 100 %, repeat the run with `--jobs 1`, which takes longer.
 Exits with 1 if twisted_p2p delivers a message twice or out of order. Needs Linux and root.
 """

@@ -7,6 +7,7 @@ The peer with the seed "-" is the server. Each line on standard input names a co
 
 from __future__ import annotations
 
+import random
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -16,7 +17,7 @@ from typing import Any
 import twisted_p2p
 
 PORT, TIMEOUT = 5050, 90
-CONTENT = bytes(range(256)) * 400
+CONTENT = random.Random(0).randbytes(102_400)
 
 
 class Program:

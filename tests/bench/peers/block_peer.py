@@ -13,13 +13,18 @@ import os
 import sys
 import threading
 import time
+from pathlib import Path
 from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
+
+from tests.bench.peers.profiles import uncompressed
 
 PORT, INDEX_DIGITS = 5050, 8
 
 
 class BlockPeer:
-    """A `Network` with the default settings, and a validator that accepts everything."""
+    """A `Network` without compression, and with a validator that accepts everything."""
 
     def __init__(self, address: str) -> None:
         self._address, self._arrivals = address, list[tuple[int, float]]()
@@ -29,7 +34,7 @@ class BlockPeer:
         from twisted_p2p import Network
 
         role: Any = {"join": earlier[:1]} if earlier else {"genesis": True}
-        self._network = Network(self._address, port=PORT, **role)
+        self._network = Network(self._address, port=PORT, config=uncompressed(), **role)
         self._network.validate(lambda message: True)
         self._network.on_message(lambda got: self._arrivals.append((int(got.value[:INDEX_DIGITS]), time.monotonic())))
         self._network.start()

@@ -16,6 +16,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
+from tests.bench.peers.profiles import uncompressed
 from tests.bench.peers.workers import respond
 from twisted_p2p import Message, Network
 
@@ -34,7 +35,8 @@ class BenchPeer:
     def separate(self, network: str, port: int) -> float:
         """Join a network of its own, and return the seconds that this took."""
         began = time.monotonic()
-        peer = Network(self._address, data_dir=Path(self._folder, network), network=network, genesis=not self._genesis)
+        folder, is_genesis = Path(self._folder, network), not self._genesis
+        peer = Network(self._address, data_dir=folder, network=network, genesis=is_genesis, config=uncompressed())
         peer.start(port)
         if self._genesis:
             peer.join_network(self._genesis, port, timeout=TIMEOUT)

@@ -26,6 +26,7 @@ if sys.argv[4:]:
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from tests.bench.peers.profiles import uncompressed
 from tests.bench.peers.workers import ADDRESS_VARIABLE, bursts, due_times, respond, serve_commands
 from tests.bench.results.ledger import Ledger, binary, text
 from tests.bench.systems import FIRST_LATE_PEER, System
@@ -112,7 +113,7 @@ def make(
         return BareRelay(reactor, number, on_texts, tls=system.tls, signed=system.signed, synchronous=sync, path=path)
     options: dict[str, Any] = {"plaintext": not system.tls}
     if ADDRESS_VARIABLE in os.environ:
-        options["interface"] = os.environ[ADDRESS_VARIABLE]
+        options.update(interface=os.environ[ADDRESS_VARIABLE], config=uncompressed())
     if sync is not None:
         options.update(data_dir=folder / f"{number}", synchronous=sync)
     if number >= FIRST_LATE_PEER:

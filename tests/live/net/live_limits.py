@@ -132,10 +132,11 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
-from twisted_p2p import Node
+from attrs import evolve
+from twisted_p2p import LAN, Node
 
 port, rate, size, seconds = map(int, sys.argv[1:])
-node = Node(reactor, genesis=True, advertise=("127.0.0.1", port))
+node = Node(reactor, genesis=True, advertise=("127.0.0.1", port), config=evolve(LAN, compression=0))
 said, longest = 0, 0.0
 
 async def publish():

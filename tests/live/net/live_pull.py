@@ -23,7 +23,7 @@ DELAY, PORT = 0.015, 5050
 SIZES = [200_000, 10, 10, 40_000, 5_000, 200_000, 20_000, 10, 200_000]
 PROGRAM = f"""
 {DEFINE_PATIENT}
-import json, sys, time
+import json, random, string, sys, time
 address, seeds, options = sys.argv[1], json.loads(sys.argv[2]), json.loads(sys.argv[3])
 role = dict(join=seeds) if seeds else dict(genesis=True)
 peer = twisted_p2p.Network(address, port={PORT}, config=PATIENT, **role, **options)
@@ -39,7 +39,7 @@ with peer:
             print("pulls", peer._Network__peer.current().node.shell.core.turn.counts["pulls"])
             continue
         for number, size in enumerate({SIZES}):
-            peer.broadcast([address, number, "x" * size])
+            peer.broadcast([address, number, "".join(random.choices(string.ascii_letters, k=size))])
         if command == "send and stop\\n":
             break
 """
