@@ -128,16 +128,25 @@ def is_real(case: str) -> bool:
     return case.startswith("sockets")
 
 
+def conditions(case: str) -> str:
+    """Return the title of a case in tables and plots."""
+    workload = CASES[case]
+    size = f"{workload.size / 1e6:g} MB" if workload.size >= 1e6 else f"{workload.size / 1e3:g} kB"
+    parts = f" in {workload.parts} parts" if workload.parts > 1 else ""
+    lines = f"{workload.mbit:g} Mbit/s" if workload.mbit else "mixed lines"
+    return f"{size}{parts}, {workload.peers} peers, {lines}"
+
+
 def report(rows: Sequence[Row], ours: str, rival: str, third: str) -> str:
     """Return a table of the seconds until the last fast peer has a block, and of the costs."""
-    head = ["case", f"{OURS}, s", f"{rival}, s", "ratio", f"{third}, s", "copies", f"copies, {rival}"]
+    head = ["conditions", f"{OURS}, s", f"{rival}, s", "ratio", f"{third}, s", "copies", f"copies, {rival}"]
     lines = []
     for case in in_order(rows, "case"):
         seconds = [median_of(rows, "last_fast", case=case, system=each) for each in (ours, rival, third)]
         copies = [round(median_of(rows, "copies", case=case, system=each), 2) for each in (ours, rival)]
         delays = [round(median_of(rows, "transactions", case=case, system=each), 2) for each in (ours, rival)]
         ratio = ratio_with_range(*(rounds_of(rows, "last_fast", case=case, system=each) for each in (ours, rival)))
-        lines.append([f"`{case}`", *seconds[:2], ratio, seconds[2], *copies, *delays])
+        lines.append([conditions(case), *seconds[:2], ratio, seconds[2], *copies, *delays])
     return table([*head, "transactions, s", f"transactions, {rival}"], *lines)
 
 
@@ -148,7 +157,7 @@ def plot(rows: Sequence[Row], path: Path) -> None:
     matplotlib.use("Agg")
     from matplotlib import pyplot
 
-    drawing, axis = pyplot.subplots(figsize=(7, 4), layout="constrained")
+    drawing, axis = pyplot.subplots(figsize=(8, 4), layout="constrained")
     cases, colours, bars = in_order(rows, "case"), {OURS: "C0", FLOOD: "C1", GOSSIPSUB: "C2"}, {}
     for place, case in enumerate(cases):
         ours, rival = (OURS, GOSSIPSUB) if is_real(case) else (SIMULATED, FLOOD)
@@ -156,10 +165,10 @@ def plot(rows: Sequence[Row], path: Path) -> None:
         for offset, label, each in zip((-0.2, 0.2), (OURS, rival), seconds, strict=True):
             bars[label] = axis.barh(place + offset, each / seconds[1], 0.4, color=colours[label])
             axis.bar_label(bars[label], [f"{each:.1f} s"], padding=3)
-    axis.set_yticks(range(len(cases)), cases)
+    axis.set_yticks(range(len(cases)), [*map(conditions, cases)])
     axis.invert_yaxis()
     axis.margins(x=0.1)
-    axis.set(xlabel="time until the last fast peer has a block, relative to the rival (less is better)")
+    axis.set(xlabel="time to the last fast peer, relative to the rival (less is better)")
     drawing.legend(bars.values(), bars, loc="outside upper center", ncols=len(bars), frameon=False)
     drawing.savefig(path)
     pyplot.close(drawing)
@@ -213,12 +222,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     }
     for mark, (mine, systems) in reversed(parts.items()):
         if mine:
-            text = f"{report(mine, *systems)}\n\n{footers[mark]}"
-            print(f"**{mark}**\n\n{text}\n")
+            text = report(mine, *systems)
+            print(f"**{mark}**\n\n{text}\n\n{footers[mark]}\n")
             real = [row for row in mine if row["system"] not in MODELS]
             require_steady(options, samples_of(real, ("case", "system"), ("last_fast",)))
             if options.write:
-                write(f"{options.write}:{mark}", text)
+                write(f"{options.write}:{mark}", text, footers[mark])
     if options.plot:
         plot(rows, options.plot)
     return 0

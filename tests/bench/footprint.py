@@ -111,15 +111,15 @@ def seconds(words: list[str]) -> list[float]:
 
 
 def table(head: list[str], rounds: dict[str, list[list[float]]], baseline: str) -> str:
-    """Return a Markdown table with each median, and its ratio to the row `baseline` unless that is nearly zero."""
+    """Return a Markdown table with the medians, and below them their ratios to `baseline` unless that is nearly 0."""
     columns = {name: [*zip(*found, strict=True)] for name, found in rounds.items()}
     lines = ["| | " + " | ".join(head) + " |", "|---" * (len(head) + 1) + "|"]
     for name, row in columns.items():
-        cells = []
-        for values, base in zip(row, columns[baseline], strict=True):
-            has_ratio = name != baseline and median(base) >= 0.01
-            cells.append(figure(median(values)) + (f"; {ratio_with_range(values, base)}" if has_ratio else ""))
-        lines.append(f"| {name} | " + " | ".join(cells) + " |")
+        lines.append(f"| {name} | " + " | ".join(figure(median(values)) for values in row) + " |")
+        if name != baseline:
+            pairs = zip(row, columns[baseline], strict=True)
+            ratios = [ratio_with_range(values, base) if median(base) >= 0.01 else "–" for values, base in pairs]
+            lines.append("| *ratio* | " + " | ".join(ratios) + " |")
     return "\n".join(lines)
 
 

@@ -44,7 +44,6 @@ LABELS = {
 }
 DELAY = 0.01
 """The one-way delay between any two emulated hosts, in seconds."""
-NATS_LINK = "[Performance](../reference/performance.md#comparison-with-nats)"
 
 
 @attrs.frozen
@@ -55,13 +54,11 @@ class Table:
         others: The other systems, each of which gets a column of figures and a column of ratios.
         lines: The scenario and the measurement for each line's title.
         has_delay: Whether the peers run on emulated hosts, `DELAY` apart.
-        linked: The scenarios and measurements whose figure for twisted_p2p is a link to the comparison with NATS.
     """
 
     others: tuple[str, ...]
     lines: dict[str, tuple[str, str]]
     has_delay: bool = False
-    linked: Collection[tuple[str, str]] = ()
 
     def samples(self, rows: Sequence[Row]) -> dict[str, list[float]]:
         """Return the rounds' values of each figure in the table."""
@@ -83,8 +80,6 @@ class Table:
                 cells.append(f"{figure(value)} ±{spread(rows, scenario, system, name) * 50:.0f} %")
                 if system != OURS:
                     cells.append(ratio_with_range(ours, rounds_of(rows, name, scenario=scenario, system=system)))
-            if (scenario, name) in self.linked:
-                cells[1] = NATS_LINK
             lines.append(cells)
         return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
@@ -109,7 +104,7 @@ RELAY_LINES = {
     "64 KiB: CPU per delivery, µs": ("big", "cpu_us"),
 }
 TABLES = {
-    "relay": Table((BARE,), RELAY_LINES, linked=NATS_LINES.values()),
+    "relay": Table((BARE,), RELAY_LINES),
     "nats": Table((JETSTREAM, CORE_NATS, ZENOH), NATS_LINES),
     "delay": Table((JETSTREAM,), {"median latency, ms": ("turns", "p50_ms")}, has_delay=True),
 }
@@ -182,7 +177,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     measured = revision(ROOT)
     tables = available_tables(options.tables)
     rows: list[Row] = []
-    texts: dict[str, str] = {}
+    runs: dict[str, str] = {}
     for number in range(options.rounds):
         for row in measure_round(number, tables.values(), options.peers, load, options.folder):
             print(json.dumps(row), file=sys.stderr, flush=True)
@@ -194,13 +189,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for name, table in tables.items():
         versions = f" {nats_versions()}." if JETSTREAM in table.others else ""
         versions += f" eclipse-zenoh {version('eclipse-zenoh')}." if ZENOH in table.others else ""
-        texts[name] = f"{table.format(rows)}\n\n{options.peers} peers, {rounds}, {measured}, {machine()}."
-        texts[name] += versions
-    print("\n\n".join(f"**{name}**\n\n{text}" for name, text in texts.items()))
+        runs[name] = f"{options.peers} peers, {rounds}, {measured}, {machine()}.{versions}"
+        print(f"**{name}**\n\n{table.format(rows)}\n\n{runs[name]}\n")
     require_steady(options, {title: each for table in tables.values() for title, each in table.samples(rows).items()})
     if options.write:
-        for name, text in texts.items():
-            write(f"{options.write}:{name}", text)
+        for name, table in tables.items():
+            write(f"{options.write}:{name}", table.format(rows), runs[name])
     return 0
 
 

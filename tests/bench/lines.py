@@ -273,10 +273,9 @@ def load_tables(rows: Sequence[Row]) -> tuple[str, str]:
     summary: list[Sequence[str | float]] = [
         ["peak deliveries per second", *peaks],
         ["ratio", *("–" if each == OURS else ratio_with_range(ours, peak_rounds[each]) for each in systems)],
+        ["share of the peak at twice the system's capacity", *map(ratio, overloaded, peaks)],
     ]
-    costs: list[Sequence[str | float]] = [
-        ["delivered at twice the system's capacity, divided by its peak", *map(ratio, overloaded, peaks)]
-    ]
+    costs: list[Sequence[str | float]] = []
     for load in (0.0625, 0.5):
         summary.append([f"median latency at {load * 100:g} %, ms", *at("p50_ms", load)])
     for load in (0.5, 2.0):
@@ -417,7 +416,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for mark, text in reports(part, mine).items():
             print(f"**{mark}**\n\n{text}\n\n{footer}\n")
             if options.write:
-                write(f"{options.write}:{mark}", f"{text}\n\n{footer}")
+                write(f"{options.write}:{mark}", text, footer)
         if options.plot and part == "load":
             plot(mine, options.plot)
     return 0

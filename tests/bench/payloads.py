@@ -22,7 +22,7 @@ from typing import Any
 
 from tests.bench import network as networks_module
 from tests.bench.broker import NOT_INSTALLED, is_nats_installed, nats_versions
-from tests.bench.meters import enter_network_namespace, machine
+from tests.bench.meters import enter_network_namespace, machine, revision
 from tests.bench.network import Network
 from tests.bench.overtaking import shape
 from tests.bench.results.report import figure, ratio_with_range, write
@@ -126,9 +126,10 @@ def main() -> None:
             tables["payloads" if FIGURES["a_second"] in row else "payloads-cost"].append(row)
             print(row, flush=True)
     if options.write:
-        method = f"{options.peers} peers, {options.rounds} rounds, {machine()}. {nats_versions()}."
+        measured = revision(Path(__file__).resolve().parents[2])
+        run = f"{options.peers} peers, {options.rounds} rounds, {measured}, {machine()}. {nats_versions()}."
         for mark, table in tables.items():
-            write(f"{options.write}:{mark}", "\n".join([*table, "", method]))
+            write(f"{options.write}:{mark}", "\n".join(table), run)
 
 
 if __name__ == "__main__":

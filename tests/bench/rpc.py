@@ -205,10 +205,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
             samples = measure([SHORT_RUN, LONG_RUN], trees, options)
             parts.append(markdown(sustained_table(samples, [*trees], options.scale)))
     rounds = f"{options.rounds} rounds" if options.rounds > 1 else "1 round"
-    text = "\n\n".join([*parts, f"{rounds}, {measured}, {machine()}. {nats_versions()}."])
-    print(text)
+    text, run = "\n\n".join(parts), f"{rounds}, {measured}, {machine()}. {nats_versions()}."
+    print(f"{text}\n\n{run}")
     if options.write:
-        write(options.write, text)
+        write(options.write, text, run)
 
 
 if __name__ == "__main__":

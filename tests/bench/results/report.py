@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import math
 import os
-import sys
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
 
-from tests.bench.meters import machine
 from tests.pages.wrapping import wrapped
 
 Row = dict[str, Any]
@@ -87,7 +86,7 @@ def rounds_of(rows: Sequence[Row], name: str, **conditions: object) -> list[floa
 
 
 def tables(rows: Sequence[Row], baseline: str) -> str:
-    """Return a table for each scenario, in which a figure is followed by its ratio to the system `baseline`.
+    """Return a table for each scenario, in which a row is followed by its ratios to the system `baseline`.
 
     Lost and wrong messages get a column only if a round had any, and the spread only if there are several rounds.
     """
@@ -102,19 +101,21 @@ def tables(rows: Sequence[Row], baseline: str) -> str:
         head = ["system", *(COLUMNS[name] for name in names), *["spread"] * has_spread]
         lines += ["", f"**{scenario}**", "", f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
         for system, found in medians.items():
-            cells = [figure(found[name]) + _ratio_suffix(mine, name, system, baseline) for name in names]
+            cells = [figure(found[name]) for name in names]
             judged = next((name for name in ("p50_ms", "cpu_us", "core_percent") if name in found), names[0])
             if has_spread:
                 cells.append(f"{spread(mine, scenario, system, judged) * 100:.0f} %")
             lines.append(f"| {system} | " + " | ".join(cells) + " |")
+            if any(ratios := [_ratio_cell(mine, name, system, baseline) for name in names]):
+                lines.append(f"| *ratio to {baseline}* | " + " | ".join(ratios + [""] * has_spread) + " |")
     return "\n".join(lines[1:])
 
 
-def _ratio_suffix(rows: Sequence[Row], name: str, system: str, baseline: str) -> str:
+def _ratio_cell(rows: Sequence[Row], name: str, system: str, baseline: str) -> str:
     theirs = [row.get(name, 0) for row in rows if row["system"] == baseline]
     if name not in COMPARED or system == baseline or not (theirs and all(theirs)):
         return ""
-    return f"; {ratio_with_range(rounds_of(rows, name, system=system), theirs)}"
+    return ratio_with_range(rounds_of(rows, name, system=system), theirs)
 
 
 def comparison(rows: Sequence[Row], first: str, second: str) -> str:
@@ -143,18 +144,18 @@ def _pairs(rows: Sequence[Row], scenario: str, first: str, second: str) -> list[
     return [(by[first, n], by[second, n]) for n in rounds if (first, n) in by and (second, n) in by]
 
 
-def write(place: str, text: str) -> None:
+def write(place: str, text: str, run: str = "") -> None:
     """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document.
-
-    The description of this machine is left out if the document's introduction already has it.
 
     Args:
         place: PATH:NAME. The path is the document, or a folder in which exactly one page has these markers.
+        run: The rounds, versions and machine. They go into the table cell that begins with <!-- NAME: run -->, if a
+            page in that folder has one, and otherwise below the text.
     """
     name, _, mark = place.rpartition(":")
     path, begin, end = Path(name), f"<!-- {mark}: begin -->\n", f"<!-- {mark}: end -->\n"
     if path.is_dir():
-        pages = [page for page in path.rglob("*.md") if begin in page.read_text(encoding="utf-8")]
+        pages = _pages_with(begin, path)
         if len(pages) != 1:
             raise ValueError(f"{len(pages)} pages in {path} have markers for {mark}; exactly one must have them")
         [path] = pages
@@ -162,9 +163,17 @@ def write(place: str, text: str) -> None:
     _, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{path} has no markers for {mark}")
-    if sys.platform == "linux" and machine() in " ".join(before.partition("\n## ")[0].split()):
-        text = text.replace(f", {machine()}", "")
-    path.write_text(f"{before}{begin}\n{wrapped(text).strip()}\n\n{end}{after}", encoding="utf-8")
+    cell = f"<!-- {mark}: run -->"
+    listings = _pages_with(cell, Path(name)) if run else []
+    text = wrapped(text if listings else f"{text}\n\n{run}").strip()
+    path.write_text(f"{before}{begin}\n{text}\n\n{end}{after}", encoding="utf-8")
+    for page in listings:
+        listing = re.sub(f"{re.escape(cell)}.*", lambda _: f"{cell} {run} |", page.read_text(encoding="utf-8"))
+        page.write_text(listing, encoding="utf-8")
+
+
+def _pages_with(marker: str, folder: Path) -> list[Path]:
+    return [page for page in folder.rglob("*.md") if marker in page.read_text(encoding="utf-8")]
 
 
 def plot(rows: Sequence[Row], path: str | os.PathLike[str]) -> None:

@@ -5,16 +5,13 @@ from __future__ import annotations
 import argparse
 import io
 import math
-import sys
 from contextlib import redirect_stderr
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.bench import footprint, headline, swarm
-from tests.bench.meters import machine
 from tests.bench.network import percentile
 from tests.bench.results.ledger import Ledger, text
 from tests.bench.results.report import comparison, format_ratio, medians_of, ratio_with_range, spread, tables, write
@@ -89,10 +86,10 @@ class ReportTests(SynchronousTestCase):
         self.assertEqual([ratio_with_range([3], other) for other in ([2], [0], [])], ["1.5", "–", "–"])
 
     def test_table_shows_the_ratio_to_the_baseline(self) -> None:
-        self.assertIn("| ours | 4; tie (1.0–2.5) | 50 % |", tables(ROWS, "bare"))
+        self.assertIn("| ours | 4 | 50 % |\n| *ratio to bare* | tie (1.0–2.5) |  |", tables(ROWS, "bare"))
 
     def test_table_has_a_column_for_lost_messages_if_any_were_lost(self) -> None:
-        self.assertIn("| ours | 4; tie (1.0–2.5) | 7 | 50 % |", tables([{**row, "lost": 7} for row in ROWS], "bare"))
+        self.assertIn("| ours | 4 | 7 | 50 % |", tables([{**row, "lost": 7} for row in ROWS], "bare"))
 
     def test_comparison_pairs_the_systems_by_round(self) -> None:
         self.assertIn("| one | CPU µs | 2 | 4 | 2.000 | 1.000 to 2.500 |", comparison(ROWS, "bare", "ours"))
@@ -108,14 +105,16 @@ class ReportTests(SynchronousTestCase):
             )
             self.assertRaises(ValueError, write, f"{page}:that", "new\n")
 
-    @skipUnless(sys.platform == "linux", "The benchmarks need Linux.")
-    def test_write_names_the_machine_unless_the_introduction_does(self) -> None:
+    def test_run_is_described_in_its_marked_cell_or_else_below_the_table(self) -> None:
         with TemporaryDirectory() as folder:
-            page = Path(folder) / "page.md"
-            for introduction in "Figures.", f"Figures from {machine()}.":
-                page.write_text(f"{introduction}\n## A\n<!-- a: begin -->\n<!-- a: end -->\n", encoding="utf-8")
-                write(f"{page}:a", f"3 rounds, {machine()}.")
-                self.assertEqual(" ".join(page.read_text(encoding="utf-8").split()).count(machine()), 1)
+            page, runs = Path(folder, "page.md"), Path(folder, "runs.md")
+            page.write_text("<!-- a: begin -->\n<!-- a: end -->\n", encoding="utf-8")
+            write(f"{folder}:a", "table", "3 rounds.")
+            self.assertIn("table\n\n3 rounds.\n", page.read_text(encoding="utf-8"))
+            runs.write_text("| A | <!-- a: run --> old |\n| B | old |\n", encoding="utf-8")
+            write(f"{folder}:a", "table", "5 rounds.")
+            self.assertNotIn("rounds", page.read_text(encoding="utf-8"))
+            self.assertEqual(runs.read_text(encoding="utf-8"), "| A | <!-- a: run --> 5 rounds. |\n| B | old |\n")
 
     def test_write_to_a_folder_needs_exactly_one_page_with_the_markers(self) -> None:
         with TemporaryDirectory() as folder:
@@ -167,7 +166,8 @@ class SwarmTests(SynchronousTestCase):
         costs = {"case": "thin", "bound": 30.0, "first": 1.0, "copies": 1.0, "surplus": 0.0, "late_ms": 0.0}
         rows = [{**costs, "tool": "ours", "last": 40.5}, {**costs, "tool": "bt", "last": 1200.0}]
         times, details = swarm.report(rows, {"ours": "twisted_p2p", "bt": "libtorrent"})
-        expected = {"bound": {"thin": 30.0}, "twisted_p2p": {"thin": 40.5}, "libtorrent": {"thin": 1200.0}}
+        title = swarm.DEFAULT_CASES["thin"]
+        expected = {"bound": {title: 30.0}, "twisted_p2p": {title: 40.5}, "libtorrent": {title: 1200.0}}
         self.assertEqual(swarm.read_times(f"# Title\n\n{times}\n\n{details}\n"), expected)
         self.assertRaises(SystemExit, swarm.read_times, details)
 
@@ -178,12 +178,6 @@ class HeadlineTests(SynchronousTestCase):
     def test_table_shows_medians_half_ranges_and_our_figure_divided_by_the_other(self) -> None:
         table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")})
         self.assertEqual(table.format(ROWS).splitlines()[-1], "| CPU | 4 ±25 % | 2 ±25 % | tie (1.0–2.5) |")
-
-    def test_figure_that_another_table_shows_becomes_a_link(self) -> None:
-        table = headline.Table(("bare",), {"CPU": ("one", "cpu_us")}, linked=[("one", "cpu_us")])
-        self.assertEqual(
-            table.format(ROWS).splitlines()[-1], f"| CPU | {headline.NATS_LINK} | 2 ±25 % | tie (1.0–2.5) |"
-        )
 
     def test_spread_is_checked_only_for_the_figures_that_a_table_shows(self) -> None:
         table = headline.Table((), {"CPU": ("one", "cpu_us")})
@@ -201,4 +195,4 @@ class FootprintTests(SynchronousTestCase):
     def test_ratio_is_shown_unless_the_baseline_is_zero(self) -> None:
         rounds = {"ours": [[28.0, 0.5], [32.0, 0.5]], "bare": [[20.0, 0.0], [20.0, 0.0]]}
         made = footprint.table(["MiB", "%"], rounds, "bare")
-        self.assertIn("| ours | 30; 1.5 (1.4–1.6) | 0.5 |\n| bare | 20 | 0 |", made)
+        self.assertIn("| ours | 30 | 0.5 |\n| *ratio* | 1.5 (1.4–1.6) | – |\n| bare | 20 | 0 |", made)

@@ -60,7 +60,7 @@ def test_headline_benchmark_rewrites_its_tables_in_both_pages(tmp_path: Path) ->
     assert done.returncode == 0, done.stderr
     has_delay = not netlab.available()
     pages = [(docs / name).read_text(encoding="utf-8") for name in ("performance.md", "benchmarks.md")]
-    assert [page.count("3 peers, 1 round,") for page in pages] == [1 + has_delay, 1]
+    assert [page.count("3 peers, 1 round,") for page in pages] == [0, 2 + has_delay]
     rows = [json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")]
     optional = ["zenoh"] if find_spec("zenoh") else []
     assert {row["system"] for row in rows} == {"ours", "bare", "nats", "nats:plaintext,memory", *optional}
@@ -137,4 +137,4 @@ def test_blocks_benchmark_writes_its_table(tmp_path: Path) -> None:
     command += ["--write", str(page)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    assert "| `mixed-32` |" in page.read_text(encoding="utf-8")
+    assert "| 200 kB, 32 peers, mixed lines |" in page.read_text(encoding="utf-8")
