@@ -53,8 +53,8 @@ def finish(process: Process) -> str:
 
 
 def test_array_program_prints_the_documented_output(peers: Peers) -> None:
-    program = peers.process(sys.executable, "-c", page_block(RECIPES / "binary-data.md"))
-    assert finish(program) == shown("binary-data", "float32")
+    program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/values.md", "## NumPy arrays"))
+    assert finish(program) == shown("values", "float32")
 
 
 def test_examples_of_the_concepts_form_a_program_that_prints_what_its_comments_say(peers: Peers) -> None:
@@ -128,7 +128,7 @@ def test_raft_keeps_committing_while_a_peer_is_stalled_and_that_peer_catches_up(
 
         return int(wait_until(attempt, "a commit")[1])
 
-    create_key, run = shown("consensus", "consensus.py").splitlines()
+    create_key, run = shown("leader", "consensus.py").splitlines()
     finish(peers.process("sh", "-c", create_key))
     a = start(peers, run)
     b, c = (start(peers, run.replace(" a ", f" {name} "), address_of(a)) for name in "bc")
