@@ -61,7 +61,7 @@ def load_cases() -> list[Case]:
         Case("webhook events", first_bytes(webhooks, BULK_BYTES)),
         Case("GeoJSON", first_bytes(earthquakes, BULK_BYTES)),
         Case("backlog of 2,000 sensor readings", weather()[:2_000], is_backlog=True),
-        Case("Bitcoin block as JSON", [first_bytes(transactions, BLOCK_BYTES)], peers=8, senders=4),
+        Case("Bitcoin block as JSON", [first_bytes(transactions, BLOCK_BYTES)], peers=8, senders=3),
     ]
 
 
