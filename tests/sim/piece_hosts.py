@@ -178,6 +178,7 @@ class PieceHost(SimPeer):
     process: SimProcess
     tamper: Callable[[bytes], bytes] | None = None
     relayed = 0
+    links_class = PieceLinks
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -190,9 +191,12 @@ class PieceHost(SimPeer):
         self._settings = settings
         # Piece links reset their timers, which the world's timers do not support.
         clock = MonotonicReactor(process.clock, self.world.seconds)
-        process.pieces = PieceLinks(process.run, clock, self.config.pieces_rate)  # type: ignore[attr-defined]
-        self.node = Node(process.clock, config=self.config, shell=lambda clock, settings: process, **settings)
+        process.pieces = self.links_class(process.run, clock, self.config.pieces_rate)  # type: ignore[attr-defined]
+        self.node = self._make_node(process.clock, shell=lambda clock, settings: process, **settings)
         self.node.startService()
+
+    def _make_node(self, clock: Any, **settings: Any) -> Node:
+        return Node(clock, config=self.config, **settings)
 
     @property
     def parts(self) -> Any:

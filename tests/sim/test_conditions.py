@@ -1,88 +1,80 @@
-"""The verdicts, the cache and the draws of `tests.sim.conditions`, with scripted times."""
+"""The verdicts and the draws of `tests.sim.conditions`, with scripted times."""
 
 from __future__ import annotations
 
-from pathlib import Path
+import random
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.sim.conditions import comparison
 from tests.sim.conditions.broadcasts import BroadcastCase, Deliveries
-from tests.sim.conditions.comparison import compare, judge, with_cache
+from tests.sim.conditions.comparison import compare
 from tests.sim.conditions.environments import describe
 from tests.sim.conditions.transfers import TransferCase, fluid_rate
-from tests.sim.conditions.verdicts import CaseFailed, Verdict, passes
-from tests.sim.conditions.versions import CHECKOUT
+from tests.sim.conditions.verdicts import CaseFailed, Finding, Verdict, objection, rank_score
 from tests.sim.swarm_cases import KBIT, Line
 from twisted_p2p.sim.scenario_helpers import build
 from twisted_p2p.sim.world import World
 
-CASE = BroadcastCase.draw(0)
+
+class PairTests(SynchronousTestCase):
+    def compare(self, new: list, old: list, min_networks: int = 1) -> Finding:
+        """Compare the times of each network, and check that all are used. None is a failure."""
+        times = {"new": dict(enumerate(new, 7)), "old": dict(enumerate(old, 7))}
+
+        def measure(network: int, version: str) -> float:
+            if (seconds := times[version].pop(network)) is None:
+                raise CaseFailed("lost")
+            return seconds
+
+        finding = compare(measure, 7, "new", "old", min_networks)
+        self.assertEqual(times, {"new": {}, "old": {}})
+        return finding
+
+    def test_case_is_repeated_only_above_a_factor_with_a_slack(self) -> None:
+        self.assertEqual(self.compare([1.39], [1]).verdict, Verdict.NOT_WORSE)
+        self.assertEqual(self.compare([1.41] * 15, [1] * 15).verdict, Verdict.WORSE)
+
+    def test_unlucky_network_is_outvoted_but_counts_for_the_mean_of_the_run(self) -> None:
+        finding = self.compare([2, 1, 1], [1, 1, 1])
+        self.assertEqual((finding.verdict, finding.ratio), (Verdict.NOT_WORSE, 2))
+
+    def test_slow_case_with_a_wide_spread_is_only_suspect(self) -> None:
+        self.assertEqual(self.compare([4, 4, 0.3] * 5, [1] * 15).verdict, Verdict.SUSPECT)
+
+    def test_further_networks_can_be_requested(self) -> None:
+        self.assertEqual(self.compare([1, 1], [1, 4], 2).detail, "ratio 0.500, from 1.00/1.00, 1.00/4.00 s")
+
+    def test_failure_is_attributed_to_its_version(self) -> None:
+        self.assertEqual(self.compare([9, None], [1, 1]).verdict, Verdict.FAILED)
+        self.assertEqual(self.compare([1], [None]).verdict, Verdict.UNPAIRED)
+        self.assertEqual(self.compare([None], [None]).verdict, Verdict.BOTH_FAILED)
 
 
-def scripted(**times):
-    """Return a `measure` that consumes each version's times. None is a failure."""
-
-    def measure(case, seed, version):
-        if (seconds := times[version].pop(0)) is None:
-            raise CaseFailed("lost")
-        return seconds
-
-    return measure
+def objection_to(ratios: list[float], *others: Verdict) -> str:
+    return objection([Finding(Verdict.NOT_WORSE, "", each) for each in ratios] + [Finding(each, "") for each in others])
 
 
-class VerdictTests(SynchronousTestCase):
-    def test_limits_are_factors_with_a_slack(self) -> None:
-        verdicts = [judge(seconds, 1.0).value for seconds in (0.6, 0.8, 1.39, 1.41, 2.09, 2.11)]
-        self.assertEqual(verdicts, ["better", "level", "level", "WORSE", "WORSE", "FAR WORSE"])
+class RunVerdictTests(SynchronousTestCase):
+    def test_score_ranks_the_ratios_and_ignores_equal_times(self) -> None:
+        self.assertAlmostEqual(rank_score([100, 1, 0.5, 1.1]), (3 - 2 + 1) / 14**0.5)
 
-    def test_run_tolerates_a_percentage_of_worse_cases_and_nothing_graver(self) -> None:
-        level = [Verdict.LEVEL] * 198
-        self.assertTrue(passes(level + [Verdict.WORSE] * 2, 1))
-        self.assertFalse(passes(level + [Verdict.WORSE] * 3, 1))
-        self.assertFalse(passes([*level, Verdict.FAR_WORSE], 1))
-        self.assertFalse(passes([*level, Verdict.FAILED], 1))
-        self.assertFalse(passes([Verdict.WORSE], 1))
+    def test_mean_must_be_both_high_and_significant(self) -> None:
+        self.assertEqual(objection_to([1.06] * 12), "slower on average")
+        for ratios in [1.06] * 11, [1.04] * 100, [1.0] * 100, [0.5] * 100, [0.99, 1.01] * 10 + [9]:
+            self.assertEqual(objection_to(ratios), "")
 
-    def verdict(self, **times) -> Verdict:
-        finding = compare(CASE, 0, CHECKOUT, ["old", "older"], scripted(**times))
-        self.assertEqual([*times.values()], [[], [], []])
-        return finding.verdict
+    def test_noise_alone_passes_and_does_not_hide_a_slowdown(self) -> None:
+        rng = random.Random(0)
+        for _ in range(20):
+            noise = [rng.lognormvariate(0, 0.3) for _ in range(100)]
+            self.assertEqual(objection_to(noise), "")
+            self.assertEqual(objection_to([1.2 * each for each in noise]), "slower on average")
 
-    def test_reference_is_the_best_release(self) -> None:
-        self.assertEqual(self.verdict(checkout=[3] * 15, old=[9] * 15, older=[2] * 15), Verdict.WORSE)
+    def test_one_case_fails_the_run_only_if_the_reference_is_better(self) -> None:
+        self.assertEqual([each for each in Verdict if objection_to([1.0], each)], [Verdict.WORSE, Verdict.FAILED])
 
-    def test_one_unlucky_network_is_outvoted(self) -> None:
-        self.assertEqual(self.verdict(checkout=[9, 1, 1], old=[1] * 3, older=[1] * 3), Verdict.LEVEL)
-
-    def test_case_that_is_worse_in_five_networks_is_decided_by_the_median_of_all_fifteen(self) -> None:
-        for last, expected in ([1, 1, 1], Verdict.LEVEL), ([1.5, 1.5, 1.5], Verdict.WORSE):
-            self.assertEqual(self.verdict(checkout=[1.5] * 5 + [1] * 7 + last, old=[1] * 15, older=[1] * 15), expected)
-
-    def test_failure_counts_against_the_measured_version_only(self) -> None:
-        self.assertEqual(self.verdict(checkout=[9, None], old=[1], older=[1]), Verdict.FAILED)
-        self.assertEqual(self.verdict(checkout=[1], old=[None], older=[1]), Verdict.LEVEL)
-
-
-class CacheTests(SynchronousTestCase):
-    def setUp(self) -> None:
-        self.folder = Path(self.mktemp())
-
-    def tree(self, name: str) -> Path:
-        model = self.folder / name / "twisted_p2p" / "sim"
-        model.mkdir(parents=True)
-        (model / "world.py").write_text(name, encoding="utf-8")
-        return self.folder / name
-
-    def test_only_releases_are_cached_and_only_while_the_model_is_unchanged(self) -> None:
-        measure = scripted(checkout=[1.0, 2.0], old=[3.0, 4.0, 5.0])
-        cached = with_cache(self.folder / "cache", measure, self.tree("before"))
-        self.assertEqual([cached(CASE, 0, CHECKOUT) for _ in range(2)], [1.0, 2.0])
-        self.assertEqual([cached(CASE, seed, "old") for seed in (0, 1, 0)], [3.0, 4.0, 3.0])
-        self.assertEqual(with_cache(self.folder / "cache", measure, self.tree("after"))(CASE, 0, "old"), 5.0)
-
-    def test_every_pattern_of_the_model_matches_a_file(self) -> None:
-        self.assertEqual([each for each in comparison.MODEL if not any(comparison.ROOT.glob(each))], [])
+    def test_run_without_a_working_reference_does_not_pass(self) -> None:
+        self.assertEqual(objection_to([1.0], Verdict.UNPAIRED, Verdict.UNPAIRED), "the reference fails in most cases")
 
 
 class DrawTests(SynchronousTestCase):

@@ -1,11 +1,7 @@
-"""Run broadcasts and file transfers under random conditions, and list each case that is worse than its reference.
+"""Run broadcasts and file transfers under random conditions, with the checkout and with the last pinned release.
 
-broadcasts  The reference is the best of the pinned releases. A case is worse above 1.3 times its time plus 0.1 s, and
-            far worse above twice its time plus 0.1 s. At most 1 % of the cases may be worse, and none far worse.
-transfers   The reference is the bound of the lines. A case is worse above twice the bound plus 4 s and 20 round trips.
-            At most 5 % of the cases may be worse.
-
-Exits with 1 if a limit is exceeded, or if a case fails: its result is wrong, or it does not finish.
+Prints the geometric mean of the ratios of their times. Exits with 1 if the checkout is significantly slower, on average
+or in one case, or if a case fails only with the checkout. See docs/development/conditions.md.
 """
 
 from __future__ import annotations
@@ -13,96 +9,109 @@ from __future__ import annotations
 import argparse
 import gc
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from pathlib import Path
+from statistics import geometric_mean
 from typing import Any
 
+import attrs
+
 from tests.released import RELEASES, version_of
-from tests.sim.conditions import broadcasts, comparison, transfers
+from tests.sim.conditions import broadcasts, transfers
+from tests.sim.conditions.comparison import compare
 from tests.sim.conditions.environments import describe
-from tests.sim.conditions.verdicts import Finding, Verdict, passes
+from tests.sim.conditions.verdicts import MAX_SCORE, Finding, Verdict, objection, rank_score, ratios_of
 from tests.sim.conditions.versions import CHECKOUT
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
 PROGRAM = "python -m tests.sim.conditions"
-KINDS = ("broadcasts", "transfers")
 REFERENCES = [release.name for release in RELEASES if version_of(release) >= (1, 5)]
+
+
+@attrs.frozen
+class CaseKind:
+    """How the cases of one kind are drawn and played.
+
+    Attributes:
+        stride: The first network of a case has this multiple of its seed.
+        share: The fraction of `--seeds` that it gets if both kinds run. Transfers cost more CPU time, and vary less.
+    """
+
+    draw: Callable[[int], Any]
+    measure: Callable[[Any, int, str], float]
+    stride: int = 1
+    share: float = 1.0
+
+
+KINDS = {
+    "broadcasts": CaseKind(broadcasts.BroadcastCase.draw, broadcasts.measure, stride=5),
+    "transfers": CaseKind(transfers.TransferCase.draw, transfers.measure, share=0.4),
+}
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line."""
-    parser = argparse.ArgumentParser(
-        prog=PROGRAM, description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("kind", nargs="?", choices=KINDS, help="what to run (default: both)")
-    parser.add_argument("--seeds", type=int, default=100, help="number of cases of each kind (default: 100)")
-    parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
-    parser.add_argument("--verbose", action="store_true", help="also list the cases that are level or better")
-    group = parser.add_argument_group("broadcasts")
-    group.add_argument(
-        "--version", choices=REFERENCES, default=CHECKOUT, help="measure this release instead of the checkout"
-    )
-    group.add_argument(
-        "--against", nargs="+", choices=REFERENCES, default=REFERENCES, help="the releases to beat (default: all)"
-    )
-    group.add_argument("--cache", type=Path, metavar="FOLDER", help="keep the times of releases here, for later runs")
+    parser = argparse.ArgumentParser(prog=PROGRAM, description=__doc__)
+    add = parser.add_argument
+    add("kind", nargs="?", choices=KINDS, help="what to run (default: broadcasts, and 40 %% as many transfers)")
+    add("--seeds", type=int, default=100, help="number of cases (default: 100)")
+    add("--first", type=int, default=0, help="first seed (default: 0)")
+    add("--networks", type=int, default=1, help="least number of networks for each case (default: 1)")
+    add("--version", choices=REFERENCES, default=CHECKOUT, help="measure this release instead of the checkout")
+    add("--against", choices=REFERENCES, default=REFERENCES[-1], help="the reference (default: %(default)s)")
+    add("--verbose", action="store_true", help="also list the cases that are not worse")
     options = parser.parse_args(arguments)
-    if options.seeds < 1:
-        parser.error("--seeds must be at least 1.")
-    if options.version != CHECKOUT and options.kind != "broadcasts":
-        parser.error("--version needs the argument 'broadcasts', because transfers run only in the checkout.")
+    if min(options.seeds, options.networks) < 1:
+        parser.error("--seeds and --networks must be at least 1.")
     return options
 
 
-def run_cases(
-    options: argparse.Namespace,
-    kind: str,
-    draw: Callable[[int], Any],
-    compare: Callable[[Any, int], Finding],
-    percent_worse: int,
-) -> bool:
+def run_case(options: argparse.Namespace, name: str, kind: CaseKind, seed: int) -> Finding:
+    """Compare the versions in the case of a seed, and print the finding if it is of interest."""
+    case = kind.draw(seed)
+    context = f"  {describe(case)}\n  to replay: {replay_command(options, name, seed)}"
+    measure = partial(kind.measure, case)
+    try:
+        finding = compare(measure, seed * kind.stride, options.version, options.against, options.networks)
+    except Exception:
+        print(f"{name} {seed} has raised an exception\n{context}", flush=True)
+        raise
+    if finding.verdict is not Verdict.NOT_WORSE or options.verbose or options.seeds == 1:
+        print(f"{name} {seed} {finding.verdict.value}: {finding.detail}\n{context}", flush=True)
+    return finding
+
+
+def run_cases(options: argparse.Namespace, name: str, kind: CaseKind) -> bool:
     """Print the findings for the seeds and a summary, and return whether they pass."""
-    verdicts = []
-    for seed in range(options.first, options.first + options.seeds):
-        case = draw(seed)
-        replay = f"  to replay: {replay_command(options, kind, seed)}"
-        try:
-            finding = compare(case, seed)
-        except Exception:
-            print(f"{kind} {seed} has raised an exception\n  {describe(case)}\n{replay}", flush=True)
-            raise
-        verdicts.append(finding.verdict)
-        if finding.verdict.is_bad or options.verbose or options.seeds == 1:
-            print(f"{kind} {seed} {finding.verdict.value}: {finding.detail}\n  {describe(case)}", flush=True)
-        if finding.verdict.is_bad:
-            print(replay, flush=True)
-    has_passed = passes(verdicts, percent_worse)
+    count = options.seeds if options.kind else max(1, round(kind.share * options.seeds))
+    findings = [run_case(options, name, kind, options.first + number) for number in range(count)]
+    verdicts = [finding.verdict for finding in findings]
     counts = ", ".join(f"{verdicts.count(each)} {each.value}" for each in Verdict if each in verdicts)
-    print(f"{kind}, {options.seeds} seeds from {options.first}: {counts}. {'Passed' if has_passed else 'Not passed'}.")
-    return has_passed
+    print(f"{name} against {options.against}, {count} seeds from {options.first}: {counts}.")
+    if ratios := ratios_of(findings):
+        print(
+            f"  Geometric mean of the ratios: {geometric_mean(ratios):.3f} ({min(ratios):.2f} to {max(ratios):.2f}, "
+            f"{ratios.count(1)} exactly 1). Rank score: {rank_score(ratios):.1f}, significant above {MAX_SCORE}."
+        )
+    reason = objection(findings)
+    print(f"  Not passed: {reason}." if reason else "  Passed.", flush=True)
+    return not reason
 
 
-def replay_command(options: argparse.Namespace, kind: str, seed: int) -> str:
+def replay_command(options: argparse.Namespace, name: str, seed: int) -> str:
     """Return the command that repeats one case."""
-    words = [PROGRAM, kind, f"--first {seed} --seeds 1"]
+    words = [PROGRAM, name, f"--first {seed} --seeds 1"]
+    if options.networks > 1:
+        words.append(f"--networks {options.networks}")
     if options.version != CHECKOUT:
-        words += ["--version", options.version]
-    if kind == "broadcasts" and options.against != REFERENCES:
-        words += ["--against", *options.against]
-    return " ".join(words)
+        words.append(f"--version {options.version}")
+    return " ".join([*words, f"--against {options.against}"])
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: Sequence[str] | None = None, kinds: Mapping[str, CaseKind] = KINDS) -> int:
     """Run the command line, and return the exit code."""
     options = parse(arguments)
-    measure = comparison.with_cache(options.cache) if options.cache else broadcasts.measure
-    compare = partial(comparison.compare, version=options.version, releases=options.against, measure=measure)
-    kinds = {
-        "broadcasts": (broadcasts.BroadcastCase.draw, compare, comparison.PERCENT_WORSE),
-        "transfers": (transfers.TransferCase.draw, transfers.compare, transfers.PERCENT_WORSE),
-    }
-    results = [run_cases(options, kind, *kinds[kind]) for kind in KINDS if options.kind in (None, kind)]
+    results = [run_cases(options, name, kind) for name, kind in kinds.items() if options.kind in (None, name)]
     return int(not all(results))
 
 

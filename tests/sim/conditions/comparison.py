@@ -1,102 +1,47 @@
-"""Compares the broadcasts of one version with those of pinned releases."""
+"""Plays a case with two versions in the same networks, and compares their times."""
 
 from __future__ import annotations
 
-import hashlib
-import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from functools import cache
-from math import inf
-from pathlib import Path
-from statistics import median
+from collections.abc import Callable
+from statistics import geometric_mean
 
-from tests.sim.conditions import broadcasts
-from tests.sim.conditions.broadcasts import BroadcastCase
-from tests.sim.conditions.verdicts import CaseFailed, Finding, Verdict
-from tests.sim.conditions.versions import CHECKOUT
+from tests.sim.conditions.verdicts import MAX_SCORE, CaseFailed, Finding, Verdict, rank_score
 
-FACTOR, FAR_FACTOR, SLACK = 1.3, 2.0, 0.1
-"""A time is worse, or far worse, if it exceeds that multiple of the reference by more than `SLACK` seconds."""
-PERCENT_WORSE = 1
-SAMPLES = 1, 3, 5, 15
-"""The numbers of networks after which a case is judged. Versions form different overlays from one seed, and the times
-of one version can differ by a factor of five between overlays, so a few networks can mislead.
-"""
-SEED_STRIDE = 5
-"""The first network of a case has this multiple of its seed."""
-ROOT = Path(__file__).resolve().parents[3]
-MODEL = (
-    "twisted_p2p/sim/*.py",
-    "twisted_p2p/store/log/*.py",
-    "twisted_p2p/core/actions.py",
-    "twisted_p2p/core/wire/*.py",
-    "tests/sim/conditions/*.py",
-    "tests/sim/release_fuzz.py",
-    "tests/released/*/code.tar.xz",
-)
-"""The files that the time of a pinned release depends on."""
+FACTOR, SLACK = 1.3, 0.1
+"""A case is slow while its mean time exceeds this multiple of the reference's by more than `SLACK` seconds."""
+MAX_NETWORKS = 15
 
-Measure = Callable[[BroadcastCase, int, str], float]
+Measure = Callable[[int, str], float]
+"""Takes the seed of a network and a version, and returns the seconds of one case. Raises CaseFailed."""
 
 
-def judge(seconds: float, reference: float) -> Verdict:
-    """Return the verdict on a time."""
-    if seconds > FAR_FACTOR * reference + SLACK:
-        return Verdict.FAR_WORSE
-    if seconds > FACTOR * reference + SLACK:
-        return Verdict.WORSE
-    return Verdict.BETTER if reference > FACTOR * seconds + SLACK else Verdict.LEVEL
+def _attempt(measure: Measure, network: int, version: str) -> float | CaseFailed:
+    try:
+        return measure(network, version)
+    except CaseFailed as failure:
+        return failure
 
 
-def compare(
-    case: BroadcastCase, seed: int, version: str, releases: Sequence[str], measure: Measure = broadcasts.measure
-) -> Finding:
-    """Compare a version with the best of the releases, by the median of their networks.
-
-    The comparison ends with the first of the `SAMPLES` in which the version is not worse, or else with the last.
-    """
-    ours = list[float]()
-    theirs = {release: list[float]() for release in releases}
-    first = seed * SEED_STRIDE
-    for count, network in enumerate(range(first, first + SAMPLES[-1]), 1):
-        try:
-            ours.append(measure(case, network, version))
-        except CaseFailed as failure:
-            return Finding(Verdict.FAILED, str(failure))
-        for release, times in theirs.items():
-            try:
-                times.append(measure(case, network, release))
-            except CaseFailed:
-                times.append(inf)
-        verdict = judge(median(ours), min(map(median, theirs.values())))
-        if count in SAMPLES and not verdict.is_bad:
-            break
-    references = ", ".join(f"{median(times):.2f} ({release})" for release, times in theirs.items())
-    return Finding(verdict, f"{median(ours):.2f} s against {references}, in {len(ours)} of {SAMPLES[-1]} networks")
+def _is_slow(pairs: list[tuple[float, float]]) -> bool:
+    ours, theirs = map(geometric_mean, zip(*pairs, strict=True))
+    return ours > FACTOR * theirs + SLACK
 
 
-@cache
-def _model_digest(root: Path) -> bytes:
-    digest = hashlib.sha256(sys.version.encode())
-    for pattern in MODEL:
-        for path in sorted(root.glob(pattern)):
-            digest.update(path.read_bytes())
-    return digest.digest()
-
-
-def with_cache(folder: Path, measure: Measure = broadcasts.measure, root: Path = ROOT) -> Measure:
-    """Return a `measure` that keeps the times of pinned releases in a folder, until the `MODEL` in `root` changes."""
-    folder.mkdir(parents=True, exist_ok=True)
-
-    def measure_once(case: BroadcastCase, seed: int, version: str) -> float:
-        if version == CHECKOUT:
-            return measure(case, seed, version)
-        path = folder / hashlib.sha256(_model_digest(root) + repr((case, seed, version)).encode()).hexdigest()
-        with suppress(FileNotFoundError, ValueError):  # An interrupted run may have left an empty file.
-            return float(path.read_bytes())
-        seconds = measure(case, seed, version)
-        path.write_bytes(repr(seconds).encode())
-        return seconds
-
-    return measure_once
+def compare(measure: Measure, first: int, version: str, reference: str, min_networks: int = 1) -> Finding:
+    """Compare two versions in the networks from the seed `first` on, for as long as `version` is slow."""
+    pairs, ratios = list[tuple[float, float]](), list[float]()
+    while len(pairs) < min_networks or (len(pairs) < MAX_NETWORKS and _is_slow(pairs)):
+        ours, theirs = (_attempt(measure, first + len(pairs), each) for each in (version, reference))
+        if isinstance(ours, CaseFailed):
+            verdict = Verdict.BOTH_FAILED if isinstance(theirs, CaseFailed) else Verdict.FAILED
+            return Finding(verdict, str(ours), *ratios[:1])
+        if isinstance(theirs, CaseFailed):
+            return Finding(Verdict.UNPAIRED, f"with {reference}, {theirs}", *ratios[:1])
+        pairs.append((ours, theirs))
+        ratios.append(ours / theirs)
+    verdict = Verdict.NOT_WORSE
+    if _is_slow(pairs):
+        # The first network has selected the case, so it is no evidence.
+        verdict = Verdict.WORSE if rank_score(ratios[1:]) > MAX_SCORE else Verdict.SUSPECT
+    times = ", ".join(f"{ours:.2f}/{theirs:.2f}" for ours, theirs in pairs)
+    return Finding(verdict, f"ratio {geometric_mean(ratios):.3f}, from {times} s", ratios[0])

@@ -1,4 +1,4 @@
-"""Draws a distribution of files, and compares its time with the bound of its lines."""
+"""Draws a distribution of files, and measures how long one version takes for it."""
 
 from __future__ import annotations
 
@@ -15,19 +15,16 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from tests.sim.conditions.environments import Environment
-from tests.sim.conditions.verdicts import CaseFailed, Finding, Verdict
+from tests.sim.conditions.verdicts import CaseFailed
+from tests.sim.conditions.versions import CHECKOUT, VersionedPieceWorld, module_of
 from tests.sim.piece_hosts import PieceHost, PieceWorld
 from tests.sim.swarm_cases import KBIT, MIB, Line, differing_files, random_contents, write_files
 from tests.sim.swarms import POLL_INTERVAL, stop_all, wait_for
-from twisted_p2p import LAN
-from twisted_p2p.store.folders.staging import StagingArea
-from twisted_p2p.store.partial_downloads import PartFile
 
 FACTOR, SLACK, ROUND_TRIPS = 2, 4.0, 20
 """A transfer may take this multiple of its bound, plus these seconds and round trips."""
 TIME_LIMIT_FACTOR = 4
 """The multiple of the allowed time after which a transfer counts as unfinished."""
-PERCENT_WORSE = 5
 TARGET_SECONDS, MAX_TOTAL_BYTES = 30, 64 * MIB
 """The size of the content makes the bound this long, unless all copies together would exceed these bytes."""
 JOIN_TIME = 10.0
@@ -94,20 +91,22 @@ class SlowDisks:
         self.peak_backlog: dict[PieceHost, float] = {}
 
     @contextmanager
-    def counting_writes(self) -> Iterator[None]:
+    def counting_writes(self, version: str = CHECKOUT) -> Iterator[None]:
         """Count the bytes written to partial downloads and small files. Disks are slow only in this context."""
-        write_piece = PartFile.write
-        write_file = StagingArea.write
+        part_class = module_of(version, "store.partial_downloads").PartFile
+        staging_class = module_of(version, "store.folders.staging").StagingArea
+        write_piece = part_class.write
+        write_file = staging_class.write
 
-        def count_piece(part: PartFile, number: int, data: bytes) -> None:
+        def count_piece(part: Any, number: int, data: bytes) -> None:
             self._written += len(data)
             write_piece(part, number, data)
 
-        def count_file(staging: StagingArea, file: str, content: bytes) -> None:
+        def count_file(staging: Any, file: str, content: bytes) -> None:
             self._written += len(content)
             write_file(staging, file, content)
 
-        with mock.patch.object(PartFile, "write", count_piece), mock.patch.object(StagingArea, "write", count_file):
+        with mock.patch.object(part_class, "write", count_piece), mock.patch.object(staging_class, "write", count_file):
             yield
 
     def slow_down(self, host: PieceHost, rate: float) -> None:
@@ -162,22 +161,25 @@ class TransferRun:
         bound: The least seconds until the last receiver that stays has a copy.
     """
 
-    def __init__(self, case: TransferCase, seed: int, root: Path, target_seconds: float = TARGET_SECONDS) -> None:
+    def __init__(
+        self, case: TransferCase, seed: int, root: Path, target_seconds: float = TARGET_SECONDS, version: str = CHECKOUT
+    ) -> None:
+        self.version = version
         self.case = case
-        self.world = case.environment.make_world(PieceWorld, seed)
+        self.world = case.environment.make_world(VersionedPieceWorld, seed)
         self.disks = SlowDisks(self.world)
         self._root = root
         self._results: dict[PieceHost, tuple[float, Any]] = {}
         lines = case.environment.draw_lines(seed, case.holders + case.receivers)
         if case.server:
             lines[case.holders - 1] = SERVER
-        self._lines = {self.world.add(): line for line in lines}
+        self._lines = {self.world.add_host(version): line for line in lines}
         self.holders = self.world.peers[: case.holders]
         self.receivers = self.world.peers[case.holders :]
         self.churning = self.receivers[1::3] if case.churn else []
         self.staying = [host for host in self.receivers if case.churn == "arrive" or host not in self.churning]
         if case.throttled:
-            self.holders.append(self.world.add(config=attrs.evolve(LAN, pieces_rate=case.throttled)))
+            self.holders.append(self.world.add_host(version, pieces_rate=case.throttled))
             self._lines[self.holders[-1]] = THROTTLED_LINE
         # A receiver that leaves may have been a burden or a help.
         rate = min(self._rate_for(self.receivers), self._rate_for(self.staying)) * (case.disk or 1)
@@ -209,7 +211,7 @@ class TransferRun:
     def play(self) -> float:
         """Return the seconds until the last receiver that stays has a copy. Raises CaseFailed."""
         try:
-            with self.disks.counting_writes():
+            with self.disks.counting_writes(self.version):
                 return self._distribute()
         finally:
             stop_all(self.world)
@@ -272,13 +274,7 @@ class TransferRun:
         return self._folder(host) / "0.bin" if self.case.files == 1 else self._folder(host)
 
 
-def compare(case: TransferCase, seed: int) -> Finding:
-    """Play a case, and compare its time with the allowed one."""
+def measure(case: TransferCase, seed: int, version: str, target_seconds: float = TARGET_SECONDS) -> float:
+    """Play one network of a case, and return its seconds. Raises CaseFailed."""
     with tempfile.TemporaryDirectory(prefix="p2p-conditions-") as root:
-        run = TransferRun(case, seed, Path(root))
-        try:
-            seconds = run.play()
-        except CaseFailed as failure:
-            return Finding(Verdict.FAILED, str(failure))
-    verdict = Verdict.WORSE if seconds > run.allowed else Verdict.LEVEL
-    return Finding(verdict, f"{seconds:.1f} s against a bound of {run.bound:.1f}, allowed {run.allowed:.1f}")
+        return TransferRun(case, seed, Path(root), target_seconds, version).play()

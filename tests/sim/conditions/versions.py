@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+from importlib import import_module
 from typing import Any
 
 import attrs
 
 from tests.released import HERE
 from tests.released.peers import released
+from tests.sim.piece_hosts import PieceHost, PieceWorld
 from tests.sim.release_fuzz import old_core_class
-from twisted_p2p import LAN, Node
 from twisted_p2p.sim.groups import GroupWorld
 from twisted_p2p.sim.node_shell import SimProcess
 from twisted_p2p.sim.peer import SimPeer
@@ -21,14 +23,12 @@ LATER_METHODS = ("count_raw", "set_main_rules")
 """The methods that the shell calls, and that the cores of some releases lack. They do nothing there."""
 
 
-def _released_module(version: str, module: str) -> Any:
-    """Import a module from the copy of a release that `old_core_class` uses."""
+def module_of(version: str, module: str) -> Any:
+    """Import a module of a version, such as `core.config`. `version` may also be the path of a pinned folder."""
+    if version == CHECKOUT:
+        return import_module(f"twisted_p2p.{module}")
     old_core_class(HERE / version)
     return released(HERE / version, module, "sharing_actions")
-
-
-def _defaults_of(version: str) -> Any:
-    return LAN if version == CHECKOUT else _released_module(version, "core.config").LAN
 
 
 class VersionedPeer(SimPeer):
@@ -36,8 +36,9 @@ class VersionedPeer(SimPeer):
 
     def __init__(self, world: Any, name: str, address: Any, config: Any, signer: Any) -> None:
         self.version = world.versions[name.partition("/")[0]]
+        self.own_config = config
         # The shell may need settings that a release lacks.
-        super().__init__(world, name, address, attrs.evolve(LAN, **attrs.asdict(config)), signer)
+        super().__init__(world, name, address, attrs.evolve(world.config_of(CHECKOUT), **attrs.asdict(config)), signer)
 
     def _make_core(self) -> Any:
         if self.version == CHECKOUT:
@@ -46,6 +47,8 @@ class VersionedPeer(SimPeer):
         for name in LATER_METHODS:
             if not hasattr(core, name):
                 setattr(core, name, lambda *_: None)
+        if hasattr(core, "paths"):
+            core.paths.is_separated = partial(self.world.separates, self.peer)
         return core
 
 
@@ -57,6 +60,7 @@ class VersionedGroup(GroupWorld):
     def __init__(self, main: VersionedWorld) -> None:
         super().__init__(main, GROUP)
         self.versions = main.versions
+        self.config_of = main.config_of
 
     def open_member(self, host: SimPeer, port: Any, *args: Any) -> SimPeer:
         if not hasattr(port, "main_policy"):  # the argument of `set_main_rules`
@@ -74,6 +78,11 @@ class VersionedWorld(World):
         self.versions: dict[str, str] = {}
         """The version of each host, by name."""
 
+    def config_of(self, version: str) -> Any:
+        """Return a version's defaults, but without compression: even random messages have headers that would shrink."""
+        config = module_of(version, "core.config").LAN
+        return attrs.evolve(config, compression=0) if hasattr(config, "compression") else config
+
     def start_core(self, version: str) -> SimPeer:
         """Add a host that runs only a core, and let it join."""
         options = self._register(version)
@@ -86,10 +95,9 @@ class VersionedWorld(World):
         seeds = [first.address for first in self.peers[:1]]
         host = self.add(**self._register(version))
         process = SimProcess(host)
-        node_class = Node if version == CHECKOUT else _released_module(version, "nodes.node").Node
-        node = node_class(
+        node = module_of(version, "nodes.node").Node(
             process.clock,
-            config=_defaults_of(version),
+            config=self.config_of(version),
             shell=lambda clock, settings: process,
             genesis=not seeds,
             join=seeds,
@@ -97,8 +105,34 @@ class VersionedWorld(World):
         node.startService()
         return host, node
 
-    def _register(self, version: str) -> dict[str, Any]:
+    def _register(self, version: str, **settings: Any) -> dict[str, Any]:
         """Record the version of the next host, and return its arguments for `add`."""
         name = f"peer{len(self.peers)}"
         self.versions[name] = version
-        return {"name": name, "config": _defaults_of(version)}
+        return {"name": name, "config": attrs.evolve(self.config_of(version), **settings)}
+
+
+class VersionedPieceHost(VersionedPeer, PieceHost):
+    """A host whose node, piece links and file storage are also those of its version."""
+
+    def __init__(self, *args: Any) -> None:
+        super().__init__(*args)
+        self.links_class = module_of(self.version, "net.piece_links").PieceLinks
+        self.offers = module_of(self.version, "store.shared_files_db").SharedFilesDatabase(None)
+
+    def _make_node(self, clock: Any, **settings: Any) -> Any:
+        return module_of(self.version, "nodes.node").Node(clock, config=self.own_config, **settings)
+
+
+class VersionedPieceWorld(VersionedWorld, PieceWorld):
+    """A world of `VersionedPieceHost` peers."""
+
+    peer_class = VersionedPieceHost
+
+    def config_of(self, version: str) -> Any:
+        """Return a version's defaults. Random files do not shrink, so compression shows only its cost."""
+        return module_of(version, "core.config").LAN
+
+    def add_host(self, version: str, **settings: Any) -> Any:
+        """Add a host with these fields of `Config`. It is idle until `launch`."""
+        return self.add(**self._register(version, **settings))
