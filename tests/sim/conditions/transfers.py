@@ -22,7 +22,7 @@ from tests.sim.swarm_cases import KBIT, MIB, Line, differing_files, random_conte
 from tests.sim.swarms import POLL_INTERVAL, stop_all, wait_for
 
 FACTOR, SLACK, ROUND_TRIPS = 2, 4.0, 20
-"""A transfer may take this multiple of its bound, plus these seconds and round trips."""
+"""A transfer usually takes less than this multiple of its bound, plus these seconds and round trips."""
 TIME_LIMIT_FACTOR = 4
 """The multiple of the allowed time after which a transfer counts as unfinished."""
 TARGET_SECONDS, MAX_TOTAL_BYTES = 30, 64 * MIB
