@@ -1,8 +1,12 @@
-"""Fuzzes the decompression of file data."""
+"""Fuzzes the decompression of file data and of messages."""
 
 from __future__ import annotations
 
+import zlib
+from base64 import b64encode
+
 from tests.fuzz.choices import Choices
+from twisted_p2p.core import wire
 from twisted_p2p.core.files.compression import CHUNK_SIZE, HAS_ZSTD, ChunkDecoder, compress, with_length
 
 
@@ -35,3 +39,26 @@ def fuzz_zstd(data: bytes) -> None:
     while choices.left:
         stream[choices.below(len(stream))] = choices.byte()
     assert read_chunks(bytes(stream), size, cut) == read_chunks(bytes(stream), size, len(stream))
+
+
+def fuzz_deflated(data: bytes) -> None:
+    """Check that our own frames yield their lines, and that any other is rejected or within the limits."""
+    choices, allowed = Choices(data), (wire.BUNDLE_PREFIX, *wire.DIRECT_PREFIXES)
+    prefix = choices.pick((*allowed, wire.DEFLATED_PREFIX, b""))
+    count, repeats, padding = choices.pick((1, 9, 256, 257)), choices.pick((20, 1, 300)), choices.pick((9, 16, 17, 1))
+    lines = [prefix + (b"ab" + choices.take(choices.below(32)).replace(b"\n", b"")) * repeats] * count
+    if prefix in allowed and count <= 256 and (ours := wire.deflate(lines)):
+        assert wire.inflate(ours) == lines
+    text = b"\n".join(lines)
+    packed = zlib.compress(text, 1).ljust(len(text) // padding + 1, b"\0")
+    body = bytearray(b64encode(packed) + b'"}')
+    while choices.left:
+        body[choices.below(min(len(body), 65_535))] = choices.byte()
+    try:
+        restored = wire.inflate(wire.DEFLATED_PREFIX + body)
+    except wire.BadFrame:
+        return
+    size = len(body) * 3 // 4
+    assert len(body) < len(b"\n".join(restored)) <= 16 * size
+    assert len(restored) <= min(256, size // 64)
+    assert all(line.startswith(allowed) for line in restored)

@@ -9,7 +9,7 @@ import attrs
 
 from tests.fuzz.archive import fuzz_archive
 from tests.fuzz.bodies import fuzz_bodies
-from tests.fuzz.compressed import fuzz_zstd
+from tests.fuzz.compressed import fuzz_deflated, fuzz_zstd
 from tests.fuzz.core import fuzz_core
 from tests.fuzz.decoding import fuzz_decoding
 from tests.fuzz.dictionary import fuzz_dictionary
@@ -63,6 +63,7 @@ TARGETS = {
         Target("members", fuzz_members, 512),
         Target("pieces", fuzz_pieces, 512),
         Target("zstd", fuzz_zstd, 300),
+        Target("deflated", fuzz_deflated, 48),
         Target("trunk", fuzz_trunk, 256),
         Target("folder", fuzz_folder, 512),
         Target("archive", fuzz_archive, 512),

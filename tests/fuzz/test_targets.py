@@ -100,6 +100,10 @@ class CorpusTests(SynchronousTestCase):
         """Compressed chunks yield exactly the announced number of bytes, or an error."""
         self.run_target("zstd")
 
+    def test_deflated(self) -> None:
+        """Compressed lines are restored within the limits, or rejected."""
+        self.run_target("deflated")
+
     def test_trunk(self) -> None:
         """A trunk's channels receive the same data for any read boundaries, and all its state is released."""
         self.run_target("trunk")

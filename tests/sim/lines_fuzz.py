@@ -64,6 +64,11 @@ def offer_falsely(peer: SimPeer) -> None:
 class LimitedWorld(World):
     """A world in which each host has a limited line, and may get a slow spell or send a burst."""
 
+    @property
+    def compresses(self):
+        """Most plans need their padding to fill the lines."""
+        return self.seed % 7 < 2
+
     def add(self, *args: Any, **options: Any) -> SimPeer:
         peer = super().add(*args, **options)
         rng = random.Random(f"line {self.seed} {peer.name}")

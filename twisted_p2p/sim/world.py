@@ -62,6 +62,8 @@ class World:
     """
 
     peer_class = SimPeer
+    compresses = False
+    """Whether peers compress messages as their settings say. Most scenarios rely on their padding to fill a line."""
     has_firewalls = False
     """Whether some peers cannot dial a reachable peer. They then have fewer neighbours, and brief suspicions."""
     relays_across_cuts = True

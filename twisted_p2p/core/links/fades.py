@@ -80,8 +80,12 @@ class FadeTolerance:
         rtt = link.timing.rtt if link.timing.least_rtt is not None else self._least_rtts.get(link.peer, 0.0)
         return min(_LOOKUP_ROUND_TRIPS * rtt, self.config.fade_timeout) if self._is_distant(link.peer) else 0.0
 
+    def distance(self, peer: str) -> float:
+        """Return the shortest round trip to a peer in seconds; 0 if it is unknown, or the peer is in the LAN."""
+        return (self.main or self)._least_rtts.get(peer, 0.0)
+
     def _is_distant(self, peer: str) -> bool:
-        return (self.main or self)._least_rtts.get(peer, 0.0) > MAX_LAN_RTT
+        return self.distance(peer) > MAX_LAN_RTT
 
     def _limit(self, setting: str) -> float:
         """Return `fade_timeout`, or 0 if the user has changed only `setting`, which must then keep its meaning."""

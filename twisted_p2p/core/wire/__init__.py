@@ -8,6 +8,7 @@ This package re-exports all public names of its modules.
 
 from twisted_p2p.core.wire.bundles import *
 from twisted_p2p.core.wire.codec import *
+from twisted_p2p.core.wire.deflated import *
 from twisted_p2p.core.wire.fields import *
 from twisted_p2p.core.wire.frames import *
 from twisted_p2p.core.wire.lanes import *

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Container
 
 from twisted_p2p.core.wire.bundles import BUNDLE_PREFIX
+from twisted_p2p.core.wire.deflated import DeflatedLine
 
 SMALL_LINE_BYTES = 4_096
 """The longest line that may overtake others."""
@@ -28,6 +29,8 @@ def lane_of(line: bytes) -> bytes:
     """Return the lane of a line that we send. Each origin's bundles have their own lane."""
     if line.startswith(BUNDLE_PREFIX):
         return line[:_ORIGIN_END]
+    if isinstance(line, DeflatedLine):
+        return lane_of(line.longest)
     return _LANES.get(line[:32].partition(b",")[0], _CONTROL)
 
 
@@ -39,6 +42,8 @@ def may_overtake(line: bytes, waiting: Container[bytes]) -> bool:
     """
     if len(line) > SMALL_LINE_BYTES or (lane := lane_of(line)) in (_CONTROL, _REPORTS):
         return False
+    if isinstance(line, DeflatedLine):
+        return may_overtake(line.longest, waiting)
     if line.startswith(BUNDLE_PREFIX) and _CONTROL in waiting:
         return False
     return lane == _RESPONSES or lane not in waiting

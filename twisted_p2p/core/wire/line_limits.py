@@ -11,7 +11,8 @@ LARGEST_MESSAGE = 8 * 2**20
 LONG_LINE_MAX = 11 * 2**20
 """The bytes that a peer accepts in a line that carries messages. Base64 makes a relayed message a third longer."""
 LETTER_PREFIX = b'{"title":"#LETTER",'
-_LONG_PREFIXES = BUNDLE_PREFIX, b'{"title":"#ASK",', b'{"title":"#ANSWER",', LETTER_PREFIX
+DEFLATED_PREFIX = b'{"title":"#DEFLATED","data":"'
+_LONG_PREFIXES = BUNDLE_PREFIX, b'{"title":"#ASK",', b'{"title":"#ANSWER",', LETTER_PREFIX, DEFLATED_PREFIX
 PROGRESS_BYTES, PROGRESS_INTERVAL = 2**16, 0.2
 """A shell notifies the core whenever an incomplete line has grown by this many bytes, and at this interval in seconds
 while any of its bytes arrive.

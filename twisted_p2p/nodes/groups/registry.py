@@ -195,7 +195,7 @@ class GroupRegistry(Generic[NodeT]):
             is_cut_off = queries.directory_of(self._shell.core).is_cut_off
             for name, group in self.nodes.items():
                 if group.running:
-                    queries.fades_of(group.shell.core).main = queries.fades_of(self._shell.core)
+                    group.shell.core.set_main(self._shell.core)
                     group.joiner.update(self._advertisers.get(tag_of(name), {}), self._shell.core)
                 if group.running and is_cut_off and not queries.directory_of(group.shell.core).is_cut_off:
                     with contextlib.suppress(LogError):  # reported by the shell

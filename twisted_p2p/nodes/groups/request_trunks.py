@@ -20,10 +20,10 @@ from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.core.trunks.pool import TrunkPool
 from twisted_p2p.core.trunks.trunk import SILENCE_TIMEOUT, Trunk
+from twisted_p2p.core.wire import TRUNK_TOPIC
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.direct_messaging import Direct, DirectMessaging
 
-TOPIC = "p2p-trunk-data"
 SEGMENT_BYTES = 2**17
 """The most bytes in one request. A trunk is congested while more are waiting."""
 OPEN_TIMEOUT = 5.0
@@ -93,7 +93,7 @@ class RequestTrunks:
         self._open_limit = TokenBuckets(OPEN_BURST, OPEN_INTERVAL)
         # The incarnation keeps the numbers apart from those of an earlier run, whose trunks the peer may still have.
         self._numbers = count(queries.directory_of(shell.core).own.incarnation)
-        directs.set_internal_handler(TOPIC, self._on_segment)
+        directs.set_internal_handler(TRUNK_TOPIC, self._on_segment)
 
     def open(self, peer: str) -> None:
         """Open a trunk, and report the outcome to the pool."""
@@ -111,7 +111,7 @@ class RequestTrunks:
                 raise AskError(_REFUSED)
             segment = msgspec.to_builtins(_Segment(kind, number, is_ours, data))
             timeout = OPEN_TIMEOUT if kind == "open" else max(SILENCE_TIMEOUT, self._pool.fade_timeout(peer))
-            return self._directs.ask(peer, segment, TOPIC, answer=True, timeout=timeout)
+            return self._directs.ask(peer, segment, TRUNK_TOPIC, answer=True, timeout=timeout)
 
         return maybeDeferred(ask)
 

@@ -1,0 +1,169 @@
+"""Which lines a core compresses, for whom, and what it does with the frames that it receives."""
+
+from random import Random
+
+import attrs
+import msgspec
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.puppet import Line, Puppet, Stage
+from tests.core.wire.test_deflated import ask
+from twisted_p2p.core import wire
+from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.links.compression import BUDGET_BYTES, CACHE_BYTES, CACHE_SECONDS
+
+ALICE, BOB = Puppet(1), Puppet(2)
+
+
+class DeflatingLine(Line):
+    def hello(self, *args):
+        return msgspec.structs.replace(super().hello(*args), deflate=True)
+
+
+def rows(puppet, count, text="row " * 20):
+    return [puppet.bundle(seq, text) for seq in range(1, count + 1)]
+
+
+class CompressionCase(SynchronousTestCase):
+    def open(self, rtt=0.05, host="", line=DeflatingLine, **settings):
+        self.stage = Stage(attrs.evolve(LAN, **settings))
+        self.stage.line = line
+        self.line, self.core = self.stage.befriend(ALICE), self.stage.core
+        self.link = self.core.links.by_id[self.line.number]
+        self.link.host, self.link.timing.least_rtt = host, rtt
+        self.core.links.pings.fades.measure(self.link, self.stage.now)
+
+    def write(self, *lines):
+        """Write lines in one turn, and return what is sent."""
+        for line in lines:
+            self.core.turn.write(self.link.id, line)
+        [action] = self.core.turn.take()
+        return action.lines
+
+    def framed(self, *lines):
+        """Like `write`, with a list of lines for each frame."""
+        return [wire.inflate(line) if line.startswith(wire.DEFLATED_PREFIX) else line for line in self.write(*lines)]
+
+
+class SendingTests(CompressionCase):
+    def test_frame_holds_only_consecutive_bundles_of_one_origin(self):
+        self.open()
+        ours, theirs, ping = rows(ALICE, 10), rows(BOB, 10), wire.encode(wire.PaddedPing(1, "." * 4_000))
+        self.assertEqual(self.framed(*ours, *theirs[:5], ping, *theirs[5:]), [ours, theirs[:5], ping, theirs[5:]])
+
+    def test_short_run_stays_plain_and_long_bundle_travels_alone(self):
+        self.open()
+        short, long = BOB.bundle(1, "." * 900), rows(BOB, 2, "." * wire.ROUTED_MAX)
+        self.assertEqual(self.framed(short, *long), [short, long[:1], long[1:]])
+
+    def test_long_run_is_split(self):
+        self.open()
+        lines = rows(BOB, 300)
+        self.assertEqual(self.framed(*lines), [lines[:256], lines[256:]])
+
+    def test_setting_selects_what_is_compressed(self):
+        [bundle], request = rows(BOB, 1, "." * 2_000), ask(1_400)
+        response = wire.encode(wire.Answer(1, msgspec.Raw(request)))
+        for mode, expected in (
+            (0, [bundle, request, request, response]),
+            (1, [[bundle], request, request, response]),
+            (2, [[bundle], [request], [request], [response]]),
+        ):
+            self.open(compression=mode)
+            self.assertEqual(self.framed(bundle, request, request, response), expected)
+
+    def test_request_that_carries_a_trunk_is_never_compressed(self):
+        self.open(compression=2)
+        segment = wire.encode(wire.Ask(1, msgspec.Raw(ask(9_000)), wire.TRUNK_TOPIC, after=2**52))
+        self.assertEqual(self.write(segment), [segment])
+
+    def test_older_near_and_local_peers_get_plain_lines(self):
+        for options in {"line": Line}, {"rtt": 0.004}, {"host": "127.0.0.1"}:
+            self.open(**options)
+            self.assertEqual(self.write(*rows(BOB, 9)), rows(BOB, 9))
+
+    def test_link_gets_plain_lines_only_while_it_is_fast(self):
+        self.open()
+        for factor, count in (2, 9), (1, 1):
+            self.core.scale_burst(self.link.id, factor, self.stage.now)
+            self.assertEqual(len(self.write(*rows(BOB, 9))), count)
+
+    def test_small_bundles_can_still_overtake_on_a_congested_link(self):
+        self.open()
+        lines = [BOB.bundle(seq, Random(seq).randbytes(1_000).hex()) for seq in range(1, 9)]
+        self.assertEqual(self.framed(*lines), [lines])
+        self.line.congest()
+        self.assertEqual((self.framed(*lines), self.framed(*lines[:2])), (lines, [lines[:2]]))
+
+    def test_beyond_the_budget_only_cached_frames_are_used(self):
+        self.open()
+        large, small = BOB.bundle(1, "." * BUDGET_BYTES), BOB.bundle(2, "." * 2_000)
+        first, second, third = self.write(large, small, large)
+        self.assertTrue(len(first) < len(large) and second is small and third is first)
+        self.core.wake(self.stage.now + 0.1)
+        self.assertEqual(self.framed(small), [[small]])
+
+    def test_cache_is_limited_in_time_and_size(self):
+        self.open()
+        timers, lines = self.core.turn.timers, rows(BOB, 9)
+        self.core.links.pings.forget(self.link)  # A puppet's PONG takes no time, so the link would become near.
+        for _ in range(2):
+            [frame] = self.write(*lines)
+            self.write(*rows(ALICE, 9))
+            self.assertIs(self.write(*lines)[0], frame)
+            self.stage.pass_time(CACHE_SECONDS)
+            self.assertIsNot(self.write(*lines)[0], frame)
+        [frame] = self.write(*lines)
+        self.write(BOB.bundle(1, "." * CACHE_BYTES))
+        timers.advance(self.stage.now + 1.5, LAN.stall)
+        [again] = self.write(*lines)
+        self.assertTrue(again == frame and again is not frame)
+
+    def test_saved_bytes_are_counted_for_each_copy(self):
+        self.open()
+        lines = rows(BOB, 9)
+        sent = self.write(*lines) + self.write(*lines)
+        self.assertEqual(self.stage.counts["bytes_saved"], 2 * sum(map(len, lines)) - sum(map(len, sent)))
+
+
+class ReceivingTests(CompressionCase):
+    def test_bundles_are_delivered_and_stored_as_they_were_signed(self):
+        self.open()
+        lines = rows(ALICE, 9)
+        self.line.send_lines(lines[0], wire.deflate(lines[1:8]), lines[8])
+        self.assertEqual(self.stage.seqs(ALICE.stream), [*range(1, 10)])
+        self.assertEqual(self.stage.log.read(ALICE.stream, 1, 10**6), lines)
+
+    def test_turn_counts_the_lines_inside_a_frame(self):
+        """A turn of only routine bundles skips work, so two bundles must not pass for a frame and another line."""
+        self.open()
+        lines = [wire.deflate(rows(ALICE, 2)), wire.encode(wire.Ping(1))]
+        self.assertEqual(self.core.dispatcher.dispatch_lines(self.link, lines), 3)
+
+    def test_nothing_is_inflated_before_the_handshake_or_with_compression_off(self):
+        frame = wire.deflate(rows(ALICE, 9))
+        self.patch(wire, "inflate", self.fail)
+        self.open()
+        unproven = self.stage.connect(BOB)
+        unproven.send(unproven.hello())
+        self.open(compression=0)
+        for line in unproven, self.line:
+            line.send_lines(frame)
+            self.assertIs(line.ended.reason, Reason.BAD_FRAME)
+
+    def test_invalid_frame_ends_the_read(self):
+        self.open()
+        self.line.send_lines(wire.deflate(rows(ALICE, 9))[:-9], *rows(ALICE, 1))
+        self.assertEqual((self.line.ended.reason, self.stage.received), (Reason.BAD_FRAME, []))
+
+    def test_rate_limits_count_the_text(self):
+        lines = rows(ALICE, 200, "." * 10_000)
+        for limit in {"lines_burst": 100, "lines_rate": 100.0}, {"bytes_burst": 2**20, "bytes_rate": 1e6}:
+            pauses = []
+            for sent in lines, [wire.deflate(lines)]:
+                self.open(**limit)
+                self.line.send_lines(*sent)
+                pauses += [pause.seconds for pause in self.stage.pauses]
+            plain, compressed = pauses
+            self.assertAlmostEqual(compressed, plain)

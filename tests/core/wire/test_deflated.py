@@ -1,0 +1,100 @@
+"""A `#DEFLATED` frame restores its lines exactly, and expands within bounds."""
+
+import tracemalloc
+import zlib
+from base64 import b64encode
+from random import Random
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.puppet import Puppet
+from twisted_p2p.core import wire
+from twisted_p2p.core.wire import LONG_LINE_MAX, BadFrame, deflate, inflate, lane_of, may_overtake
+
+
+def ask(size):
+    """Return a request of exactly `size` bytes."""
+    return b'{"title":"#ASK","n":1,"value":"'.ljust(size - 2, b".") + b'"}'
+
+
+def frame_of(data):
+    return b'{"title":"#DEFLATED","data":"%b"}' % b64encode(data)
+
+
+def padded(lines, size):
+    """Return a frame whose data has exactly `size` bytes."""
+    data = zlib.compress(b"\n".join(lines), 1)
+    assert len(data) <= size
+    return frame_of(data.ljust(size, b"\0"))
+
+
+class DeflateTests(SynchronousTestCase):
+    def test_repetitive_text_is_padded_so_that_the_receiver_accepts_it(self):
+        for lines in [ask(100_001)], [ask(300)] * 256, [ask(LONG_LINE_MAX)]:
+            self.assertTrue(inflate(deflate(lines)) == lines)
+
+    def test_line_above_the_limit_is_not_compressed(self):
+        self.assertIsNone(deflate([ask(LONG_LINE_MAX + 1)]))
+
+    def test_random_bytes_shrink_as_hex_but_not_as_base64(self):
+        for size in 3_000, 50_000:
+            noise = Random(1).randbytes(size)
+            self.assertIsNone(deflate([Puppet(1).bundle(1, b64encode(noise).decode())]))
+            self.assertIsNotNone(deflate([Puppet(1).bundle(1, noise.hex())]))
+
+    def test_long_random_text_is_only_sampled(self):
+        sizes, compress = [], zlib.compress
+        self.patch(zlib, "compress", lambda text, level: sizes.append(len(text)) or compress(text, level))
+        deflate([b64encode(Random(1).randbytes(150_000))])
+        self.assertLess(sum(sizes), 5_000)
+
+    def test_image_in_the_middle_does_not_prevent_compression(self):
+        image = b64encode(Random(1).randbytes(20_000)).decode()
+        self.assertIsNotNone(deflate([Puppet(1).bundle(1, image.center(90_000, "."))]))
+
+    def test_frame_overtakes_only_where_all_of_its_lines_could(self):
+        short, long = Puppet(1).bundle(1, "." * 2_000), Puppet(1).bundle(2, "." * 5_000)
+        frame, other = deflate([short]), lane_of(Puppet(2).bundle(1))
+        self.assertEqual(lane_of(frame), lane_of(short))
+        lanes = other, lane_of(short), lane_of(wire.encode(wire.Prune(0)))
+        self.assertEqual([may_overtake(frame, {lane}) for lane in lanes], [True, False, False])
+        self.assertFalse(may_overtake(deflate([short, long]), {other}))
+
+
+class InflateTests(SynchronousTestCase):
+    def test_each_limit_is_exact(self):
+        for name, allowed, refused in (
+            ("expansion", ([ask(16_000)], 1_000), ([ask(16_001)], 1_000)),
+            ("shrinkage", ([ask(431)], 300), ([ask(430)], 300)),
+            ("cost of a line", ([ask(200)] * 10, 640), ([ask(200)] * 10, 639)),
+            ("lines", ([ask(200)] * 256, 20_000), ([ask(200)] * 257, 20_000)),
+            ("length", ([ask(LONG_LINE_MAX)], 10**6), ([ask(LONG_LINE_MAX + 1)], 10**6)),
+        ):
+            self.assertTrue(inflate(padded(*allowed)) == allowed[0], name)
+            self.assertRaises(BadFrame, inflate, padded(*refused))
+
+    def test_carriage_return_is_ignored(self):
+        self.assertEqual(inflate(padded([ask(900)], 99) + b"\r"), [ask(900)])
+
+    def test_malformed_frames_and_other_content_are_rejected(self):
+        good = zlib.compress(Puppet(1).bundle(1, "." * 900))
+        inflate(frame_of(good))
+        for frame in (
+            wire.DEFLATED_PREFIX,
+            frame_of(b""),
+            frame_of(b"not zlib"),
+            frame_of(good[:-1]),
+            frame_of(good)[:-1] + b"]",
+            frame_of(good)[:-2] + b' "}',
+            padded([ask(900), wire.encode(wire.Ping(1))], 200),
+            padded([ask(900), b""], 200),
+            padded([padded([ask(9_000)], 900)], 400),
+        ):
+            self.assertRaises(BadFrame, inflate, frame)
+
+    def test_bomb_is_not_expanded_beyond_the_limit(self):
+        bomb = frame_of(zlib.compress(ask(5_000_000)))
+        tracemalloc.start()
+        self.addCleanup(tracemalloc.stop)
+        self.assertRaises(BadFrame, inflate, bomb)
+        self.assertLess(tracemalloc.get_traced_memory()[1], 1_000_000)
