@@ -109,6 +109,45 @@ class PollPacerTests(SynchronousTestCase):
             self.respond(100, now, sent_at=5)
             self.assertEqual(not self.pacer.has_room(TIMEOUT), is_paced)
 
+    def probe(self, times=(1, 2), polls=10):
+        """Answer the first polls of a burst, and return for each response whether it starts a probe."""
+        self.setUp()
+        self.send(*range(polls))
+        started = []
+        for number, now in enumerate(times):
+            self.respond(number, now)
+            started.append(self.pacer.start_probe(str(number), "a", TIMEOUT))
+        return started
+
+    def test_one_probe_starts_when_a_rising_latency_endangers_two_polls(self):
+        self.assertEqual(self.probe((0.55, 1.1, 1.65, 2.2)), [False, False, True, False])
+        self.assertEqual(self.probe(polls=4), [False, True])
+        self.assertEqual(self.probe(polls=3), [False, False])
+        self.assertEqual(self.probe((3, 3.1)), [False, False])
+
+    def test_responder_is_probed_again_only_after_it_was_idle(self):
+        self.probe(polls=5)
+        self.pacer.on_finished("1", False, 2)
+        self.respond(2, 3)
+        self.assertFalse(self.pacer.start_probe("2", "a", TIMEOUT))
+        self.send(*range(5, 10))
+        self.respond(5, 11, sent_at=10)
+        self.respond(6, 12, sent_at=10)
+        self.assertTrue(self.pacer.start_probe("6", "a", TIMEOUT))
+
+    def test_polls_are_queued_only_if_the_probe_overtakes_two_of_them(self):
+        for polls, repeated, is_queued in (5, "1", True), (4, "1", False), (5, "0", False):
+            self.probe((1, 2, 3), polls)
+            self.send("after the probe")
+            self.pacer.on_repeated(repeated, "a")
+            self.assertEqual(bool(self.pacer.queued_polls), is_queued)
+
+    def test_queued_poll_is_delayed_if_it_cannot_start_before_the_deadline(self):
+        self.probe()
+        self.pacer.on_repeated("1", "a")
+        for deadline, delayed in (1.9, "239"), (2.9, "39"), (3.1, ""):
+            self.assertEqual([name for name in "1239" if self.pacer.is_delayed(name, deadline, TIMEOUT)], [*delayed])
+
     def test_responders_beyond_the_limit_are_not_measured(self):
         self.overload(2, slow=[f"slow {n}" for n in range(100)], fast=[f"fast {n}" for n in range(MAX_RESPONDERS // 2)])
         self.assertIsNone(self.room())

@@ -12,7 +12,7 @@ CALLS = 60
 
 
 class BatchTests(SynchronousTestCase):
-    def begin(self, *handlers):
+    def begin(self, *handlers, timeout=5):
         """Start a batch. Each handler is given as its seconds per request and its concurrency."""
         self.network = MemoryNetwork()
         self.caller = self.network.node()
@@ -23,17 +23,17 @@ class BatchTests(SynchronousTestCase):
             worker.on_direct(lambda _: "up", topic="status")
         self.network.settle()
         self.began = self.network.world.now
-        return gatherResults([self.caller.ask_all(number) for number in range(CALLS)])
+        return gatherResults([self.caller.ask_all(number, timeout=timeout) for number in range(CALLS)])
 
     def finish(self, batch):
         """Return the number of responses to each call, and the seconds that the batch took."""
         self.network.world.run_until(lambda: batch.called, 300)
         return [len(each) for each in self.successResultOf(batch)], self.network.world.now - self.began
 
-    def test_serial_handlers_lose_responses_only_at_the_start(self):
+    def test_serial_handlers_lose_no_responses(self):
         for seconds, slots in (0.7, 1), (2, 1), (2, 2):
             counts, took = self.finish(self.begin(*[(seconds, slots)] * 3))
-            self.assertEqual(set(counts[20:]), {3})
+            self.assertEqual(set(counts), {3})
             self.assertLess(took, 1.1 * CALLS * seconds / slots)
 
     def test_one_slow_or_hung_responder_does_not_set_the_pace(self):
@@ -43,8 +43,32 @@ class BatchTests(SynchronousTestCase):
             self.assertLess(took, 31)
 
     def test_one_responder_that_is_a_little_too_slow_sets_the_pace(self):
-        counts, _ = self.finish(self.begin((0.75, 1), (0, 1), (0, 1)))
-        self.assertEqual(set(counts[20:]), {3})
+        for seconds, timeout in (0.75, 5), (0.3, 2), (0.6, 2):
+            counts, took = self.finish(self.begin((seconds, 1), (0, 1), (0, 1), timeout=timeout))
+            self.assertEqual(set(counts), {3})
+            self.assertLess(took, 1.1 * CALLS * seconds)
+
+    def test_extended_calls_end_once_their_handler_hangs(self):
+        network = self.network = MemoryNetwork()
+        caller, worker = network.node(), network.node()
+        worker.on_direct(lambda request: deferLater(network.clock(worker), request.value, list), concurrency=1)
+        network.settle()
+        self.began = network.world.now
+        counts, took = self.finish(gatherResults([caller.ask_all(job, timeout=2) for job in [0.3] * 7 + [99] * 3]))
+        self.assertEqual(counts, [1] * 7 + [0] * 3)
+        self.assertLess(took, 7 * 0.3 + 2.5)
+
+    def test_calls_that_wait_for_a_slow_line_are_not_repeated(self):
+        network = self.network = MemoryNetwork()
+        caller = network.node()
+        for _ in range(3):
+            network.node().on_direct(lambda _: "x" * 4000)
+        network.settle()
+        network.world.shape(network._peers[caller], 50_000, 50_000)
+        self.began = network.world.now
+        counts, took = self.finish(gatherResults([caller.ask_all(number) for number in range(40)]))
+        self.assertEqual(set(counts), {3})
+        self.assertLess(took, 13)
 
     def test_long_responses_slow_a_batch_to_the_rate_of_its_line(self):
         for rate, limit in (250_000, 26), (100_000, 65), (1e8, 4):
