@@ -13,6 +13,7 @@ only suspected, and the allowance grows slowly.
 from __future__ import annotations
 
 import secrets
+from collections.abc import Iterator
 from functools import partial
 from itertools import count
 from typing import Annotated, Any
@@ -24,7 +25,7 @@ from twisted_p2p.core.actions import RequestOutcome
 from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.direct.channel import OutgoingRequest
 from twisted_p2p.core.directory.metadata import RESERVED_PREFIX
-from twisted_p2p.core.queries import awaited_calls, awaited_peers, open_topics
+from twisted_p2p.core.queries import awaited_calls, channel_peers, open_topics
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.direct_messaging import Direct, DirectMessaging
@@ -65,9 +66,9 @@ _Edge = tuple[_WatchedNode, str]
 """A remote peer that the application waits for, and the node in which it does."""
 
 
-def _calls_on(edge: _Edge) -> list[OutgoingRequest]:
+def _calls_on(edge: _Edge) -> Iterator[OutgoingRequest]:
     node, peer = edge
-    return [each for each in awaited_calls(node.shell.core, peer) if _is_application_topic(each.topic)]
+    return (each for each in awaited_calls(node.shell.core, peer) if _is_application_topic(each.topic))
 
 
 def _marked(token: str, mark: str) -> str:
@@ -114,7 +115,8 @@ class DeadlockBreaker:
 
     def _edges(self) -> list[_Edge]:
         running = [each for each in self._nodes if not each.inbox.has_ended]
-        return [(node, peer) for node in running for peer in awaited_peers(node.shell.core, _is_application_topic)]
+        edges = [(node, peer) for node in running for peer in channel_peers(node.shell.core)]
+        return [edge for edge in edges if any(_calls_on(edge))]
 
     def _stalls(self) -> list[float]:
         return [seconds for node in self._nodes for seconds in node.inbox.stalls().values()]
@@ -190,7 +192,7 @@ class DeadlockBreaker:
 
     def _on_older_peer(self, edge: _Edge) -> None:
         """Assume a cycle, because an older peer returns no token, but waits for each of its messages."""
-        calls = _calls_on(edge)
+        calls = [*_calls_on(edge)]
         if messages := [each for each in calls if not each.answer]:
             self._on_cycle(edge[1], VIA_MESSAGE if all(each.is_outside_handler for each in messages) else "")
         elif mark := _mark_for_requests([each.topic for each in calls]):
