@@ -11,6 +11,7 @@ import random
 import sys
 from collections import Counter, defaultdict
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 import attrs
@@ -20,7 +21,7 @@ from twisted.logger import globalLogPublisher
 
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p import LAN, NoHandler, NotRunning, P2PError, PeerAway, PeerLost
-from twisted_p2p.nodes.sends.sender import REPORT_DELAY
+from twisted_p2p.nodes.direct_messaging import decode_answer
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.nat_routers import NatPortPolicy
@@ -53,7 +54,7 @@ class Sent:
     waits: bool
     sent_at: float
     error: Exception | None = None
-    failed_at: float = inf
+    ended_at: float = inf
     handlers: list[Program] = attrs.field(factory=list)
 
 
@@ -65,6 +66,7 @@ class Program:
         self.is_killed, self.stopped, self.open_calls, self.received = False, None, 0, []
         self.nodes = [node, node.group("g")] if run.has_group else [node]
         for each in self.nodes:
+            each.directs.submit = partial(self.submit, each.directs.submit)
             each.on_direct(self.handle, "plain")
             each.on_direct(self.handle, "limited", concurrency=run.rng.choice((1, 1, 2)))
             each.on_direct(lambda request: self.send(request.origin, 0), "question")
@@ -81,7 +83,17 @@ class Program:
         return self.run.rng.choice([each for each in self.run.ids if each != self.node.peer])
 
     def fail(self, sent, error):
-        sent.error, sent.failed_at = error, self.run.world.now - (0 if sent.waits else REPORT_DELAY + 1e-6)
+        sent.error, sent.ended_at = error, min(sent.ended_at, self.run.world.now)
+
+    def submit(self, submit, to, request, timeout):
+        """Record when a buffered message ends, because `on_send_failure` reports that only after a delay."""
+
+        def record(result):
+            self.run.sent[decode_answer(request.value)[0]].ended_at = self.run.world.now
+            return result
+
+        outcome = submit(to, request, timeout)
+        return outcome.addBoth(record) if request.is_buffered else outcome
 
     async def call(self, deferred):
         self.open_calls += 1
@@ -212,7 +224,7 @@ class Run:
                 is_lost = isinstance(sent.error, PeerLost | PeerAway | NotRunning) and not sent.handlers
                 # An error in transit may have been a refusal, which affects only its own message.
                 may_be_refused = sent.topic == "unknown" or (sent.topic == "limited" and "stop" in " ".join(faults))
-                was_pending = (n > sent.number and self.sent[n].sent_at < sent.failed_at for n in order)
+                was_pending = (n > sent.number and self.sent[n].sent_at < sent.ended_at for n in order)
                 if is_lost and not may_be_refused and any(was_pending):
                     yield f"hole at message {sent.number}: {sent.error!r}"
 
