@@ -58,15 +58,22 @@ class BatchTests(SynchronousTestCase):
         self.assertEqual(counts, [1] * 7 + [0] * 3)
         self.assertLess(took, 7 * 0.3 + 2.5)
 
-    def test_calls_that_wait_for_a_slow_line_are_not_repeated(self):
+    def finish_on_line(self, rate, request, response):
         network = self.network = MemoryNetwork()
         caller = network.node()
         for _ in range(3):
-            network.node().on_direct(lambda _: "x" * 4000)
+            network.node().on_direct(lambda _: response)
         network.settle()
-        network.world.shape(network._peers[caller], 50_000, 50_000)
+        network.world.shape(network._peers[caller], rate, rate)
         self.began = network.world.now
-        counts, took = self.finish(gatherResults([caller.ask_all(number) for number in range(40)]))
+        return self.finish(gatherResults([caller.ask_all(request) for _ in range(40)]))
+
+    def test_long_requests_wait_for_congested_links(self):
+        counts, _ = self.finish_on_line(200_000, "x" * 15_000, "")
+        self.assertEqual(set(counts), {3})
+
+    def test_calls_that_wait_for_a_slow_line_are_not_repeated(self):
+        counts, took = self.finish_on_line(50_000, "", "x" * 4000)
         self.assertEqual(set(counts), {3})
         self.assertLess(took, 13)
 
