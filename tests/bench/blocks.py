@@ -20,12 +20,10 @@ import json
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
-from typing import Any
 
 import attrs
 
@@ -37,8 +35,7 @@ from tests.bench.results.steadiness import parse_with_spread_limit, require_stea
 from tests.bench.versions import checkout
 from tests.live import netlab
 from tests.sim.blocks import DELAY, MBIT, Run, Workload, bound, flood, simulate, summarise
-from twisted_p2p import Config
-from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
+from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
 ROOT = Path(__file__).resolve().parents[2]
 CASES = {
@@ -52,21 +49,8 @@ CASES = {
     "sockets-mixed": Workload(8, mbit=0, blocks=6, transactions=3),
 }
 OURS, GOSSIPSUB, SIMULATED, FLOOD, BOUND = "twisted_p2p", "GossipSub", "simulated", "flood", "bound"
+MODELS = {SIMULATED: simulate, FLOOD: flood, BOUND: bound}
 SETTLING_SECONDS, DRAIN_SECONDS = 5.0, 6.0
-
-
-class UncompressedWorld(World):
-    """A simulated network whose peers send every byte, as the rivals do."""
-
-    def __init__(self, seed: int, config: Config, **options: Any) -> None:
-        super().__init__(seed, attrs.evolve(config, compression=0), **options)
-
-
-MODELS: dict[str, Callable[[Run], Run]] = {
-    SIMULATED: partial(simulate, world_class=UncompressedWorld),
-    FLOOD: flood,
-    BOUND: bound,
-}
 
 
 def on_sockets(run: Run, script: str, folder: str) -> Run:
