@@ -141,6 +141,22 @@ class PollPacerTests(SynchronousTestCase):
             self.send("after the probe")
             self.pacer.on_repeated(repeated, "a")
             self.assertEqual(bool(self.pacer.queued_polls), is_queued)
+            self.assertEqual(self.room() is not None, is_queued)
+
+    def test_probe_covers_every_responder_that_repeats_its_response(self):
+        self.probe()
+        self.respond(0, 1, "b")
+        self.respond(1, 2, "b")
+        self.pacer.on_repeated("1", "b")
+        self.pacer.on_finished("1", False, 2)
+        self.respond(2, 3, "b")
+        self.assertFalse(self.pacer.start_probe("2", "b", TIMEOUT))
+
+    def test_paced_responder_needs_no_new_probe_after_it_was_idle(self):
+        self.probe()
+        self.pacer.on_repeated("1", "a")
+        self.respond(2, 4, sent_at=3)
+        self.assertTrue(self.pacer.queued_polls)
 
     def test_queued_poll_is_delayed_if_it_cannot_start_before_the_deadline(self):
         self.probe()
