@@ -68,6 +68,7 @@ class Attack:
         seconds, full_seconds: The time after which the attacker stops sending, without and with --full.
         grows: Whether --full scales the attack.
         plain: Whether the attack also runs without TLS.
+        lasts: Whether the attack makes every later link cost more, so that the next measurement needs a new network.
     """
 
     run: Callable[[Attacker], None]
@@ -79,16 +80,17 @@ class Attack:
     full_seconds: float = 2 * SECONDS
     grows: bool = True
     plain: bool = False
+    lasts: bool = False
 
 
 ALL = (
     Attack(run=attacks.pings, efforts=0.3, ends=True),
     Attack(run=attacks.unknown, efforts=0.3, ends=True),
     Attack(run=attacks.asks, efforts=0.6, ends=True),
-    Attack(run=attacks.grafts, efforts=400),
+    Attack(run=attacks.grafts, efforts=400, peak=LAN.control_max),  # each stream gets a FLOOR
     Attack(run=attacks.frontiers, efforts=0.8),
     Attack(run=attacks.copies, efforts=0.5),
-    Attack(run=attacks.origins, efforts=6, keeps=500 * BUNDLE),
+    Attack(run=attacks.origins, efforts=6, keeps=500 * BUNDLE, lasts=True),
     Attack(run=attacks.tiny, efforts=6, keeps=1_000 * BUNDLE),
     Attack(run=attacks.huge, efforts=400, keeps=5 * LAN.message_max),
     Attack(run=attacks.forged, efforts=600, ends=True),
@@ -185,3 +187,4 @@ def play(siege: Siege, attack: Attack, request: pytest.FixtureRequest) -> None:
                 assert cost.peak < attack.peak + size * attack.keeps + SPARE
                 assert number < rounds - 1 or cost.resident - before < RESIDUE + size * attack.keeps
             before = cost.resident
+    siege.is_broken = is_full and attack.lasts
