@@ -12,7 +12,7 @@ CALLS = 60
 
 
 class BatchTests(SynchronousTestCase):
-    def begin(self, *handlers, timeout=5):
+    def begin(self, *handlers, timeout=5, calls=CALLS):
         """Start a batch. Each handler is given as its seconds per request and its concurrency."""
         self.network = MemoryNetwork()
         self.caller = self.network.node()
@@ -23,7 +23,7 @@ class BatchTests(SynchronousTestCase):
             worker.on_direct(lambda _: "up", topic="status")
         self.network.settle()
         self.began = self.network.world.now
-        return gatherResults([self.caller.ask_all(number, timeout=timeout) for number in range(CALLS)])
+        return gatherResults([self.caller.ask_all(number, timeout=timeout) for number in range(calls)])
 
     def finish(self, batch):
         """Return the number of responses to each call, and the seconds that the batch took."""
@@ -48,14 +48,33 @@ class BatchTests(SynchronousTestCase):
             self.assertEqual(set(counts), {3})
             self.assertLess(took, 1.1 * CALLS * seconds)
 
+    def test_timeout_bounds_a_few_concurrent_calls_to_a_slow_responder(self):
+        for calls in 4, 10:
+            counts, took = self.finish(self.begin((0.6, 1), (0, 1), timeout=2, calls=calls))
+            self.assertGreaterEqual(min(counts), 1)
+            self.assertLess(took, 2.1)
+
+    def test_timeout_bounds_a_call_on_congested_links_while_another_topic_has_open_calls(self):
+        self.begin((1000, None), calls=0)
+        self.network.world.shape(self.network._peers[self.caller], 10_000, 10_000)
+        self.caller.broadcast("x" * 250_000)
+        self.network.advance(1)
+        for _ in range(9):
+            self.caller.ask_all("x" * 15_000, timeout=30)
+            self.network.advance(0.1)
+        self.assertTrue(self.caller.shell.core.polls.waves.is_congested)
+        call = self.caller.ask_all(None, topic="status", timeout=1)
+        self.network.advance(1.3)
+        self.successResultOf(call)
+
     def test_extended_calls_end_once_their_handler_hangs(self):
         network = self.network = MemoryNetwork()
         caller, worker = network.node(), network.node()
         worker.on_direct(lambda request: deferLater(network.clock(worker), request.value, list), concurrency=1)
         network.settle()
         self.began = network.world.now
-        counts, took = self.finish(gatherResults([caller.ask_all(job, timeout=2) for job in [0.3] * 7 + [99] * 3]))
-        self.assertEqual(counts, [1] * 7 + [0] * 3)
+        counts, took = self.finish(gatherResults([caller.ask_all(job, timeout=2) for job in [0.3] * 7 + [99] * 4]))
+        self.assertEqual(counts, [1] * 7 + [0] * 4)
         self.assertLess(took, 7 * 0.3 + 2.5)
 
     def finish_on_line(self, rate, request, response):
