@@ -86,6 +86,7 @@ def archive(words: Sequence[str]) -> int:
             process.findings.extra_checks.append(partial(_warnings, writer))
             # History queries use their own connection and thread, so that readers never delay the writer.
             pages = PageServer(_open_archive_database(addresses, options, group), reading.call, writer.is_withheld)
+            pages.compresses = options.protocol.compression > 0
             node.directs.set_internal_handler(TOPIC, pages.answer)
             for end in (writer.stop, worker.stop, reading.stop):
                 reactor.addSystemEventTrigger("before", "shutdown", end)

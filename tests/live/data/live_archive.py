@@ -67,6 +67,30 @@ def kill_repeatedly(peers: Peers, genesis: TwistdPeer, rounds: int, *options: st
     return publishing.sent
 
 
+def test_archive_with_compression_off_serves_uncompressed_pages(peers: Peers) -> None:
+    genesis, text = peers.genesis(), "row " * 1_000 + "end"
+    start_archive(peers, genesis, "--compression", "off").wait_output("Archiving all messages")
+    [archive] = wait_until(genesis.neighbours, "the archive's link")
+    genesis.say(text)
+    reader = peers.process(sys.executable, "-c", PAGE_READER, genesis.address, archive)
+    reader.wait_output("page:")
+    assert reader.wait_end() == 0
+    assert text in reader.stdout
+
+
+PAGE_READER = """
+import base64, contextlib, sys, time, zlib
+from twisted_p2p import AskError, Network
+
+with Network() as peer:
+    peer.join_network(sys.argv[1])
+    page = zlib.compress(b"")
+    while b"row row" not in zlib.decompress(page):
+        time.sleep(0.1)
+        with contextlib.suppress(AskError):  # a new archive first copies the history
+            page = base64.b64decode(peer.ask(sys.argv[2], {"after": 0}, "p2p-archive")["data"])
+    print("page:", page)
+"""
 NEWCOMER = """
 import asyncio, sys
 from twisted_p2p import AsyncNetwork, Network

@@ -254,7 +254,7 @@ class PageTests(SynchronousTestCase):
 
     def test_long_line_is_compressed_once_per_transfer_and_then_released(self) -> None:
         line, packed = random.Random(1).randbytes(page_server.PAGE_BYTES + 1), list[bytes]()
-        self.patch(page_server, "pack", lambda lines: (packed.append(pack(lines)), packed[-1])[1])
+        self.patch(page_server, "pack", lambda *args: (packed.append(pack(*args)), packed[-1])[1])
         server = PageServer(SimpleNamespace(page=lambda *_: ([line], 1, 1)), execute)
         for transfers in (1, 2):
             data = b""

@@ -96,9 +96,9 @@ class InventoryReply(msgspec.Struct):
     held: list[tuple[PeerId, Count, Count, Count]]
 
 
-def pack(lines: Sequence[bytes]) -> bytes:
-    """Compress lines into a page. The result is deterministic."""
-    return zlib.compress(b"\n".join(lines), 1)
+def pack(lines: Sequence[bytes], compresses: bool = True) -> bytes:
+    """Return a page as a zlib stream. The result is deterministic."""
+    return zlib.compress(b"\n".join(lines), 1 if compresses else 0)
 
 
 def unpack(packed: bytes) -> list[bytes]:
@@ -144,11 +144,13 @@ class PageServer:
     Args:
         call: runs a blocking database function outside the reactor's thread.
         is_filling: returns whether this archive is new and still copying the history.
+        compresses: False if the length of a page must not depend on its content.
     """
 
     database: ArchiveDatabase
     call: BlockingCall
     is_filling: Callable[[], bool] = lambda: False
+    compresses: bool = attrs.field(default=True, kw_only=True)
     _active_peers: set[str] = attrs.field(factory=set)
     _long_pages: dict[bytes, bytes] = attrs.field(factory=dict)
     """The compressed pages of long lines that are being transferred, by the line's SHA-256."""
@@ -198,9 +200,9 @@ class PageServer:
     def _pack(self, lines: Sequence[bytes], begin: int) -> bytes:
         """Compress a page. A long line takes dozens of blocks, so its page is cached until the last one."""
         if len(lines) != 1 or len(lines[0]) <= PAGE_BYTES:
-            return pack(lines)
+            return pack(lines, self.compresses)
         key = hashlib.sha256(lines[0]).digest()
-        packed = self._long_pages.pop(key, None) or pack(lines)
+        packed = self._long_pages.pop(key, None) or pack(lines, self.compresses)
         if begin + BLOCK < len(packed):
             put_bounded(self._long_pages, key, packed, MAX_CONCURRENT_PEERS)
         return packed

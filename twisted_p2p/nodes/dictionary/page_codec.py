@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.wire import compact
 from twisted_p2p.nodes.dictionary.lww_map import MAX_STAMP, Entry
 
@@ -63,8 +64,10 @@ def check(key: object, stamp: object, value: bytes) -> str:
 class PageBuilder:
     """Collects entries into a page of up to `limit` bytes."""
 
-    def __init__(self, limit: int = PAGE_MAX) -> None:
-        self._limit = min(limit, PAGE_MAX)
+    def __init__(self, limit: int = PAGE_MAX, config: Config = LAN) -> None:
+        # Base64 adds a third to a page that does not shrink.
+        self._limit = min(limit, PAGE_MAX, config.message_max * 7 // 10)
+        self._zlib_level = 1 if config.compression else 0
         self._writers: dict[str, int] = {}
         self._rows: list[list[Any]] = []
         self._size = 0
@@ -83,8 +86,8 @@ class PageBuilder:
         return True
 
     def pack(self) -> str:
-        """Return the page, compressed and in Base64."""
-        return base64.b64encode(zlib.compress(_encode([[*self._writers], self._rows]), 1)).decode()
+        """Return the page as a zlib stream in Base64."""
+        return base64.b64encode(zlib.compress(_encode([[*self._writers], self._rows]), self._zlib_level)).decode()
 
 
 def unpack(text: object) -> Rows:

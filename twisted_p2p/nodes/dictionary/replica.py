@@ -75,7 +75,7 @@ class Replica:
         """
         self.node, self.name, self.topic = node, name, DICTIONARY_TOPIC_PREFIX + name
         self.date, self.memory_limit = date, MEMORY_LIMIT
-        self.clock = node.shell.clock
+        self.clock, self.config = node.shell.clock, node.shell.core.config
         self.entries = LwwMap()
         self.on_gap: Callable[[], object] = bool
         """Called when the log lacks messages, so that entries may be missing."""
