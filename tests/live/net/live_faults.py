@@ -15,10 +15,13 @@ from tests.live.conftest import Size
 from tests.live.network import Listener, LiveNetwork
 from tests.live.processes import TwistdPeer, free_port
 from tests.live.talk import CONVERGENCE_TIMEOUT, RATE, BackgroundTraffic, next_number, spread
+from tests.scale import sized
 from twisted_p2p import LAN
 
-IN_FLIGHT_RATE = 50.0
-"""Lines per second per sender: enough that messages are in flight whenever a peer is killed."""
+IN_FLIGHT_RATE = sized(50.0, RATE)
+"""Lines per second per sender: enough that messages are in flight whenever a peer is killed. At the higher rate, fifty
+peers would write events faster than the test can read them on two cores.
+"""
 FAILURE_DETECTION_TIME = 30.0
 """Seconds within which an unresponsive peer is removed from all directories."""
 

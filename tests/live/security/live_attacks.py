@@ -64,6 +64,7 @@ class Attack:
         efforts: The victim's CPU time per unit of the attack, in multiples of a small message (`siege.effort`).
         peak: The bytes of memory growth that the settings allow during the attack, in addition to `SPARE`.
         keeps: The bytes that the victim may retain in its log per round.
+        residue: See `RESIDUE`. After a high peak of small blocks, malloc keeps a varying part of the freed heap.
         ends: Whether the victim must disconnect the attacker.
         seconds, full_seconds: The time after which the attacker stops sending, without and with --full.
         grows: Whether --full scales the attack.
@@ -75,6 +76,7 @@ class Attack:
     efforts: float
     peak: int = 0
     keeps: int = 0
+    residue: int = RESIDUE
     ends: bool = False
     seconds: float = SECONDS
     full_seconds: float = 2 * SECONDS
@@ -107,7 +109,7 @@ ALL = (
     Attack(run=attacks.drops, efforts=7),
     Attack(run=attacks.bytes_alone, efforts=0.25),
     Attack(run=attacks.key_updates, efforts=1),
-    Attack(run=attacks.connects, efforts=13, peak=ARRIVED, plain=True),
+    Attack(run=attacks.connects, efforts=13, peak=ARRIVED, residue=ARRIVED // 2, plain=True),
     Attack(run=attacks.handshakes, efforts=55),
     Attack(run=attacks.half_open, efforts=55, peak=HANDSHAKES, ends=True, grows=False),
 )
@@ -185,6 +187,6 @@ def play(siege: Siege, attack: Attack, request: pytest.FixtureRequest) -> None:
                 assert cost.p99 < LATE
                 assert cost.efforts < attack.efforts
                 assert cost.peak < attack.peak + size * attack.keeps + SPARE
-                assert number < rounds - 1 or cost.resident - before < RESIDUE + size * attack.keeps
+                assert number < rounds - 1 or cost.resident - before < attack.residue + size * attack.keeps
             before = cost.resident
     siege.is_broken = is_full and attack.lasts
