@@ -270,9 +270,15 @@ class Checker:
         """A member reads each due message since its first join, without a gap.
 
         Each long absence empties the log. Its reader then gets one gap without an origin, even if only dictionary
-        writes followed its cursor.
+        writes followed its cursor. A sender keeps only the unconfirmed parts of its earlier streams, so a later request
+        for history has gaps between them. A message that the reader has never had still counts as lost.
         """
-        gaps = select(history, "gap")
+        absences = [each["t"] for own in self._rollbacks.values() for each in own if each["cause"] == "absence"]
+        gaps = [
+            gap
+            for gap in select(history, "gap")
+            if not (gap["origin"] and any(gap["epoch"] / 1000 < at < gap["t"] for at in absences))
+        ]
         for absence in (each["t"] for each in self._rollbacks[name] if each["cause"] == "absence"):
             caused = next((gap for gap in gaps if not gap["origin"] and gap["t"] >= absence), None)
             gaps = [gap for gap in gaps if gap is not caused]

@@ -226,7 +226,7 @@ class CompletenessTests(CheckerTestCase):
 
     def test_each_long_absence_excuses_one_later_gap_without_an_origin(self):
         def gap(origin, first):
-            self.record("cat", "gap", origin=origin, epoch=0, first=first, last=first)
+            self.record("cat", "gap", origin=origin, epoch=99_000 if origin else 0, first=first, last=first)
 
         gap("", 1)
         for first in 2, 5:
@@ -235,8 +235,17 @@ class CompletenessTests(CheckerTestCase):
             gap("", first + 1)
             gap("", first + 2)
         self.assert_violations(
-            ("gap", "cat", ("", 0, 1, 1), ("", 0, 4, 4), ("", 0, 7, 7), ("a", 0, 2, 2), ("a", 0, 5, 5))
+            ("gap", "cat", ("", 0, 1, 1), ("", 0, 4, 4), ("", 0, 7, 7), ("a", 99_000, 2, 2), ("a", 99_000, 5, 5))
         )
+
+    def test_gap_in_the_history_before_an_absence_excuses_no_loss(self):
+        self.send("ann", 1)
+        self.read("bob", "ann", 1)
+        self.record("cat", "gap", origin="a", epoch=1, first=2, last=2)
+        self.record(NEMESIS, "rollback", name="ann", cause="absence")
+        for reader in "bob", "cat":
+            self.record(reader, "gap", origin="a", epoch=1, first=1, last=1)
+        self.assert_violations(("gap", "cat", ("a", 1, 2, 2)), ("lost", "cat", ("ann", 1)))
 
     def test_archive_has_no_duplicates_or_gaps(self):
         self.send("ann", 1)
