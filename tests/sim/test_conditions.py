@@ -70,8 +70,11 @@ class RunVerdictTests(SynchronousTestCase):
             self.assertEqual(objection_to(noise), "")
             self.assertEqual(objection_to([1.2 * each for each in noise]), "slower on average")
 
-    def test_one_case_fails_the_run_only_if_the_reference_is_better(self) -> None:
-        self.assertEqual([each for each in Verdict if objection_to([1.0], each)], [Verdict.WORSE, Verdict.FAILED])
+    def test_one_case_fails_the_run_if_it_is_worse_or_has_failed(self) -> None:
+        self.assertEqual(
+            [each for each in Verdict if objection_to([1.0], each)],
+            [Verdict.WORSE, Verdict.FAILED, Verdict.BOTH_FAILED],
+        )
 
     def test_run_without_a_working_reference_does_not_pass(self) -> None:
         self.assertEqual(objection_to([1.0], Verdict.UNPAIRED, Verdict.UNPAIRED), "the reference fails in most cases")

@@ -63,7 +63,7 @@ def ratios_of(findings: Sequence[Finding]) -> list[float]:
 def objection(findings: Sequence[Finding]) -> str:
     """Return why a run does not pass, or "" if it does."""
     verdicts, ratios = [finding.verdict for finding in findings], ratios_of(findings)
-    if Verdict.FAILED in verdicts:
+    if Verdict.FAILED in verdicts or Verdict.BOTH_FAILED in verdicts:
         return "a case has failed"
     if 2 * verdicts.count(Verdict.UNPAIRED) > len(verdicts):
         return "the reference fails in most cases"
