@@ -108,9 +108,9 @@ class SendingTests(CompressionCase):
         self.open()
         timers, lines = self.core.turn.timers, rows(BOB, 9)
         self.core.links.pings.forget(self.link)  # A puppet's PONG takes no time, so the link would become near.
-        for _ in range(2):
+        for others in 1, 9:
             [frame] = self.write(*lines)
-            self.write(*rows(ALICE, 9))
+            self.write(*rows(ALICE, others))
             self.assertIs(self.write(*lines)[0], frame)
             self.stage.pass_time(CACHE_SECONDS)
             self.assertIsNot(self.write(*lines)[0], frame)
@@ -134,6 +134,13 @@ class ReceivingTests(CompressionCase):
         self.line.send_lines(lines[0], wire.deflate(lines[1:8]), lines[8])
         self.assertEqual(self.stage.seqs(ALICE.stream), [*range(1, 10)])
         self.assertEqual(self.stage.log.read(ALICE.stream, 1, 10**6), lines)
+
+    def test_only_the_lines_of_a_frame_count_as_shortened(self):
+        self.open()
+        lines, shares = rows(ALICE, 3, "." * 2_000), []
+        self.core.dispatcher.dispatch_line = lambda link, line: shares.append(link.wire_share)
+        self.line.send_lines(lines[0], frame := wire.deflate(lines[1:2]), lines[2])
+        self.assertEqual(shares, [1, len(frame) / len(lines[1]), 1])
 
     def test_turn_counts_the_lines_inside_a_frame(self):
         """A turn of only routine bundles skips work, so two bundles must not pass for a frame and another line."""
