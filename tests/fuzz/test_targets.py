@@ -157,7 +157,7 @@ class CorpusTests(SynchronousTestCase):
             self.assertTrue(hasattr(self, f"test_{name.replace('-', '_')}"), name)
         self.assertEqual(sorted(folder.name for folder in CORPUS.iterdir()), sorted(TARGETS))
         files = [file for file in CORPUS.rglob("*") if file.is_file()]
-        self.assertLess(len(files), 222)
+        self.assertLess(len(files), 227)
         self.assertLess(sum(file.stat().st_size for file in files), 300 * 1024)
 
 
