@@ -306,6 +306,18 @@ class MetricsTests(FindingsCase):
         self.assertEqual(metrics["p2p_relayed_bytes_total",], 0)
         self.assertEqual(metrics["p2p_loop_lag_seconds_bucket", ("le", "+Inf")], metrics["p2p_loop_lag_seconds_count",])
 
+    def test_metrics_count_the_bytes_that_compression_saves(self) -> None:
+        network = MemoryNetwork(latency=(0.024, 0.026))
+        network.world.compresses = True
+        sender, _ = network.node(), network.node()
+        self.overview = NodeOverview(sender, network.world.seconds)
+        network.settle()
+        self.assertEqual(self.metrics()["p2p_compression_saved_bytes_total",], 0)
+        text = " ".join(f"reading {number}" for number in range(2_000))
+        sender.broadcast(text)
+        network.advance(2.0)
+        self.assertTrue(len(text) / 2 < self.metrics()["p2p_compression_saved_bytes_total",] < len(text))
+
     def test_alerts_and_dashboard_use_only_exported_metrics(self) -> None:
         self.refuse(RefusalReason.DENIED)
         self.vitals.disk.free = 1
