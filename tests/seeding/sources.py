@@ -88,6 +88,7 @@ def seeded(seed: str) -> Iterator[RandomStreams]:
         (random.Random, "seed", _seed),
         (random, "seed", partial(_seed, random._inst)),
         (tempfile, "_name_sequence", None),  # created on demand, with a new Random()
+        (tempfile, "TMP_MAX", 10_000),  # the names repeat, so they collide with all that a killed run has left
         (Ed25519PrivateKey, "generate", partial(_generate_key, Ed25519PrivateKey)),
         (X25519PrivateKey, "generate", partial(_generate_key, X25519PrivateKey)),
         (hypothesis.core, "global_force_seed", seed),  # what pytest's --hypothesis-seed sets

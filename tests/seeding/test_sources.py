@@ -97,6 +97,13 @@ class SeededTests(SynchronousTestCase):
         """A plain SynchronousTestCase is seeded without opting in."""
         self.assertEqual(os.urandom(16), draw(f"{SEED} {self.id()}", lambda: os.urandom(16)))
 
+    def test_leftovers_of_a_killed_run_do_not_exhaust_the_temporary_names(self) -> None:
+        self.patch(tempfile, "TMP_MAX", 20)  # as in recent versions of Python
+        with tempfile.TemporaryDirectory() as folder:
+            for _ in range(30):
+                draw("a", lambda: tempfile.mkdtemp(dir=folder))
+            self.assertEqual(len(os.listdir(folder)), 30)
+
     def test_other_thread_does_not_shift_values(self) -> None:
         """Thread scheduling cannot change the values of the test's thread."""
         drawn = []
