@@ -6,6 +6,7 @@ A history has edits, renames, links, crashes, power failures, changes during a t
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import random
 import shutil
@@ -46,8 +47,12 @@ def crashing_when(is_due: Callable[[], bool]) -> Iterator[None]:
         return call
 
     names = "link", "unlink", "rename", "replace", "mkdir", "rmdir", "write", "utime", "ftruncate"
-    with mock.patch.multiple(os, **{name: wrap(getattr(os, name)) for name in names}):
-        yield
+    gc.disable()  # A collected peer of an earlier test removes its disk, and those calls would count.
+    try:
+        with mock.patch.multiple(os, **{name: wrap(getattr(os, name)) for name in names}):
+            yield
+    finally:
+        gc.enable()
 
 
 def crashing(calls: int) -> contextlib.AbstractContextManager[None]:
