@@ -130,8 +130,10 @@ class TargetedAttackTests(SynchronousTestCase):
         for _ in range(20):
             broadcast_from([newcomer, members[1]])
             world.run(1)
-        # The attacker soon takes the newcomer's slots at honest peers, so messages wait for a random probe.
-        world.run_until(lambda: len(newcomer.received) >= 20, 120)
+        # The attacker soon takes the newcomer's slots at honest peers, so messages wait for a random probe. With one
+        # probe in 10 s, that wait is geometric. Allow ten times its mean.
+        mean_wait = 10 * (PEERS + KEYS) / PEERS
+        world.run_until(lambda: len(newcomer.received) >= 20, 10 * mean_wait)
         world.run(10)
         self.assertEqual(sum(bundle.origin == members[1].peer for bundle in newcomer.received), 20)
         for peer in members:
