@@ -125,6 +125,22 @@ class OutgoingRequestTests(OverlayCase):
         """Return the `urgent` flag of each neighbour request sent on `line`."""
         return [frame.urgent for frame in line.take_all() if isinstance(frame, wire.NodeConnAddr)]
 
+    def test_leaving_peer_repeats_a_request_that_has_lost_against_one_that_it_refused(self) -> None:
+        for number, is_crossed, is_repeated in (0x10, True, True), (0x10, False, False), (0xF0, True, False):
+            self.setUp()
+            puppet, overlay = Puppet(number), self.stage.core.overlay
+            ours = self.dialled(puppet)
+            overlay.set_leaving(True)
+            overlay.request_successor(puppet.record(), lambda: None)
+            if is_crossed:
+                self.assertFalse(self.stage.meet(puppet).become_neighbour())
+            ours.take_all()
+            ours.send(wire.NodeConnAnswer(False))
+            self.assertEqual((self.asks(ours), overlay.is_requesting(puppet.peer)), ([True] * is_repeated, is_repeated))
+            if is_repeated:
+                ours.send(wire.NodeConnAnswer(False))
+            self.assertEqual((self.asks(ours), ended(ours)), ([], Reason.DONE))
+
     def test_view_is_refilled_from_directory_up_to_target(self) -> None:
         puppets = [Puppet(number) for number in range(1, 11)]
         self.know(*puppets)
