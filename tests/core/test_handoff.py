@@ -371,6 +371,15 @@ class HandoffTests(SynchronousTestCase):
             self.assertEqual((notes[0][::2], self.stage.unsent), ((key, [(*own, 4)]), []))
             self.assertEqual([note[::2] for note in notes[1:]], [(self.line.puppet.stream[0][:8], [])] * has_left)
 
+    def test_departure_that_overtakes_the_neighbours_own_frames_does_not_imply_a_data_directory(self) -> None:
+        heir, own = self.stage.befriend(Puppet(0x20)), self.stage.core.eager_push.own
+        self.leave_with_backlog()
+        heir.send(wire.Disconnect(self.line.puppet.record(state="left")))
+        self.confirm(5, heir)
+        self.stage.pass_time(1)
+        (notes,) = [frame.notes for frame in heir.take_kind(wire.Frontier) if frame.notes]
+        self.assertEqual([note[::2] for note in notes], [(self.line.puppet.peer[:8], [(*own, 1)])])
+
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()
         self.neighbour_leaves()

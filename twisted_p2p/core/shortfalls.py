@@ -43,10 +43,12 @@ class Shortfalls:
         holder = copies.holders.get(link.peer)
         if holder is None or holder.link is not link:
             return
-        if copies.may_restart(link):
+        # The record of a departure can overtake the frame that tells the kind of log.
+        keeps_log = copies.may_restart(link) and (link.is_leaving or link.end is not None)
+        if keeps_log:
             stored = {stream: holder.lacks.get(stream, copies.positions.of(stream)) for stream in self._recent()}
             self._merge(_STORED, ttl, stored)
-        if link.is_volatile or copies.may_restart(link):
+        if link.is_volatile or keeps_log:
             self._merge(key, ttl, {})
         elif behind := {stream: seq for stream, seq in holder.lacks.items() if seq < ends.get(stream, 1)}:
             self._merge(key, ttl, behind)
