@@ -1,0 +1,49 @@
+"""A new peer skips the messages that were sent while the server was down, and then their sender leaves."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.sim.leave_fuzz import leave_together, reported
+from twisted_p2p.sim.scenario_helpers import broadcast_from
+from twisted_p2p.sim.world import World
+
+
+class LateJoinerTests(SynchronousTestCase):
+    def begin(self, is_volatile=False):
+        self.world = world = World(0)
+        self.sender = world.genesis()
+        broadcast_from([self.sender], 7)  # No peer is owed the founder's first messages.
+        world.run(1)
+        self.server = world.newcomer(self.sender)
+        world.run(2)
+        self.server.leave(is_volatile=is_volatile)
+        world.run(1)
+        broadcast_from([self.sender], 2)
+        world.run(1)
+        self.newcomer = world.newcomer(self.sender)
+        world.run(1)
+
+    def assert_reports(self, count):
+        self.assertLess(leave_together(self.world, [self.sender]), 1)
+        self.assertEqual(reported([self.sender]), count)
+
+    def test_sender_reports_what_the_server_lacks_and_the_newcomer_has_skipped(self):
+        self.begin()
+        broadcast_from([self.sender], 3)
+        self.assert_reports(2)
+        self.assertEqual((len(self.newcomer.received), self.sender.core.leaving.unconfirmed), (3, 0))
+
+    def test_messages_count_once_if_the_newcomer_leaves_too(self):
+        self.begin()
+        self.newcomer.leave(is_volatile=True)
+        self.assert_reports(2)
+
+    def test_nothing_is_reported_if_the_server_has_returned(self):
+        self.begin()
+        self.server.restart()
+        self.world.run(3)
+        self.assert_reports(0)
+        self.assertEqual(len(self.server.received), 2)
+
+    def test_nothing_is_reported_if_the_server_has_no_data_directory(self):
+        self.begin(is_volatile=True)
+        self.assert_reports(0)
