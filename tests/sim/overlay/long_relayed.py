@@ -42,7 +42,10 @@ class CongestedRelayTests(SynchronousTestCase):
             for nat_peer in [peer for peer in world.running if peer in world.routers.public_ips]:
                 for _ in range(5):
                     chance.choice([peer for peer in world.running if peer is not nat_peer]).ask(nat_peer.peer, None)
-            world.run(100)
+            for _ in range(30):  # Each resend can be dropped again, so a few requests take many minutes.
+                world.run(100)
+                if not requests_completed(world, world.running):
+                    break
             self.assertEqual((seed, requests_completed(world, world.running)), (seed, []))
             asked += sum(len(peer.request_results) for peer in world.running)
         self.assertGreater(asked, 40)
