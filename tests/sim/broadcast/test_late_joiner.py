@@ -2,18 +2,19 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.sim.leave_fuzz import leave_together, reported
+from tests.sim.leave_fuzz import leave_together, reported, restart
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
 
 
 class LateJoinerTests(SynchronousTestCase):
-    def begin(self, is_volatile=False):
+    def begin(self, is_volatile=False, helpers=0):
         self.world = world = World(0)
         self.sender = world.genesis()
         broadcast_from([self.sender], 7)  # No peer is owed the founder's first messages.
         world.run(1)
         self.server = world.newcomer(self.sender)
+        self.helpers = [world.newcomer(self.sender) for _ in range(helpers)]
         world.run(2)
         self.server.leave(is_volatile=is_volatile)
         world.run(1)
@@ -32,10 +33,27 @@ class LateJoinerTests(SynchronousTestCase):
         self.assert_reports(2)
         self.assertEqual((len(self.newcomer.received), self.sender.core.leaving.unconfirmed), (3, 0))
 
+    def test_last_of_two_programs_reports_them(self):
+        for order in 1, -1:
+            self.begin(helpers=1)
+            programs = [self.sender, *self.helpers][::order]
+            for program in programs:
+                leave_together(self.world, [program])
+                self.world.run(1)
+            self.assertEqual([reported([each]) for each in programs], [0, 2])
+
     def test_messages_count_once_if_the_newcomer_leaves_too(self):
-        self.begin()
-        self.newcomer.leave(is_volatile=True)
-        self.assert_reports(2)
+        for is_volatile in True, False:
+            self.begin()
+            self.newcomer.leave(is_volatile=is_volatile)
+            self.world.run(1)
+            self.assert_reports(2)
+
+    def test_restarted_peer_that_has_the_messages_is_no_newcomer(self):
+        self.begin(helpers=1)
+        restart(self.world, self.helpers[0], 1)
+        self.world.run(5)
+        self.assert_reports(0)
 
     def test_nothing_is_reported_if_the_server_has_returned(self):
         self.begin()
