@@ -380,6 +380,24 @@ class HandoffTests(SynchronousTestCase):
         (notes,) = [frame.notes for frame in heir.take_kind(wire.Frontier) if frame.notes]
         self.assertEqual([note[::2] for note in notes], [(self.line.puppet.peer[:8], [(*own, 1)])])
 
+    def test_first_notice_tells_the_kind_of_log_although_the_link_began_as_a_probe(self) -> None:
+        self.leave_with_backlog()
+        probe = self.stage.meet(Puppet(0x20))
+        probe.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True))
+        self.line.close()
+        self.stage.pass_time(0.1)
+        self.assertTrue(probe.become_neighbour())
+        notices = [each.answer for each in probe.take_all() if isinstance(each, wire.Roots) and each.leaving is True]
+        self.assertEqual(notices[:1], [True])
+
+    def test_older_leavers_response_to_a_probe_does_not_imply_a_data_directory(self) -> None:
+        probe, copies = self.stage.meet(Puppet(0x20)), self.stage.core.copies
+        probe.send(wire.Roots("0" * 16, "0" * 16, False, True))
+        probe.become_neighbour()
+        probe.send(wire.Roots("0" * 16, "0" * 16, True, True))
+        link = self.stage.core.overlay.active[probe.puppet.peer]
+        self.assertEqual((copies.is_leaving(link), copies.may_restart(link)), (True, False))
+
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()
         self.neighbour_leaves()
@@ -548,6 +566,16 @@ class StayingNeighbourTests(SynchronousTestCase):
         self.assertEqual(self.outcome_after(5), (False, 0))
         line.send(wire.Positions([(*self.stream, 4)], []))
         self.assertEqual(self.outcome_after(0.2), (True, 0))
+
+    def test_member_that_displaces_us_before_the_initial_sync_is_asked_again(self) -> None:
+        for reason, is_asked_again in ("displaced", True), ("leaving", False):
+            self.setUp()
+            member, dial = self.ask_member()
+            line = self.stage.connect(member, dial)
+            line.shake_hands()
+            line.send(wire.NodeConnAnswer(True), wire.Bye(reason))
+            self.assertEqual(self.outcome_after(0.3), (not is_asked_again, 0))
+            self.assertEqual([each.host for each in self.stage.take_dials()], [dial.host] * is_asked_again)
 
     def test_member_that_refuses_an_earlier_ordinary_request_is_asked_urgently(self) -> None:
         member = Puppet(0x30)

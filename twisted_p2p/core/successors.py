@@ -12,6 +12,7 @@ from operator import attrgetter
 import attrs
 
 from twisted_p2p.core.copies import NeighbourCopies
+from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.overlay.active_view import Overlay
 from twisted_p2p.core.turn_context import TurnContext
 
@@ -80,6 +81,12 @@ class SuccessorSearch:
             if self.turn.now >= self._dialled.get(peer, inf) + self.turn.config.leave_timeout:
                 self._unreachable[peer] = None
         self.awaited = {peer: until for peer, until in self.awaited.items() if self.turn.now < until}
+
+    def on_neighbour_down(self, link: Link) -> None:
+        """Ask a member again if its link has ended before the initial sync. Another leaver may have displaced us."""
+        is_unsettled = link.peer not in self.copies.holders and not self.copies.is_leaving(link)
+        if is_unsettled and self._candidates is not None and link.peer not in self._candidates:
+            self._candidates.append(link.peer)
 
     def stop(self, keeps_requests: bool) -> None:
         """Ask no further candidates."""
