@@ -398,6 +398,17 @@ class HandoffTests(SynchronousTestCase):
         link = self.stage.core.overlay.active[probe.puppet.peer]
         self.assertEqual((copies.is_leaving(link), copies.may_restart(link)), (True, False))
 
+    def test_last_peer_also_reports_what_has_arrived_during_its_stop(self) -> None:
+        """Their sender is no neighbour of the server, and takes the network to be stopping."""
+        other = self.stage.befriend(Puppet(0x20))
+        other.send(wire.Roots(self.stage.core.membership.digest.root(), "0" * 16, True, True))
+        self.leave_with_backlog(1)
+        other.send_lines(*map(other.puppet.bundle, range(1, 6)))
+        other.send(wire.Bye("leaving"))
+        self.neighbour_leaves(wire.Frontier([(*self.stage.core.eager_push.own, 2), (*other.puppet.stream, 3)]))
+        self.refuse_dials(10)
+        self.assertEqual(self.stage.unsent, [UnsentAtLeave(3, GiveUp.UNSTORED.value)])
+
     def test_restarted_neighbour_gets_the_backlog(self) -> None:
         self.leave_with_backlog()
         self.neighbour_leaves()

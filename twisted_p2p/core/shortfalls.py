@@ -70,11 +70,18 @@ class Shortfalls:
         return found
 
     def find_unstored(self, known: Mapping[Stream, range], ends: Mapping[Stream, int]) -> dict[Stream, range]:
-        """Add to `known` the recent bundles before `ends` that a member lacks, and remove those that one has stored."""
+        """Add to `known` the recent bundles that a member lacks, and remove those that one has stored.
+
+        Args:
+            ends: Our positions when we began to leave. Later bundles count only for a member that has stopped.
+        """
         notes = self._current()
         stored = notes[_STORED].positions if _STORED in notes else {}
         firsts = self._recent() if notes else {}
-        if _STORED not in notes:
+        if _STORED in notes:
+            # The sender of a later bundle may have left without knowing of the stopped member.
+            ends = {**ends, **{stream: self.copies.positions.of(stream) for stream in firsts}}
+        else:
             for stream, first in firsts.items():
                 behind = (note.positions.get(stream, ends.get(stream, 1)) for note in notes.values())
                 firsts[stream] = max(first, min(behind))
