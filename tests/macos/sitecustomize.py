@@ -118,10 +118,14 @@ select.poll = poll
 import socket  # noqa: E402  # imported late, because `selectors` inspects `select` on import
 
 del socket.SO_PEERCRED
+socket.TCP_NOTSENT_LOWAT = 25  # The number on Linux, where some builds of Python lack it.
 
-# psutil selects its C extension by the platform, and only the one for Linux is installed.
+# psutil selects its C extension by the platform, and only the one for Linux is installed. Since Python 3.14,
+# ctypes.util looks up functions of the platform's loader.
 sys.platform = "linux"
 with contextlib.suppress(ImportError):
+    import ctypes.util
+
     import psutil  # noqa: F401
 sys.platform = "darwin"
 

@@ -37,7 +37,8 @@ SAMPLE_BYTES = 2**22
 
 def compress(content: bytes) -> bytes:
     """Return the chunk for up to `CHUNK_SIZE` bytes. Takes about a millisecond, without the GIL."""
-    return min(content, zstd.compress(content, _LEVEL), key=len)
+    frame: bytes = zstd.compress(content, _LEVEL)
+    return min(content, frame, key=len)
 
 
 def decompress(chunk: bytes | bytearray, size: int) -> bytes:
