@@ -141,6 +141,15 @@ class OutgoingRequestTests(OverlayCase):
                 ours.send(wire.NodeConnAnswer(False))
             self.assertEqual((self.asks(ours), ended(ours)), ([], Reason.DONE))
 
+    def test_crossed_request_of_a_leaving_peer_may_still_be_accepted(self) -> None:
+        puppet, overlay = Puppet(0x10), self.stage.core.overlay
+        ours = self.dialled(puppet)
+        overlay.set_leaving(True)
+        overlay.request_successor(puppet.record(), lambda: None)
+        self.stage.meet(puppet).become_neighbour()
+        ours.send(wire.NodeConnAnswer(True))
+        self.assertIn(puppet.peer, self.neighbours)
+
     def test_view_is_refilled_from_directory_up_to_target(self) -> None:
         puppets = [Puppet(number) for number in range(1, 11)]
         self.know(*puppets)

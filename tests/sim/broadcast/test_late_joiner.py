@@ -8,7 +8,7 @@ from twisted_p2p.sim.world import World
 
 
 class LateJoinerTests(SynchronousTestCase):
-    def begin(self, is_volatile=False, helpers=0):
+    def begin(self, is_volatile=False, helpers=0, is_frozen=False):
         self.world = world = World(0)
         self.sender = world.genesis()
         broadcast_from([self.sender], 7)  # No peer is owed the founder's first messages.
@@ -18,6 +18,8 @@ class LateJoinerTests(SynchronousTestCase):
         world.run(2)
         self.server.leave(is_volatile=is_volatile)
         world.run(1)
+        if is_frozen:
+            self.helpers[0].freeze()
         broadcast_from([self.sender], 2)
         world.run(1)
         self.newcomer = world.newcomer(self.sender)
@@ -48,6 +50,19 @@ class LateJoinerTests(SynchronousTestCase):
             self.newcomer.leave(is_volatile=is_volatile)
             self.world.run(1)
             self.assert_reports(2)
+
+    def test_skipped_and_unconfirmed_messages_count_once(self):
+        self.begin()
+        self.newcomer.freeze()
+        broadcast_from([self.sender], 3)
+        self.world.callLater(1, self.sender.core.hurry_leave)
+        leave_together(self.world, [self.sender])
+        self.assertEqual(reported([self.sender]), 5)
+
+    def test_messages_count_once_if_a_silent_neighbour_lacks_them_too(self):
+        self.begin(helpers=1, is_frozen=True)
+        leave_together(self.world, [self.sender])
+        self.assertEqual(reported([self.sender]), 2)
 
     def test_restarted_peer_that_has_the_messages_is_no_newcomer(self):
         self.begin(helpers=1)
