@@ -8,7 +8,7 @@ from twisted_p2p.sim.world import World
 
 
 class LateJoinerTests(SynchronousTestCase):
-    def begin(self, is_volatile=False, helpers=0, is_frozen=False):
+    def begin(self, is_volatile=False, helpers=0, is_frozen=False, crashes=False):
         self.world = world = World(0)
         self.sender = world.genesis()
         broadcast_from([self.sender], 7)  # No peer is owed the founder's first messages.
@@ -16,13 +16,17 @@ class LateJoinerTests(SynchronousTestCase):
         self.server = world.newcomer(self.sender)
         self.helpers = [world.newcomer(self.sender) for _ in range(helpers)]
         world.run(2)
-        self.server.leave(is_volatile=is_volatile)
+        if crashes:
+            self.server.kill()
+        else:
+            self.server.leave(is_volatile=is_volatile)
         world.run(1)
         if is_frozen:
             self.helpers[0].freeze()
         broadcast_from([self.sender], 2)
         world.run(1)
         self.newcomer = world.newcomer(self.sender)
+        self.assertTrue(world.run_until(lambda: self.newcomer.peer in self.sender.core.copies.holders, 30))
         world.run(1)
 
     def assert_reports(self, count):
@@ -63,6 +67,15 @@ class LateJoinerTests(SynchronousTestCase):
         self.begin(helpers=1, is_frozen=True)
         leave_together(self.world, [self.sender])
         self.assertEqual(reported([self.sender]), 2)
+
+    def test_server_that_has_crashed_gets_a_gap(self):
+        self.begin(crashes=True)
+        leave_together(self.world, [self.sender])
+        self.world.run(1)
+        self.server.restart()
+        self.assertEqual(self.server.gaps, [])
+        self.world.run(120)
+        self.assertEqual((len(self.server.received), len(self.server.gaps)), (0, 1))
 
     def test_restarted_peer_that_has_the_messages_is_no_newcomer(self):
         self.begin(helpers=1)
