@@ -68,9 +68,9 @@ class LateJoinerTests(SynchronousTestCase):
         leave_together(self.world, [self.sender])
         self.assertEqual(reported([self.sender]), 2)
 
-    def test_server_that_has_crashed_gets_a_gap(self):
+    def test_sender_reports_them_after_a_crash_and_the_server_gets_a_gap(self):
         self.begin(crashes=True)
-        leave_together(self.world, [self.sender])
+        self.assert_reports(2)
         self.world.run(1)
         self.server.restart()
         self.assertEqual(self.server.gaps, [])

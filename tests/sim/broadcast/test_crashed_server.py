@@ -1,0 +1,67 @@
+"""Programs without a data directory confirm each other's messages while their server is down after a crash."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.sim.leave_fuzz import leave_together, reported
+from twisted_p2p.core.config import LAN
+from twisted_p2p.sim.scenario_helpers import broadcast_from, build
+from twisted_p2p.sim.world import World
+
+
+class CrashedServerTests(SynchronousTestCase):
+    def begin(self, peers=3, messages=2):
+        self.world = world = World(0)
+        self.server, *self.programs = build(world, peers)
+        broadcast_from(self.programs[:1], 7)
+        world.run(60)
+        self.server.kill()
+        world.run(1)
+        broadcast_from(self.programs[:1], messages)
+        world.run(1)
+
+    def leave_in_turn(self):
+        """Return how many messages each program reports."""
+        for program in self.programs:
+            self.assertLess(leave_together(self.world, [program]), 1)
+            self.assertEqual(program.core.leaving.unconfirmed, 0)
+            self.world.run(1)
+        return [reported([each]) for each in self.programs]
+
+    def test_last_program_reports_what_the_server_lacks(self):
+        self.begin()
+        self.assertEqual(self.leave_in_turn(), [0, 2])
+
+    def test_programs_that_stop_together_report_it(self):
+        self.begin()
+        self.assertLess(leave_together(self.world, self.programs), 1)
+        self.assertEqual(max(reported([each]) for each in self.programs), 2)
+
+    def test_last_program_need_not_have_been_its_neighbour(self):
+        self.begin(peers=12)
+        self.programs.sort(key=lambda each: self.server.peer not in each.core.copies.holders)
+        self.assertNotIn(self.server.peer, self.programs[-1].core.copies.holders)
+        self.assertEqual(self.leave_in_turn(), [0] * 10 + [2])
+
+    def test_nothing_is_reported_if_the_server_had_everything(self):
+        self.begin(messages=0)
+        self.assertEqual(self.leave_in_turn(), [0, 0])
+
+    def test_nothing_is_reported_if_another_peer_has_stored_the_messages(self):
+        self.begin(peers=4)
+        self.programs.pop().leave()
+        self.world.run(1)
+        self.assertEqual(self.leave_in_turn(), [0, 0])
+
+    def test_server_that_has_returned_to_other_neighbours_is_not_missed(self):
+        self.begin(peers=20)
+        former = [each.core.copies for each in self.programs if each.core.copies.crashed()]
+        self.server.restart()
+        self.world.run(10)
+        self.assertTrue(any(each.holders[self.server.peer].has_crashed for each in former))
+        self.assertEqual([holder for each in former for holder in each.crashed()], [])
+
+    def test_server_is_forgotten_after_two_minutes(self):
+        self.begin()
+        self.world.run(LAN.paused_timeout)
+        broadcast_from(self.programs[:1])
+        self.assertEqual(self.leave_in_turn(), [0, 0])
