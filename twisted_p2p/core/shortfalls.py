@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 
 import attrs
 
-from twisted_p2p.core.copies import NeighbourCopies
+from twisted_p2p.core.copies import Holder, NeighbourCopies
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.turn_context import TurnContext
@@ -18,8 +18,14 @@ from twisted_p2p.core.wire.frames import MAX_NOTES, NOTE_KEY_LENGTH, LeaveNote
 
 _STORED = ""
 """The key of the note with the highest positions of all departed peers that have a data directory."""
+_CRASHED = "!"
+"""Begins the key of the note with a crashed peer's positions. That peer also lacks the streams that begin later."""
 _MAX_POSITIONS = 256
 """The most positions in a note, and in a frame."""
+
+
+def _crash_key(peer: str) -> str:
+    return (_CRASHED + peer)[:NOTE_KEY_LENGTH]
 
 
 @attrs.frozen
@@ -46,17 +52,28 @@ class Shortfalls:
         # The record of a departure can overtake the frame that tells the kind of log.
         keeps_log = copies.may_restart(link) and (link.is_leaving or link.end is not None)
         if keeps_log:
-            stored = {stream: holder.lacks.get(stream, copies.positions.of(stream)) for stream in self._recent()}
-            self._merge(_STORED, ttl, stored)
+            self._merge(_STORED, ttl, self._positions_of(holder))
         if link.is_volatile or keeps_log:
             self._merge(key, ttl, {})
+        elif holder.has_crashed:
+            self._merge(_crash_key(link.peer), ttl, self._positions_of(holder))
         elif behind := {stream: seq for stream, seq in holder.lacks.items() if seq < ends.get(stream, 1)}:
             self._merge(key, ttl, behind)
 
+    def _positions_of(self, holder: Holder) -> dict[Stream, int]:
+        return {stream: holder.lacks.get(stream, self.copies.positions.of(stream)) for stream in self._recent()}
+
+    def on_link_live(self, link: Link) -> None:
+        """Drop the notes on a new neighbour, whose own positions are more recent."""
+        self._notes.pop(_crash_key(link.peer), None)
+        if not link.is_leaving:
+            self._notes.pop(link.peer[:NOTE_KEY_LENGTH], None)
+
     def on_notes(self, notes: Iterable[LeaveNote]) -> None:
         """Take over the notes of a leaving neighbour."""
+        own = self.copies.membership.signer.peer
         for key, ttl, positions in notes:
-            if key != self.copies.membership.signer.peer[:NOTE_KEY_LENGTH]:
+            if key not in (own[:NOTE_KEY_LENGTH], _crash_key(own)):
                 self._merge(key, ttl, {(origin, epoch): seq for origin, epoch, seq in positions})
 
     def encode(self) -> list[LeaveNote]:
@@ -83,7 +100,10 @@ class Shortfalls:
             ends = {**ends, **{stream: self.copies.positions.of(stream) for stream in firsts}}
         else:
             for stream, first in firsts.items():
-                behind = (note.positions.get(stream, ends.get(stream, 1)) for note in notes.values())
+                behind = (
+                    note.positions.get(stream, first if key.startswith(_CRASHED) else ends.get(stream, 1))
+                    for key, note in notes.items()
+                )
                 firsts[stream] = max(first, min(behind))
         firsts |= {stream: seqs.start for stream, seqs in known.items()}
         found = {each: range(max(first, stored.get(each, 1)), ends.get(each, 1)) for each, first in firsts.items()}
@@ -93,13 +113,16 @@ class Shortfalls:
         return self.log.history(self.turn.now, self.turn.config.paused_timeout, None)
 
     def _current(self) -> dict[str, _Note]:
-        return {key: note for key, note in self._notes.items() if self.turn.now < note.until}
+        """Return the valid notes. A peer that has left has not crashed, even if one of its links broke."""
+        notes = {key: note for key, note in self._notes.items() if self.turn.now < note.until}
+        refuted = {_crash_key(key) for key, note in notes.items() if not note.positions}
+        return {key: note for key, note in notes.items() if key not in refuted}
 
     def _merge(self, key: str, ttl: float, positions: dict[Stream, int]) -> None:
         until = self.turn.now + min(ttl, self.turn.config.paused_timeout)
         if (old := self._notes.pop(key, None)) is not None and self.turn.now < old.until:
             until = max(until, old.until)
-            if key == _STORED or (positions and old.positions):
+            if key == _STORED or key.startswith(_CRASHED) or (positions and old.positions):
                 positions |= {stream: max(seq, positions.get(stream, 1)) for stream, seq in old.positions.items()}
             else:
                 positions = {}

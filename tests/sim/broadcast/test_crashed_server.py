@@ -9,12 +9,15 @@ from twisted_p2p.sim.world import World
 
 
 class CrashedServerTests(SynchronousTestCase):
-    def begin(self, peers=3, messages=2):
+    def begin(self, peers=3, messages=2, crashes=True):
         self.world = world = World(0)
         self.server, *self.programs = build(world, peers)
         broadcast_from(self.programs[:1], 7)
         world.run(60)
-        self.server.kill()
+        if crashes:
+            self.server.kill()
+        else:
+            self.server.leave()
         world.run(1)
         broadcast_from(self.programs[:1], messages)
         world.run(1)
@@ -64,4 +67,43 @@ class CrashedServerTests(SynchronousTestCase):
         self.begin()
         self.world.run(LAN.paused_timeout)
         broadcast_from(self.programs[:1])
+        self.assertEqual(self.leave_in_turn(), [0, 0])
+
+    def test_note_of_the_first_crash_does_not_count_after_a_second(self):
+        self.begin()
+        leave_together(self.world, [self.programs.pop(0)])
+        self.server.restart()
+        self.world.run(40)
+        self.server.kill()
+        self.world.run(1)
+        self.assertEqual(self.leave_in_turn(), [0])
+
+    def join(self):
+        newcomer = self.world.newcomer(self.programs[-1])
+        self.world.run(0.5)
+        return newcomer
+
+    def test_programs_that_join_after_the_crash_report_their_messages(self):
+        self.begin(messages=0)
+        later = [self.join(), self.join()]
+        self.assertEqual(self.leave_in_turn(), [0, 0])
+        self.programs = later
+        broadcast_from(later[:1], 2)
+        self.world.run(1)
+        self.assertEqual(self.leave_in_turn(), [0, 2])
+
+    def test_later_program_reports_what_a_still_later_one_has_skipped(self):
+        for crashes in True, False:
+            self.begin(messages=0, crashes=crashes)
+            heir = self.join()
+            broadcast_from(self.programs[:1], 2)
+            self.world.run(1)
+            self.assertEqual(self.leave_in_turn(), [0, 0])
+            self.programs = [heir]
+            self.programs.append(self.join())
+            self.assertEqual(self.leave_in_turn(), [2, 0])
+
+    def test_note_of_a_departure_refutes_that_of_a_crash(self):
+        self.begin()
+        self.programs[1].core.leaving.handoff.shortfalls.on_notes([(self.server.peer[:8], 60, [])])
         self.assertEqual(self.leave_in_turn(), [0, 0])
