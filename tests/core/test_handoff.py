@@ -346,6 +346,12 @@ class HandoffTests(SynchronousTestCase):
             ([("server", 60, behind)], 2),
             ([("server", 60, behind), ("", 60, level)], 0),
             ([("program", 60, []), ("program", 60, behind)], 0),
+            ([("program", 60, behind), ("program", 60, [])], 0),
+            ([("server", 60, behind), ("server", 60, behind)], 2),
+            ([("", 60, behind), ("", 60, [])], 2),
+            ([("!server", 60, [])], 5),
+            ([("!server", 60, behind), ("!server", 60, [])], 2),
+            ([("!server", 60, behind), ("", 60, level)], 0),
         ):
             self.setUp()
             self.line.send_lines(*map(self.line.puppet.bundle, range(1, 6)))

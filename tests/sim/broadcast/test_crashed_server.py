@@ -107,3 +107,21 @@ class CrashedServerTests(SynchronousTestCase):
         self.begin()
         self.programs[1].core.leaving.handoff.shortfalls.on_notes([(self.server.peer[:8], 60, [])])
         self.assertEqual(self.leave_in_turn(), [0, 0])
+
+    def test_many_crashes_are_bounded_and_do_not_displace_a_restarting_server(self):
+        self.begin(peers=2, crashes=False)
+        for _ in range(18):
+            self.join().kill()
+        self.world.run(1)
+        holders = self.programs[0].core.copies.holders
+        self.assertEqual((len(holders), self.server.peer in holders), (16, True))
+
+    def test_neighbour_that_crashes_during_the_stop_is_still_awaited(self):
+        self.begin()
+        leaver, other = self.programs
+        other.freeze()
+        broadcast_from([leaver])
+        leaver.leave(is_volatile=True)
+        other.kill()
+        self.world.run(0.1)
+        self.assertEqual([each.link.peer for each in leaver.core.copies.crashed()], [self.server.peer])
