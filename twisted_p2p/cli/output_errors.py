@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import os
 import select
 import socket
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stdout
 from typing import Any, TextIO
 
 from twisted_p2p.system import machine
@@ -55,6 +58,17 @@ def write(stream: TextIO, text: str = "") -> None:
         if machine.is_broken_pipe(error):
             raise OutputClosed() from None
         raise OutputError(f"Cannot write the output: {error.strerror}.") from None
+
+
+@contextmanager
+def collected() -> Iterator[None]:
+    """Collect what the block prints, and `write` it at the end."""
+    printed = io.StringIO()
+    try:
+        with redirect_stdout(printed):
+            yield
+    finally:
+        write(sys.stdout, printed.getvalue())
 
 
 def wait(seconds: float | None, output: TextIO, source: socket.socket | None = None) -> None:

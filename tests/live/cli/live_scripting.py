@@ -64,7 +64,7 @@ def test_send_reports_closed_standard_input(ann: ScriptedPeer) -> None:
 
 
 @pytest.mark.skipif(not FULL.exists(), reason="this system has no /dev/full")
-@pytest.mark.parametrize("command", ["status", "peers --json", "--help", "run --help"])
+@pytest.mark.parametrize("command", ["status", "peers --json", "--help", "run --help", "archive --version"])
 def test_unwritable_output_gives_one_error_line_and_exit_code_1(ann: ScriptedPeer, command: str) -> None:
     ended = ann.run_shell(f"p2p {command} > {FULL}")
     assert (ended.returncode, ended.stderr) == (
