@@ -125,3 +125,14 @@ class CrashedServerTests(SynchronousTestCase):
         other.kill()
         self.world.run(0.1)
         self.assertEqual([each.link.peer for each in leaver.core.copies.crashed()], [self.server.peer])
+
+    def test_each_crashed_neighbour_expires_at_its_own_time(self):
+        self.begin()
+        self.world.run(30)
+        other = self.programs.pop()
+        other.kill()
+        copies = self.programs[0].core.copies
+        self.world.run(LAN.paused_timeout - 15)
+        self.assertEqual([*copies.holders], [other.peer])
+        self.world.run(30)
+        self.assertEqual(copies.holders, {})
