@@ -2,6 +2,7 @@
 
 import ast
 import re
+import sys
 from collections import defaultdict
 from collections.abc import Iterable
 from graphlib import CycleError, TopologicalSorter
@@ -104,3 +105,10 @@ class CheckerTests(SynchronousTestCase):
         names = "net." + "a" * 14, "net." + "a" * 14 + "_" + "b" * 14, "net.x_" + "c" * 15, "d" * 15 + ".link"
         found = find_unreadable_names(sample(dict.fromkeys(names, "")))
         self.assertEqual(found, [f"{PACKAGE}.{name}" for name in names[2:]])
+
+
+class ScriptNameTests(SynchronousTestCase):
+    def test_no_benchmark_hides_a_standard_module_from_the_scripts_beside_it(self) -> None:
+        names = {path.stem for path in (ROOT / "tests" / "bench").rglob("*.py")}
+        self.assertIn("sizes", names)
+        self.assertEqual(names & sys.stdlib_module_names, set())

@@ -1,4 +1,4 @@
-"""One peer of `tests.bench.compression`.
+"""One peer of `tests.bench.compressed`.
 
     python tests/bench/peers/dataset_peer.py ADDRESS GENESIS_ADDRESS DATA_DIR {off,default}
 

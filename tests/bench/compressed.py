@@ -1,6 +1,6 @@
 """Measure what the compression of messages gains on real data: the default settings against `--compression off`.
 
-    python -m tests.bench.compression [--rounds 3 --write docs]
+    python -m tests.bench.compressed [--rounds 3 --write docs]
 
 A round takes about a minute. Exits with 1 if a delivery is missing or wrong. Needs Linux and root, and on the first run
 pip and npm, which download 10 MB of data (see `datasets.py`).
@@ -119,7 +119,7 @@ def report(rows: Sequence[Row]) -> str:
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the benchmark, and print or write the table."""
     parser = argparse.ArgumentParser(
-        prog="python -m tests.bench.compression",
+        prog="python -m tests.bench.compressed",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
