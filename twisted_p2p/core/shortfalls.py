@@ -28,6 +28,10 @@ def _crash_key(peer: str) -> str:
     return (_CRASHED + peer)[:NOTE_KEY_LENGTH]
 
 
+def _is_absence(key: str) -> bool:
+    return key == _STORED or key.startswith(_CRASHED)
+
+
 @attrs.frozen
 class _Note:
     until: float
@@ -92,7 +96,15 @@ class Shortfalls:
         Args:
             ends: Our positions when we began to leave. Later bundles count only for a member that has stopped.
         """
-        notes = self._current()
+        return self._find(self._current(), known, ends)
+
+    def find_missed(self, ends: Mapping[Stream, int]) -> dict[Stream, range]:
+        """Return the recent bundles that stopped or crashed members lack. A slow member may still be receiving them."""
+        return self._find({key: note for key, note in self._current().items() if _is_absence(key)}, {}, ends)
+
+    def _find(
+        self, notes: Mapping[str, _Note], known: Mapping[Stream, range], ends: Mapping[Stream, int]
+    ) -> dict[Stream, range]:
         stored = notes[_STORED].positions if _STORED in notes else {}
         firsts = self._recent() if notes else {}
         if _STORED in notes:
@@ -122,7 +134,7 @@ class Shortfalls:
         until = self.turn.now + min(ttl, self.turn.config.paused_timeout)
         if (old := self._notes.pop(key, None)) is not None and self.turn.now < old.until:
             until = max(until, old.until)
-            if key == _STORED or key.startswith(_CRASHED) or (positions and old.positions):
+            if _is_absence(key) or (positions and old.positions):
                 positions |= {stream: max(seq, positions.get(stream, 1)) for stream, seq in old.positions.items()}
             else:
                 positions = {}

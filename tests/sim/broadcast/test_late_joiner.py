@@ -93,3 +93,10 @@ class LateJoinerTests(SynchronousTestCase):
     def test_nothing_is_reported_if_the_server_has_no_data_directory(self):
         self.begin(is_volatile=True)
         self.assert_reports(0)
+
+    def test_member_that_is_merely_slow_does_not_count_as_absent(self):
+        for key, count in ("slowpeer", 0), ("!crashed", 2):
+            self.begin(is_volatile=True)
+            core = self.sender.core
+            core.leaving.handoff.shortfalls.on_notes([(key, 60, [(*core.eager_push.own, 8)])])
+            self.assert_reports(count)
