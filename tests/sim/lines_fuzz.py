@@ -25,11 +25,13 @@ from twisted_p2p.sim.fault_plan import FaultPlan
 from twisted_p2p.sim.hostile import make_hostile
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
-from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
+from twisted_p2p.sim.world import GARBAGE_THRESHOLD, START_TIME, World
 
 UPLINKS = (32_000, 125_000, 125_000, 1_250_000)
 SLOW_SPELL = 8_000
 """In bytes per second: 256 kbit/s to 10 Mbit/s, and 64 kbit/s."""
+SPELLS_END = START_TIME + 2 * fuzz.PLAN_DURATION
+"""About when the final checks begin. Their deadlines assume that the faults are over."""
 OLD_RELEASES = ("1.4.0", "1.5.0", "1.6.0")
 UNSAFE_IN_1_4 = ("one talks and asks who has it", "some ask each other", "some write to each other")
 """Behind long queues, peers of that release pass a receipt query around for ever, and deliver a request twice."""
@@ -78,8 +80,10 @@ class LimitedWorld(World):
         self.shape(peer, up, down, is_fair)
         if rng.random() < 0.25:
             begin = rng.uniform(2, fuzz.PLAN_DURATION)
-            self.callLater(begin, self.shape, peer, SLOW_SPELL, SLOW_SPELL, is_fair)
-            self.callLater(begin + rng.choice((5, 20)), self.shape, peer, up, down, is_fair)
+            end = min(begin + rng.choice((5, 20)), SPELLS_END - self.now)
+            if begin < end:
+                self.callLater(begin, self.shape, peer, SLOW_SPELL, SLOW_SPELL, is_fair)
+                self.callLater(end, self.shape, peer, up, down, is_fair)
         if rng.random() < 0.5 and len(self.peers) <= fuzz.PEERS:
             count, size = rng.choice(((1, 150_000), (3, 60_000), (8, 20_000), (30, 4_000)))
             self.callLater(rng.uniform(2, fuzz.PLAN_DURATION), broadcast_from, [peer], count, "x" * size)
