@@ -136,3 +136,22 @@ class CrashedServerTests(SynchronousTestCase):
         self.assertEqual([*copies.holders], [other.peer])
         self.world.run(30)
         self.assertEqual(copies.holders, {})
+
+    def test_note_of_a_crash_is_not_passed_on_once_the_server_is_back(self):
+        self.begin()
+        leave_together(self.world, [self.programs.pop(0)])
+        self.world.run(1)
+        shortfalls, key = self.programs[0].core.leaving.handoff.shortfalls, f"!{self.server.peer[:7]}"
+        self.assertIn(key, [note[0] for note in shortfalls.encode()])
+        self.server.restart()
+        self.world.run(10)
+        self.assertNotIn(key, [note[0] for note in shortfalls.encode()])
+
+    def test_departed_program_expires_before_the_server_and_replaces_its_timer(self):
+        self.begin()
+        copies = self.programs[1].core.copies
+        timer = copies._timer
+        leave_together(self.world, self.programs[:1])
+        self.world.run(LAN.leave_timeout + 1)
+        self.assertEqual([*copies.holders], [self.server.peer])
+        self.assertIsNone(timer.call)
