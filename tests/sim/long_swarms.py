@@ -102,6 +102,10 @@ class SwarmFuzzTests(SynchronousTestCase):
         self.patch(DiskBacklog, "is_full", lambda backlog, destination: False)
         self.assertEqual(self.checks_that_fail(plan_with(SLOW_DISK)), {"disk backlog"})
 
+    def test_checker_does_not_count_pieces_from_an_older_version_as_a_backlog(self) -> None:
+        """In this update, the slow disk copies 1.8 MB."""
+        self.assertEqual(self.checks_that_fail(generate_plan(113)), set())
+
     def test_checker_reports_content_that_is_downloaded_twice(self) -> None:
         class Repeating(Swarm):
             def run(self) -> None:

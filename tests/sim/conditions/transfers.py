@@ -82,7 +82,8 @@ class SlowDisks:
     """Delays the results of a host's disk tasks by the time that their writes take. Reads take no time.
 
     Attributes:
-        peak_backlog: The most bytes that have waited for each slow disk at once.
+        peak_backlog: The most received bytes that have waited for each slow disk at once. Pieces that are copied from
+            an older version of a file occupy the disk too, but do not wait in memory.
     """
 
     def __init__(self, world: PieceWorld) -> None:
@@ -115,13 +116,17 @@ class SlowDisks:
         submit = pool.submit
         submit_steps = pool.submit_steps
         free_at = 0.0
+        received = list[tuple[float, int]]()  # When each write ends, and its size.
 
-        def delay(result: Any, writes: list[int]) -> Any:
+        def delay(result: Any, writes: list[int], is_copy: bool = False) -> Any:
             nonlocal free_at
             if not any(writes):
                 return result
             free_at = max(free_at, self._world.now) + sum(writes) / rate
-            self.peak_backlog[host] = max(self.peak_backlog.get(host, 0), (free_at - self._world.now) * rate)
+            if not is_copy:
+                received.append((free_at, sum(writes)))
+            backlog = sum(min(size, max(0.0, end - self._world.now) * rate) for end, size in received)
+            self.peak_backlog[host] = max(self.peak_backlog.get(host, 0), backlog)
             delayed: Deferred[Any] = Deferred(lambda _: None)
             self._world.at(free_at, lambda: delayed.called or delayed.callback(result))
             return delayed
@@ -132,7 +137,8 @@ class SlowDisks:
 
         def submit_steps_slowly(file: str, steps: Generator[None, None, Any]) -> Deferred[Any]:
             writes = list[int]()
-            return submit_steps(file, self._record_steps(steps, writes)).addCallback(delay, writes)
+            is_copy = steps.__name__ == "open_part"
+            return submit_steps(file, self._record_steps(steps, writes)).addCallback(delay, writes, is_copy)
 
         pool.submit = submit_slowly
         pool.submit_steps = submit_steps_slowly
