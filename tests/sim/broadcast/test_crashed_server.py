@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.leave_fuzz import leave_together, reported
+from twisted_p2p.core import copies as neighbour_copies
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World
@@ -155,3 +156,10 @@ class CrashedServerTests(SynchronousTestCase):
         self.world.run(LAN.leave_timeout + 1)
         self.assertEqual([*copies.holders], [self.server.peer])
         self.assertIsNone(timer.call)
+
+    def test_departed_programs_are_evicted_before_a_server_that_may_restart(self):
+        self.patch(neighbour_copies, "_MAX_FORMER", 1)
+        self.begin(crashes=False)
+        leave_together(self.world, self.programs[:1])
+        self.world.run(0.5)
+        self.assertEqual([*self.programs[1].core.copies.holders], [self.server.peer])
