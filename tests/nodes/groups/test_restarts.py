@@ -59,6 +59,7 @@ class RestoredMemberTests(GroupTestCase):
 
     def assert_names_cause_and_remedy(self, text: str) -> None:
         self.assertRegex(text, "was restored.*Start the founder.*p2p members --accept --group video")
+        self.assertNotIn("no confirmation from", text, "The text is logged, and the members' names are private.")
 
     def assert_connected(self, group: GroupNode) -> None:
         self.network.advance(15)
