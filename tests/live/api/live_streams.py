@@ -206,19 +206,21 @@ def test_closing_cancels_an_async_handler_of_a_quiet_topic_and_sets_its_signal()
 @pytest.mark.parametrize("kind", ["works", "waits", "hangs"])
 def test_closed_stream_keeps_its_slot_only_while_its_generator_works(pair, kind, monkeypatch) -> None:
     monkeypatch.setattr(handlers, "_BUSY_CHECKS", 3 if kind == "hangs" else 10**6)
-    (server, caller), running = pair, []
+    (server, caller), running, resumed = pair, [], threading.Event()
     gate = queue.Queue() if kind == "waits" else queue.SimpleQueue()  # the second blocks in C, like a model
 
     def generate(request):
         running.append(request)
         yield len(running)
         if request.value:
+            resumed.set()
             gate.get()
         running.pop()
 
     server.on_direct(generate, concurrency=1)
     with caller.ask_stream(server.id, True) as stream:
         next(stream)
+        assert resumed.wait(TIMEOUT)  # or the generator could be closed at its `yield`, and never block
     if kind == "works":
         threading.Timer(0.5, gate.put, [None]).start()
     assert [*caller.ask_stream(server.id, False, timeout=TIMEOUT)] == [1 if kind == "works" else 2]
@@ -229,14 +231,17 @@ def test_closed_stream_keeps_its_slot_only_while_its_generator_works(pair, kind,
 def test_closed_stream_that_waits_for_a_socket_frees_its_slot(pair, read, monkeypatch) -> None:
     monkeypatch.setattr(handlers, "_BUSY_CHECKS", 10**6)
     (server, caller), (feed, source) = pair, socket.socketpair()
+    resumed = threading.Event()
 
     def follow(request):
         yield "first"
         if request.value:
+            resumed.set()
             yield read(feed)
 
     server.on_direct(follow, concurrency=1)
     with feed, source:
         with caller.ask_stream(server.id, True) as stream:
             next(stream)
+            assert resumed.wait(TIMEOUT)
         assert [*caller.ask_stream(server.id, False, timeout=TIMEOUT)] == ["first"]
