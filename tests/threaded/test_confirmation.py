@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.threaded.test_thread_callbacks import TIMEOUT, Reactor
 from twisted_p2p import AskError
 from twisted_p2p.nodes.callbacks import Callback
+from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.threaded.asyncio_callbacks import LOOP_CHECK_INTERVAL, LoopCaller
 from twisted_p2p.threaded.confirmation import START_TIMEOUT, Confirmation
@@ -114,9 +115,9 @@ class ConfirmationTests(SynchronousTestCase):
         self.assertEqual(received, ["message"])
 
     def test_message_behind_a_running_request_is_confirmed_and_handled_even_if_the_handler_is_removed(self) -> None:
-        gate, received = threading.Event(), list[Any]()
+        gate, received, hub = threading.Event(), list[Any](), SubscriptionHub()
         self.addCleanup(gate.set)
-        started, caller = threading.Event(), ThreadCaller(self.reactor, bool)
+        started, caller = threading.Event(), ThreadCaller(self.reactor, bool, hub)
         callback = Callback(lambda direct: (started.set(), gate.wait(TIMEOUT), received.append(direct.value)))
         self.handle_with(caller, callback)
         self.sender.ask(self.recipient.peer, "request")
@@ -124,10 +125,38 @@ class ConfirmationTests(SynchronousTestCase):
         self.assertTrue(started.wait(TIMEOUT))
         self.reactor.advance(START_TIMEOUT)
         self.assertIsNone(self.network.result(sent))
-        callback.is_removed = True
+        callback.is_removed = hub.is_stopping = True
         self.assertEqual(caller.wait_for_confirmed(0), 1)
         gate.set()
         self.assertEqual((caller.wait_for_confirmed(TIMEOUT), received), (0, ["request", "message"]))
+
+    def test_stop_waits_for_a_message_that_is_confirmed_by_the_start_of_its_handler(self) -> None:
+        gate, ended, hub = threading.Event(), list[bool](), SubscriptionHub()
+        caller, hub.is_stopping = ThreadCaller(self.reactor, bool, hub), True
+        self.handle_with(caller, Callback(lambda direct: ended.append(gate.wait(TIMEOUT))))
+        self.send()
+        self.reactor.turn()
+        threading.Timer(0.1, gate.set).start()
+        self.assertEqual((caller.wait_for_confirmed(TIMEOUT), ended), (0, [True]))
+
+    def test_stop_does_not_wait_for_a_handler_that_started_before_it(self) -> None:
+        started, gate, ended, hub = threading.Semaphore(0), threading.Semaphore(0), list[Any](), SubscriptionHub()
+        self.addCleanup(gate.release)
+
+        def handle(direct: Any) -> None:
+            started.release()
+            gate.acquire(timeout=TIMEOUT)
+            ended.append(direct.value)
+
+        caller = ThreadCaller(self.reactor, bool, hub)
+        self.handle_with(caller, Callback(handle))
+        self.sender.ask(self.recipient.peer, "request")
+        self.send()
+        self.reactor.advance(START_TIMEOUT)
+        gate.release()
+        self.assertTrue(all(started.acquire(timeout=TIMEOUT) for _ in range(2)))
+        hub.is_stopping = True
+        self.assertEqual((caller.wait_for_confirmed(2 * TIMEOUT), ended), (0, ["request"]))
 
     def test_refused_message_is_not_confirmed_by_the_timeout(self) -> None:
         confirmed = list[bool]()

@@ -3,6 +3,7 @@
 import asyncio
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +12,9 @@ from tests.live.patient import PATIENT
 from tests.live.processes import TIMEOUT, wait_until
 from tests.released import HERE, unpack
 from twisted_p2p import AsyncNetwork, Network, NoAnswer, NoHandler
+from twisted_p2p.nodes.stop_wait import StopRequest
+from twisted_p2p.threaded import node_thread
+from twisted_p2p.threaded.thread_callbacks import ThreadCaller
 
 
 @pytest.fixture
@@ -64,6 +68,98 @@ def test_handler_that_stops_its_peer_is_followed_by_the_confirmed_messages(pair,
     ann.send(bob.id, 0)
     wait_until(lambda: got == [0, 1, 2, 3], "the confirmed messages")
     assert "3 confirmed direct messages are not handled yet" in caplog.text
+
+
+@pytest.fixture
+def queue_message(monkeypatch):
+    """A function that leaves a confirmed message with a peer. Its handler starts just before the stop waits for it."""
+    started, has_left = threading.Semaphore(0), threading.Event()
+    wait_for_confirmed = ThreadCaller.wait_for_confirmed
+
+    def start_handler_first(caller, timeout):
+        if not has_left.is_set():
+            has_left.set()
+            assert started.acquire(timeout=TIMEOUT)
+        return wait_for_confirmed(caller, timeout)
+
+    def queue(bob, work):
+        @bob.on_direct(blocking=True)
+        def handle(direct):
+            started.release()
+            has_left.wait(TIMEOUT)
+            if not direct.is_question:
+                work()
+
+        ann.join_network(*bob.address)
+        pool.submit(ann.ask, bob.id, "occupies the thread", timeout=TIMEOUT)
+        assert started.acquire(timeout=TIMEOUT)
+        ann.send(bob.id, "message", timeout=TIMEOUT)
+        monkeypatch.setattr(ThreadCaller, "wait_for_confirmed", start_handler_first)
+
+    with ThreadPoolExecutor(1) as pool, Network(config=PATIENT) as ann:
+        yield queue
+
+
+@pytest.mark.parametrize("api", [Network, AsyncNetwork])
+def test_stop_waits_for_a_handler_that_starts_while_the_peer_leaves_even_if_it_also_stops(api, queue_message):
+    bob, handled = api(config=PATIENT), threading.Event()
+
+    def work(stop):
+        stop()
+        time.sleep(0.3)
+        handled.set()
+
+    async def main():
+        loop = asyncio.get_running_loop()
+        async with bob:
+            queue_message(bob, lambda: work(lambda: asyncio.run_coroutine_threadsafe(bob.stop(), loop).result()))
+
+    if api is AsyncNetwork:
+        asyncio.run(main())
+    else:
+        with bob:
+            queue_message(bob, lambda: work(bob.stop))
+    assert handled.is_set()
+
+
+def test_interrupted_stop_does_not_resume_its_wait_for_a_running_handler(queue_message, monkeypatch):
+    monkeypatch.setattr(StopRequest, "covers", lambda *_: False)
+    monkeypatch.setattr(node_thread, "DELIVER_TIMEOUT", 2 * TIMEOUT)
+    released, handled = threading.Event(), threading.Event()
+
+    def interrupt(caller, timeout):
+        monkeypatch.setattr(ThreadCaller, "wait_for_confirmed", wait)
+        wait(caller, 0)
+        raise KeyboardInterrupt
+
+    with Network(config=PATIENT) as bob:
+        queue_message(bob, lambda: (released.wait(TIMEOUT), handled.set()))
+        wait = ThreadCaller.wait_for_confirmed
+        monkeypatch.setattr(ThreadCaller, "wait_for_confirmed", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            bob.stop()
+    assert not handled.is_set()
+    released.set()
+
+
+def test_handler_that_stops_its_peer_warns_of_the_message_that_waits_for_its_thread(pair, caplog):
+    (ann, bob), meeting, got = pair, threading.Barrier(2, timeout=TIMEOUT), []
+
+    @bob.on_direct
+    def handle(direct):
+        if direct.is_question:
+            meeting.wait()
+            meeting.wait()
+            bob.stop()
+        got.append(direct.value)
+
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(ann.ask, bob.id, "request", timeout=TIMEOUT)
+        meeting.wait()
+        ann.send(bob.id, "message", timeout=TIMEOUT)
+        meeting.wait()
+    wait_until(lambda: got == ["request", "message"], "the confirmed message")
+    assert "1 confirmed direct messages are not handled yet" in caplog.text
 
 
 def test_iterator_sends_to_a_caller_that_reads_it_in_a_message_handler(pair):

@@ -18,6 +18,7 @@ STUCK_TIMEOUT, HURRIED_TIMEOUT = 120.0, 10.0
 _NOTICE_DELAY = 1.0
 """An interrupted stop still lasts this long."""
 _POLL_INTERVAL = 0.02
+UNHANDLED_WARNING = "{n} confirmed direct messages are not handled yet, and are lost if the program exits."
 
 in_direct_handler = ContextVar("in_direct_handler", default=False)
 """Whether the caller is an `on_direct` handler."""
@@ -77,7 +78,7 @@ class InboxDrain:
     def _report(self) -> None:
         if (owed := self.count_owed()) and owed != self._reported:
             self._reported = owed
-            _log.warn("{n} confirmed direct messages are not handled yet, and are lost if the program exits.", n=owed)
+            _log.warn(UNHANDLED_WARNING, n=owed)
 
     def when_empty(self) -> Deferred[None]:
         """Return a Deferred that fires once all messages are handled, however long that takes."""
