@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 from types import SimpleNamespace
 from typing import Any
@@ -11,14 +12,25 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.threaded.test_thread_callbacks import TIMEOUT, Reactor
-from twisted_p2p import AskError
+from twisted_p2p import AskError, Direct
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.threaded.asyncio_callbacks import LOOP_CHECK_INTERVAL, LoopCaller
 from twisted_p2p.threaded.confirmation import START_TIMEOUT, Confirmation
 from twisted_p2p.threaded.node_thread import CallbackRunner
-from twisted_p2p.threaded.thread_callbacks import ThreadCaller
+from twisted_p2p.threaded.thread_callbacks import ThreadCaller, awaited_by
+
+
+def when_waiting(caller, function):
+    """Call `function` whenever `wait_for_confirmed` is about to block."""
+    wait = caller._lock.wait
+
+    def call_and_wait(timeout):
+        function()
+        return wait(timeout)
+
+    caller._lock.wait = call_and_wait
 
 
 class ConfirmationTests(SynchronousTestCase):
@@ -136,8 +148,33 @@ class ConfirmationTests(SynchronousTestCase):
         self.handle_with(caller, Callback(lambda direct: ended.append(gate.wait(TIMEOUT))))
         self.send()
         self.reactor.turn()
-        threading.Timer(0.1, gate.set).start()
+        when_waiting(caller, gate.set)
         self.assertEqual((caller.wait_for_confirmed(TIMEOUT), ended), (0, [True]))
+
+    def start_during_stop(self, is_request=False, is_reserved=False):
+        """Start a handler that blocks. Return its caller, and whether the handler knows that the stop awaits it."""
+        gate, seen, hub = threading.Event(), queue.SimpleQueue(), SubscriptionHub()
+        self.addCleanup(gate.set)
+        caller, hub.is_stopping = ThreadCaller(self.reactor, bool, hub), True
+        callback = Callback(lambda _: (seen.put(awaited_by.get()), gate.wait()), is_reserved=is_reserved)
+        caller.answer(callback, Direct(1, "a", "", 0.0, is_request))
+        return caller, seen.get(timeout=TIMEOUT) is hub
+
+    def test_stop_awaits_neither_a_request_nor_a_message_that_the_inbox_waits_for(self) -> None:
+        for caller, is_awaited in self.start_during_stop(is_request=True), self.start_during_stop(is_reserved=True):
+            when_waiting(caller, self.fail)
+            self.assertEqual((caller.wait_for_confirmed(TIMEOUT), is_awaited), (0, False))
+
+    def test_hurry_ends_a_wait_in_another_thread(self) -> None:
+        (caller, is_awaited), is_waiting = self.start_during_stop(), threading.Event()
+        self.assertTrue(is_awaited)
+        when_waiting(caller, is_waiting.set)
+        stop = threading.Thread(target=caller.wait_for_confirmed, args=[2 * TIMEOUT], daemon=True)
+        stop.start()
+        self.assertTrue(is_waiting.wait(TIMEOUT))
+        caller.hurry()
+        stop.join(TIMEOUT)
+        self.assertFalse(stop.is_alive())
 
     def test_stop_does_not_wait_for_a_handler_that_started_before_it(self) -> None:
         started, gate, ended, hub = threading.Semaphore(0), threading.Semaphore(0), list[Any](), SubscriptionHub()

@@ -3,7 +3,6 @@
 import asyncio
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +10,7 @@ import pytest
 from tests.live.patient import PATIENT
 from tests.live.processes import TIMEOUT, wait_until
 from tests.released import HERE, unpack
+from tests.threaded.test_confirmation import when_waiting
 from twisted_p2p import AsyncNetwork, Network, NoAnswer, NoHandler
 from twisted_p2p.nodes.stop_wait import StopRequest
 from twisted_p2p.threaded import node_thread
@@ -73,11 +73,12 @@ def test_handler_that_stops_its_peer_is_followed_by_the_confirmed_messages(pair,
 @pytest.fixture
 def queue_message(monkeypatch):
     """A function that leaves a confirmed message with a peer. Its handler starts just before the stop waits for it."""
-    started, has_left = threading.Semaphore(0), threading.Event()
+    started, has_left, is_awaited = threading.Semaphore(0), threading.Event(), threading.Event()
     wait_for_confirmed = ThreadCaller.wait_for_confirmed
 
     def start_handler_first(caller, timeout):
         if not has_left.is_set():
+            when_waiting(caller, is_awaited.set)
             has_left.set()
             assert started.acquire(timeout=TIMEOUT)
         return wait_for_confirmed(caller, timeout)
@@ -87,7 +88,7 @@ def queue_message(monkeypatch):
         def handle(direct):
             started.release()
             has_left.wait(TIMEOUT)
-            if not direct.is_question:
+            if not direct.is_question and is_awaited.wait(TIMEOUT):
                 work()
 
         ann.join_network(*bob.address)
@@ -106,7 +107,6 @@ def test_stop_waits_for_a_handler_that_starts_while_the_peer_leaves_even_if_it_a
 
     def work(stop):
         stop()
-        time.sleep(0.3)
         handled.set()
 
     async def main():
