@@ -97,6 +97,11 @@ class RestartedLanTests(SynchronousTestCase):
         index = newcomer.core.membership.live_peers
         self.assertEqual([index.can_dial(peer.core.membership.own) for peer in self.lan], [True] * 3)
 
+    def test_lan_finds_the_other_nat_peers_without_a_relay(self) -> None:
+        self.restart_without_relay("21.0.0.1", "22.0.0.1")
+        broadcast_from(self.lan[:1])
+        self.assertTrue(self.world.run_until(lambda: all(other.received for other in self.others), 400))
+
     def test_broadcasts_from_the_outage_reach_all_nat_peers_once_the_relay_has_returned(self) -> None:
         self.restart_without_relay("21.0.0.1", "22.0.0.1")
         peers = [*self.lan, *self.others]
