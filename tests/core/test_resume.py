@@ -503,7 +503,7 @@ class HistoryTests(NewcomerCase):
         stage = Stage(attrs.evolve(LAN, page=1))
         line = stage.befriend(ALICE, (*BOB.stream, 1), (*CAROL.stream, 1))
         line.send_lines(BOB.bundle(1), CAROL.bundle(1))
-        histories = stage.core.baseline._histories
+        histories = stage.core.baseline.server._histories
         line.take()
         after: str | None = ""
         found = []

@@ -11,6 +11,7 @@ from tests.nodes.test_bootstrap import SearchCase
 from tests.test_testing import received_by
 from twisted_p2p import LAN, WORKERS, History, JoinError, Message, Node
 from twisted_p2p.core.address_parsing import read_contacts
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.queries import neighbour_ids
 from twisted_p2p.nodes import seed_search
 from twisted_p2p.nodes.bootstrap import GRACE_PERIOD
@@ -78,7 +79,7 @@ class GenesisSeedTests(WorkersCase):
 
     def test_stop_cancels_a_pending_search_and_the_periodic_rounds(self) -> None:
         self.patch(seed_search, "is_dialling_seeds", lambda core: True)
-        core = SimpleNamespace(config=LAN, has_company=False, skip_earlier_messages=bool)
+        core = SimpleNamespace(config=LAN, has_company=False, set_seed_join=lambda join: None)
         shell: Any = SimpleNamespace(clock=Clock(), core=core, run=bool)
         search = seed_search.SeedSearch(shell, read_contacts(SEEDS), self.fail, self.fail)
         search.start()
@@ -162,6 +163,56 @@ class UnlistedGenesisTests(WorkersCase):
         listed.startService()
         joined = listed.join_network()
         self.world.run(LAN.dial_timeout + 1)
+        self.successResultOf(joined)
+
+
+class RefusedGenesisTests(WorkersCase):
+    """A genesis lists itself and a host that runs with another network name or key."""
+
+    def join(self, *seeds: str, key: bytes = b"") -> Any:
+        addresses = [seed if ":" in seed else f"{seed}:5050" for seed in seeds]
+        self.other, self.host = self.node(genesis=True), self.node(genesis=True, join=addresses)
+        self.peers[self.host].address, self.peers[self.other].address = ((host, 5050) for host in HOSTS)
+        if key:
+            self.peers[self.other].admit(AccessRules(keys=(key,)))
+        else:
+            self.peers[self.other].core.links.network = "another"
+        self.other.startService()
+        self.host.startService()
+        return JoinTracker(self.host, self.host.shell.clock).join([], 12)
+
+    def test_wrong_network_name_fails_at_once(self) -> None:
+        joined = self.join(*HOSTS)
+        self.world.run(1)
+        self.assertIn("network", str(self.failureResultOf(joined, JoinError).value))
+
+    def test_wrong_key_fails_at_the_timeout_even_if_a_third_host_is_down(self) -> None:
+        joined = self.join(*HOSTS, "10.3.0.1", key=bytes(32))
+        self.world.run(11)
+        self.assertNoResult(joined)
+        self.world.run(2)
+        self.assertIn("key", str(self.failureResultOf(joined, JoinError).value))
+
+    def test_refusal_behind_a_name_counts_whichever_address_is_dialled_first(self) -> None:
+        self.world.names["fleet.example"] = [*HOSTS]
+        for _ in range(6):
+            joined = self.join("fleet.example")
+            self.world.run(13)
+            self.failureResultOf(joined, JoinError)
+            for node in self.host, self.other:
+                self.peers[node].kill()
+
+    def test_join_succeeds_alone_once_the_refusing_host_has_stopped(self) -> None:
+        joined = self.join(*HOSTS, key=bytes(32))
+        self.world.run(3)
+        self.assertNoResult(joined)
+        self.peers[self.other].kill()
+        self.world.run(8)
+        self.successResultOf(joined)
+
+    def test_stranger_in_a_port_range_is_no_refusal(self) -> None:
+        joined = self.join(*(f"{host}:5050-5052" for host in HOSTS))
+        self.world.run(1)
         self.successResultOf(joined)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from math import inf
 from typing import Any
 
@@ -12,9 +12,17 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.address_parsing import address_text, in_port_ranges, summarise_ranges
+from twisted_p2p.core.broadcast.state_transfer import EarlierMessages, SeedJoin
 from twisted_p2p.core.links.link_state import Address
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import has_seed_contact, is_dialling_seeds, is_expelled, is_leave_hurried, seed_failure
+from twisted_p2p.core.queries import (
+    has_seed_contact,
+    is_dialling_seeds,
+    is_expelled,
+    is_leave_hurried,
+    lists_itself,
+    seed_failure,
+)
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.user_text import explain_join_failure
@@ -23,6 +31,16 @@ POLL_INTERVAL = 0.02
 """Seconds between two checks of whether a connection has led to a network."""
 _MAX_PAUSE = 2.0
 """The most seconds between two rounds of dials while a call waits for a seed."""
+_PERMANENT_REFUSALS = {Reason.WRONG_NETWORK, Reason.WRONG_VERSION}
+_REFUSALS = {
+    *_PERMANENT_REFUSALS,
+    Reason.NOT_ADMITTED,
+    Reason.NO_TLS,
+    Reason.OTHER_DIRECTORY,
+    Reason.WRONG_CLOCK,
+    Reason.BANNED,
+}
+"""The failures which show that a peer runs at a seed address, but does not share a network with this one."""
 
 _log = Logger()
 
@@ -57,7 +75,7 @@ def _patience(shell: IPeerShell) -> float:
 
 
 class SeedSearch:
-    """Dials all seeds of a genesis at once: when asked to, and periodically if they include a port range.
+    """Dials all seeds of a genesis at once: at its start, when asked to, and periodically if they include a port range.
 
     The core probes only one vacant seed at a time, which would take minutes to find the few peers in a range.
 
@@ -70,13 +88,18 @@ class SeedSearch:
         self, shell: IPeerShell, seeds: Sequence[Address], done: Callable[[], object], refused: Callable[[str], object]
     ) -> None:
         self._shell, self._seeds, self._done, self._refused = shell, seeds, done, refused
+        self._join = SeedJoin(tuple(seeds))
+        """The join that lasts as long as the node. That of a call takes its place until the call gives up."""
         self._poll_timer: Any = None
         self._round_timer: Any = None
 
     def start(self) -> None:
-        """Begin the periodic rounds. Called when the node has started."""
+        """Dial the seeds, and begin the periodic rounds. Called when the node has started."""
+        self._shell.core.set_seed_join(self._join)
         if in_port_ranges(self._seeds):
             self._run_round(is_routine=False)
+        else:
+            _dial_seeds(self._shell)
 
     def _run_round(self, is_routine: bool = True) -> None:
         interval = self._shell.core.config.departed_probe_interval / 2
@@ -86,10 +109,11 @@ class SeedSearch:
     def search(self) -> None:
         """Dial the seeds, and call `done` once this peer has merged with a network, or may continue alone.
 
-        Through a plain list of seeds, this is a join by address, which delivers earlier messages only on request.
+        Through a plain list of seeds, this resembles a join by address, and wants fewer earlier messages.
         """
         if self._poll_timer is None:
-            self._shell.core.skip_earlier_messages(not in_port_ranges(self._seeds))
+            earlier = EarlierMessages.RECENT if in_port_ranges(self._seeds) else EarlierMessages.LONE
+            self._shell.core.set_seed_join(SeedJoin(self._join.seeds, earlier))
             self._dial(pause=0.0)
 
     def _dial(self, pause: float) -> None:
@@ -107,33 +131,35 @@ class SeedSearch:
             if not pause:
                 # Logged as a warning, because by default Python hides a library's lower levels.
                 _log.warn("{said}", said=f"{cause} This peer continues alone, and keeps trying.", is_news=True)
-            if not (self._is_among_seeds() or is_expelled(core)):
+            if not (self._may_be_first() or is_expelled(core)):
                 pause = min(2 * pause or 0.25, _MAX_PAUSE)
                 self._poll_timer = clock.callLater(pause, self._dial, pause)
-                if self._reasons() <= {Reason.WRONG_NETWORK, Reason.WRONG_VERSION}:
+                if self._reasons(self._seeds) - {Reason.OWN_ADDRESS} <= _PERMANENT_REFUSALS:
                     self._refused(cause)
                 return
             # Not with company, because a seed that was alone too may still be sending its baseline.
-            core.skip_earlier_messages(False)
+            core.set_seed_join(self._join)
         self._done()
 
-    def _reasons(self) -> set[Reason]:
-        failures = (seed_failure(self._shell.core, seed) for seed in self._seeds)
+    def _reasons(self, seeds: Iterable[Address]) -> set[Reason]:
+        failures = (seed_failure(self._shell.core, seed) for seed in seeds if seed != self._shell.address)
         return {failure[0] if failure else Reason.UNREACHABLE for failure in failures}
 
-    def _is_among_seeds(self) -> bool:
-        """Return whether the seeds stand for a fleet that includes this peer, and of which it may be the first.
+    def _may_be_first(self) -> bool:
+        """Return whether the seeds stand for a fleet that includes this peer, and of which no other host is running.
 
-        Otherwise they name the peers that the program needs, and its call waits for one of them.
+        Otherwise they name the peers that the program needs, and its call waits for one of them. A refusal within a
+        port range does not count, because a range may include strangers.
         """
-        is_listed = self._shell.address in self._seeds or Reason.OWN_ADDRESS in self._reasons()
-        return is_listed or bool(in_port_ranges(self._seeds))
+        ranged = in_port_ranges(self._seeds)
+        is_refused = self._reasons({*self._seeds} - ranged) & _REFUSALS
+        return (lists_itself(self._shell.core) or bool(ranged)) and not is_refused
 
     def cancel_search(self) -> None:
         """End the search, because no call waits for it."""
         if self._poll_timer is not None and self._poll_timer.active():
             self._poll_timer.cancel()
-            self._shell.core.skip_earlier_messages(False)
+            self._shell.core.set_seed_join(self._join)
         self._poll_timer = None
 
     def stop(self) -> None:

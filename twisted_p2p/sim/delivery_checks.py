@@ -143,21 +143,12 @@ def _missing(name: str, members: Sequence[SimPeer], sent: dict[Stream, SentStrea
                 lacks = [
                     at
                     for at, message in of.sent
-                    if at > peer.member_since and message not in has and not _is_excused(peer, of.origin, message)
+                    if at > peer.member_since and message not in has and not _is_in_gap(peer, of.origin, message)
                 ]
                 if lacks:
                     since = lacks[0] - peer.member_since
                     found.append(f"{name}: {peer} lacks {len(lacks)} of {of.origin}, from {since:.2f} s after its join")
     return found
-
-
-def _is_excused(peer: SimPeer, origin: SimPeer, message: bytes) -> bool:
-    """Return whether the contract allows that a peer lacks a message which was broadcast after its join.
-
-    Apart from gaps, a genesis without a log gets only what its first neighbour still retains ("Two networks merge").
-    """
-    stream, seqs = origin.places[message]
-    return seqs.stop <= (peer.first_offered or {}).get(stream, 0) or _is_in_gap(peer, origin, message)
 
 
 def _is_in_gap(peer: SimPeer, origin: SimPeer, message: bytes) -> bool:

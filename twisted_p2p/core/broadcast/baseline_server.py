@@ -1,0 +1,225 @@
+"""Serves the directory and the stream positions to new peers, in pages. `state_transfer` is the other end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+import attrs
+from msgspec.structs import replace
+
+from twisted_p2p.core.broadcast.backlog import Backlog
+from twisted_p2p.core.broadcast.forwarding import EagerPush
+from twisted_p2p.core.broadcast.positions import StreamPositions
+from twisted_p2p.core.broadcast.start_points import LoneBroadcasts, StartPoints, started_together
+from twisted_p2p.core.directory.hash_tree import BUCKETS, bucket_of
+from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.links.link_manager import LinkManager
+from twisted_p2p.core.links.link_state import Link
+from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.token_buckets import TokenBuckets
+from twisted_p2p.core.turn_context import TurnContext
+from twisted_p2p.core.wire import GiveNodesInNetwork, History, NodesInNetwork, Position
+
+_MAX_PAGE_STREAMS = 4_000
+"""The most positions that a valid page has."""
+_SHORT_LOOKUP_AGE = 10.0
+"""A lookup that goes back at most this many seconds, as that of a peer that has just started does, is cheap."""
+_SHORT_LOOKUP_BURST, _SHORT_LOOKUP_INTERVAL = 32, 0.1
+"""The separate rate limit for cheap lookups. It lets the workers of a web server start together."""
+
+
+def membership_frame(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
+    """Return a frame with the records and claims that we hold for `peers`.
+
+    The frame includes the record of each claim's accuser, without which the receiver would ignore the claim.
+    """
+    held = membership.entries
+    claims = {peer: held[peer].claim for peer in peers}
+    accusers = [claim.accuser for claim in claims.values() if claim is not None and claim.accuser in held]
+    records = [held[peer].record for peer in dict.fromkeys((*claims, *accusers))]
+    found = [claim for claim in claims.values() if claim is not None]
+    for accuser in dict.fromkeys(claim.accuser for claim in found if claim.accuser not in held):
+        if (former := membership.former_accusers.get(accuser)) is not None:
+            # Include the claim against the accuser, so that the receiver does not consider it alive.
+            records.append(former.record)
+            found += [former.claim] if former.claim is not None else []
+    return NodesInNetwork(records, found)
+
+
+@attrs.define(eq=False, repr=False)
+class BaselineServer:
+    """Responds to GIVE_NODES_IN_NETWORK, within the rate limits on lookups in the log.
+
+    Attributes:
+        on_served: Called before a page is sent.
+    """
+
+    turn: TurnContext
+    membership: Membership
+    links: LinkManager
+    positions: StreamPositions
+    push: EagerPush
+    backlog: Backlog
+    starts: StartPoints
+    lone: LoneBroadcasts
+    on_served: Callable[[], None]
+
+    _histories: dict[int, tuple[float, dict[Stream, int]]] = attrs.field(factory=dict)
+    """For each link whose peer requested history: the time of the lookup, and the first seq of each stream."""
+    _lookups: TokenBuckets = attrs.field(init=False)
+    """The rate limit on history lookups, shared by all peers. A lookup is expensive to serve and free to request."""
+    _short_lookups: TokenBuckets = attrs.field(
+        factory=lambda: TokenBuckets(_SHORT_LOOKUP_BURST, _SHORT_LOOKUP_INTERVAL)
+    )
+    _postponed: dict[Link, tuple[float, GiveNodesInNetwork]] = attrs.field(factory=dict)
+    """Each link's latest request that awaits the rate limit, with its time of arrival. The longest wait comes first."""
+    _postponed_timer: Timer | None = None
+
+    def __attrs_post_init__(self) -> None:
+        config = self.turn.config
+        self._lookups = TokenBuckets(config.histories_burst, config.histories_interval)
+
+    def on_link_lost(self, link: Link) -> None:
+        """Forget the requests of a closed link."""
+        self._histories.pop(link.id, None)
+        self._postponed.pop(link, None)
+
+    def drop_postponed(self) -> None:
+        """Drop the requests that await the rate limit, because we have discarded our baseline."""
+        self._postponed.clear()
+
+    def on_request(self, link: Link, frame: GiveNodesInNetwork) -> None:
+        """Respond with a page, now or as soon as the rate limit allows. A later request replaces a postponed one."""
+        if frame.uptime is not None:
+            frame = replace(frame, history=History(age=self.turn.now - link.since + frame.uptime))
+        if frame.history is None or link.id in self._histories:
+            self._postponed.pop(link, None)
+            self._serve_page(link, frame)
+        else:
+            self._postponed[link] = self.turn.now, frame
+            if self._postponed_timer is None or self._is_short(frame):
+                self._serve_if_allowed(link)
+            self._watch_postponed()
+
+    @staticmethod
+    def _is_short(frame: GiveNodesInNetwork) -> bool:
+        return frame.history is not None and frame.history.age is not None and frame.history.age <= _SHORT_LOOKUP_AGE
+
+    def _serve_if_allowed(self, link: Link) -> None:
+        """Respond to a postponed request if its rate limit has a token."""
+        now, (arrived_at, frame) = self.turn.now, self._postponed[link]
+        if (self._short_lookups if self._is_short(frame) else self._lookups).try_take("", now):
+            del self._postponed[link]
+            history = frame.history
+            if history is not None and history.age is not None:
+                history = History(history.age + (now - arrived_at), history.count)
+            self._serve_page(link, replace(frame, history=history))
+
+    def _watch_postponed(self) -> None:
+        if self._postponed and self._postponed_timer is None:
+            self._postponed_timer = self.turn.timers.after(_SHORT_LOOKUP_INTERVAL, self._serve_postponed)
+
+    def _serve_postponed(self) -> None:
+        self._postponed_timer = None
+        for link in [*self._postponed]:
+            if link in self._postponed:  # sending a page may close links
+                self._serve_if_allowed(link)
+        self._watch_postponed()
+
+    def _serve_page(self, link: Link, frame: GiveNodesInNetwork) -> None:
+        """Send a page of the directory and of our positions, ordered by peer id."""
+        peers, streams = list[str](), list[Position]()
+        following: str | None = None
+        for peer, positions in self._by_peer(frame.after):
+            if len(peers) + len(streams) >= self.turn.config.page:
+                following = peers[-1]
+                break
+            peers.append(peer)
+            # A peer keeps all of its own streams, which can be more than a frame may hold.
+            streams += sorted(positions)[-(_MAX_PAGE_STREAMS - self.turn.config.page) :]
+        known = self.membership.is_alive if self.membership.is_sample else self.membership.entries.__contains__
+        page = membership_frame(self.membership, filter(known, peers))
+        offered = streams
+        if link.baseline and link.record is not None:
+            offered = self._for_genesis(streams, link.record.incarnation / 1000)
+        # We sent our HELLO when the link opened, so a delay of the request cannot make this time too late.
+        start, real = link.since - (frame.uptime or 0.0), {each[:2]: each[2] for each in streams}
+        self.lone.record_own()
+        page = replace(page, streams=offered, next=following, lone=self.lone.report(real, start))
+        begins = self._history(link, frame, following is None)
+        if frame.uptime is None:
+            page = self._add_history(page, link, frame.history, real, begins)
+        else:
+            located = self.starts.locate(start, real, begins)
+            page = replace(page, starts=[(*stream, *bounds) for stream, bounds in located.items()])
+        self.on_served()
+        self.push.on_positions_served(offered)
+        self.backlog.on_baseline_served(offered)
+        self.links.send(link, page)
+        if following is None and link.is_neighbour:
+            # The new peer may report its join before its record arrives here. It receives our broadcasts from now on.
+            self.membership.live_peers.presence.record_arrival(link.peer)
+
+    def _for_genesis(self, streams: list[Position], start: float) -> list[Position]:
+        """Return the positions to send to a genesis that started at the Unix time `start` and has been alone since.
+
+        Bundles that we broadcast without a neighbour have reached no peer, so report the position of the first of them.
+        A genesis takes whole streams that started together with it, but an older release does so only if their reported
+        position is 1.
+        """
+        undistributed = self.push.undistributed
+        return [
+            (origin, epoch, 1 if started_together(epoch, start) else undistributed.get((origin, epoch), position))
+            for origin, epoch, position in streams
+        ]
+
+    def _add_history(
+        self,
+        page: NodesInNetwork,
+        link: Link,
+        wanted: History | None,
+        positions: dict[Stream, int],
+        begins: dict[Stream, int],
+    ) -> NodesInNetwork:
+        """Add the start of the requested history to a page, and its end for a genesis that has sent no `uptime`."""
+        now, old, ends = self.turn.now, dict[Stream, int](), list[Position]()
+        if link.baseline:
+            if wanted is not None and wanted.age is not None:
+                old = self.starts.replay_ends(now - wanted.age)
+            # What has arrived since the link opened is not history, although the genesis may ask only later.
+            live = {} if wanted is None else self.push.log.history(now, min(now - link.since, _SHORT_LOOKUP_AGE), None)
+            real = [(*each, max(live.get(each, position), old.get(each, 1))) for each, position in positions.items()]
+            ends = [end for end, offered in zip(real, page.streams or (), strict=True) if end != offered]
+        history = [(*stream, max(begins[stream], old.get(stream, 1))) for stream in positions if stream in begins]
+        return replace(page, history=history, ends=ends)
+
+    def _history(self, link: Link, frame: GiveNodesInNetwork, is_last: bool) -> dict[Stream, int]:
+        """Return the first seq of each stream within the requested history.
+
+        The first page looks up all streams. Later pages add the bundles that have arrived since, because the positions
+        in those pages are past them.
+        """
+        if frame.history is None:
+            return {}
+        now, log = self.turn.now, self.push.log
+        moment, begins = self._histories.pop(link.id, (None, {}))
+        if moment is None:
+            begins = log.history(now, frame.history.age, frame.history.count)
+        else:
+            begins = {**log.history(now, now - moment, None), **begins}
+        if not is_last:
+            self._histories[link.id] = now, begins
+        return begins
+
+    def _by_peer(self, after: str) -> Iterator[tuple[str, list[Position]]]:
+        """Yield each peer after `after` that has a record or streams here, in id order, with its stream positions."""
+        doubted = dict[int, list[Position]]()
+        for stream, start in self.starts.doubted.items():
+            if not self.positions.knows(stream):
+                doubted.setdefault(bucket_of(stream[0]), []).append((*stream, start.live))
+        for bucket in range(bucket_of(after) if after else 0, BUCKETS):
+            found: dict[str, list[Position]] = {peer: [] for peer in self.membership.digest.keys(bucket)}
+            for position in (*self.positions.in_bucket(bucket), *doubted.get(bucket, ())):
+                found.setdefault(position[0], []).append(position)
+            yield from sorted(item for item in found.items() if item[0] > after)

@@ -1,0 +1,146 @@
+"""Locates the start of another peer in each stream, so that a peer that was ready while alone misses nothing since.
+
+Clocks differ, so the only evidence is arrival: a bundle that was here before that start was also sent before it. A peer
+that has joined later, or has lost bundles since, has no such evidence. It reports a range instead of a point.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterable, Mapping
+from math import inf
+
+import attrs
+
+from twisted_p2p.core.bounded_dict import put_bounded
+from twisted_p2p.core.broadcast.forwarding import EagerPush
+from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.turn_context import TurnContext
+from twisted_p2p.core.wire.frames import LoneStream
+
+SIMULTANEOUS_START_WINDOW = 60.0
+"""Peers that start at most this many seconds apart count as having started together."""
+_MAX_LONE_STREAMS = 1_000
+
+
+def started_together(epoch: int, start: float) -> bool:
+    """Return whether a stream started together with a peer that started at the Unix time `start`, or later."""
+    return epoch >= (start - SIMULTANEOUS_START_WINDOW) * 1000
+
+
+@attrs.frozen
+class StreamStart:
+    """How a new peer begins a stream.
+
+    Attributes:
+        first: The first seq that it wants, if those from `uncertain` turn out to precede its start.
+        uncertain: The first seq that may have been sent after its start.
+        live: The first seq that counts as sent after its start.
+    """
+
+    first: int
+    uncertain: int
+    live: int
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether beginning at `first` could miss a bundle that was sent after the start."""
+        return self.uncertain < self.first
+
+    def combine(self, other: StreamStart) -> StreamStart:
+        """Return what follows from the reports of two neighbours."""
+        uncertain = max(self.uncertain, other.uncertain)
+        return StreamStart(min(self.first, other.first), uncertain, max(uncertain, min(self.live, other.live)))
+
+
+@attrs.define(eq=False, repr=False)
+class StartPoints:
+    """The starts of our own baseline, and what they and the log prove about another peer's start.
+
+    Attributes:
+        time: The `turn.now` of our own start.
+        begun: The streams that our baseline has begun. Once it is complete, only those with replayed bundles.
+        doubted: The streams that are not begun yet, because another neighbour may know better.
+    """
+
+    turn: TurnContext
+    push: EagerPush
+    time: float = inf
+    begun: dict[Stream, StreamStart] = attrs.field(factory=dict)
+    doubted: dict[Stream, StreamStart] = attrs.field(factory=dict)
+
+    def replay_ends(self, start: float) -> dict[Stream, int]:
+        """Return the ends of our replayed bundles that were certainly sent before `start`, whenever they arrived."""
+        return {stream: own.uncertain for stream, own in self.begun.items()} if start >= self.time else {}
+
+    def locate(
+        self, start: float, positions: Mapping[Stream, int], arrivals: Mapping[Stream, int]
+    ) -> dict[Stream, tuple[int, int]]:
+        """Return `StreamStart.uncertain` and `StreamStart.live` of each stream, for a peer that started at `start`.
+
+        Args:
+            arrivals: The first retained seq of each stream that has arrived since `start`.
+        """
+        has_dropped, found = self._may_have_dropped(start), {}
+        for stream, position in positions.items():
+            uncertain = live = min(arrivals.get(stream, position), position)
+            if has_dropped or stream in self.doubted:
+                uncertain = 1
+            elif start < self.push.complete_since:
+                uncertain = self._end_of_retained(stream, live)
+            if own := self.doubted.get(stream) or self.begun.get(stream):
+                uncertain, live = max(uncertain, own.uncertain if start >= self.time else 1), max(live, own.live)
+            found[stream] = uncertain, live
+        return found
+
+    def _may_have_dropped(self, start: float) -> bool:
+        """Return whether retention may have dropped a bundle that has arrived since `start`."""
+        log = self.push.log
+        is_past_age_limit = log.first > 1 and start <= self.turn.now - self.turn.config.retention_age
+        return start <= log.dropped_until or is_past_age_limit  # The latter also covers earlier processes.
+
+    def _end_of_retained(self, stream: Stream, limit: int) -> int:
+        """Return the seq after the last retained bundle below `limit`, or 1 if there is none."""
+
+        def is_past(seq: int) -> bool:
+            return not 0 < self.push.log.floor(stream, seq) < limit
+
+        return 1 if is_past(1) else bisect_left(range(limit), True, lo=1, key=is_past)
+
+
+@attrs.define(eq=False, repr=False)
+class LoneBroadcasts:
+    """Tracks what a genesis that lists itself has broadcast while alone, for the hosts that follow it.
+
+    Baselines pass these entries on, because the third host may take its baseline from the second.
+
+    Attributes:
+        unshared: Our streams of earlier runs, if those never had a neighbour.
+    """
+
+    turn: TurnContext
+    push: EagerPush
+    lists_itself: Callable[[], bool]
+    unshared: list[Stream] = attrs.field(factory=list)
+    _entries: dict[Stream, tuple[int, float]] = attrs.field(factory=dict)
+    """For each stream: the first such seq, and until when its origin was alone."""
+
+    def record_own(self) -> None:
+        """Record our bundles that no neighbour has yet, if we are such a genesis."""
+        own = self.push.undistributed | dict.fromkeys(self.unshared, 1)
+        if own and self.lists_itself():
+            self.add((*stream, first, 0.0) for stream, first in own.items())
+
+    def add(self, reported: Iterable[LoneStream]) -> None:
+        """Record entries in the form of a page."""
+        for origin, epoch, first, age in reported:
+            put_bounded(self._entries, (origin, epoch), (first, self.turn.now - age), _MAX_LONE_STREAMS)
+
+    def report(self, streams: Iterable[Stream], start: float) -> list[LoneStream]:
+        """Return the entries of those streams whose origin was alone until shortly before `start`, or later."""
+        entries = ((stream, *self._entries[stream]) for stream in streams if stream in self._entries)
+        return [
+            (*stream, first, self.turn.now - until)
+            for stream, first, until in entries
+            if start <= until + SIMULTANEOUS_START_WINDOW
+        ]
