@@ -121,6 +121,17 @@ class CompletenessTests(OneOffCase):
         self.patch(scanning, "hash_path", never_settles)
         self.assertEqual(self.confirm(), (one_off.OUTDATED,) * 2)
 
+    def test_failure_names_the_changed_path_and_its_exclusion_but_no_excluded_path(self) -> None:
+        source = BlockingPeer(self.network, self.ann), str(self.source), {"exclude": ["*.tmp"]}
+        for change, expected in (
+            ({"a.txt": b"first, grown", "0.tmp": b""}, r"^a\.txt has changed .* --exclude \W?/a\.txt\W?$"),
+            ({"new": b"", "newer": b""}, "^new and 1 other path have changed"),
+            ({}, "project: The content has changed"),
+        ):
+            before = one_off._snapshot(*source)
+            write_tree(self.source, change)
+            self.assertRegex(one_off._explain_change(source[1], before, one_off._snapshot(*source)), expected)
+
     def test_changed_file_is_not_offered(self) -> None:
         self.offer("a.txt")
         write_tree(self.source, {"a.txt": b"first, grown"})
@@ -138,7 +149,7 @@ class CompletenessTests(OneOffCase):
         (self.source / "link").symlink_to("/")
         os.mkfifo(self.source / "pipe")
         option, pattern = shlex.split(str(self.assertRaises(FileError, self.offer)).partition("as with ")[2])
-        self.assertEqual(option, "--exclude")
+        self.assertEqual((option, pattern), ("--exclude", r"/sub/\[a]\* /.P2P-sync"))
         self.assertIn("folder", self.offer(exclude=[pattern]))
 
     def test_empty_folder_is_refused_without_blaming_its_disk(self) -> None:

@@ -37,13 +37,14 @@ from twisted_p2p.nodes.files.result_types import (
     parse_file_descriptor,
 )
 from twisted_p2p.nodes.folders.content_download import CHANGED
+from twisted_p2p.nodes.folders.errors import FolderIncomplete
 from twisted_p2p.nodes.user_text import count, sanitise_text, size_text
 from twisted_p2p.run.exit_codes import EXIT_SUCCESS
 from twisted_p2p.run.invitation_input import read_join
 from twisted_p2p.store.folders.batch_sync import sync_directories
 from twisted_p2p.store.folders.file_hashing import is_real_directory
 from twisted_p2p.store.folders.file_updates import set_metadata
-from twisted_p2p.store.folders.scanning import KEPT_CHANGING, may_hold_content, privacy_of
+from twisted_p2p.store.folders.scanning import privacy_of
 from twisted_p2p.store.partial_downloads import PART_SUFFIX, file_errors, new_file_owner
 from twisted_p2p.store.safe_filenames import safe_name
 from twisted_p2p.system import disk, machine
@@ -83,6 +84,7 @@ def share(screen: Screen, options: Namespace) -> int:
     with temporary_peer.as_command(screen) as stack:
         sender = temporary_peer.start_server(stack, options)
         screen.bar.show_text("Computing the checksums.")
+        before = _snapshot(sender, path, arguments)
         offer, skipped = _publish(sender, screen, path, arguments)
         reports = _serve_offer(sender, offer, path, arguments)
         name, invitation = sanitise_text(offer["name"]), temporary_peer.invite(sender, screen, options)
@@ -90,7 +92,8 @@ def share(screen: Screen, options: Namespace) -> int:
         _print(screen, options, offer | {"invitation": invitation}, heading, f"p2p fetch {invitation}")
         if screen.is_closed:
             raise RequestRejected("Cannot print the invitation: the output is closed.")
-        _await_copy(screen, options, reports, offer["size"])
+        if not _await_copy(screen, options, reports, offer["size"]):
+            raise RequestRejected(_explain_change(path, before, _snapshot(sender, path, arguments)))
     rest = f", without {count(skipped, 'skipped path')}" if skipped else ""
     _print(screen, options, {"verified": True}, f"The receiver has verified its copy of {name}{rest}.")
     return EXIT_SUCCESS
@@ -104,11 +107,10 @@ def _publish(sender: Network, screen: Screen, path: str, arguments: dict[str, An
     for warning in shared.get("warnings", ()):
         screen.print_error(warning)
     # After a success, the user may delete the original.
-    if lacking := [each for each, reason in skipped.items() if may_hold_content(reason)]:
-        pattern = machine.quoted("/" + re.sub(r"[\\*[]| \Z", r"\\\g<0>", lacking[0]))
+    if lacking := shared.get("incomplete"):
         raise FileError(
             f"The copy would lack {count(len(lacking), 'path')} with content. Correct what is listed above, or leave "
-            f"it out, as with --exclude {pattern}"
+            f"it out, as with {_exclusion(lacking[0])}"
         )
     name = shared["name"] if "file" in shared else arguments.get("name") or os.path.basename(os.path.normpath(path))
     offer = {key: shared[key] for key in ("file", "folder", "size") if key in shared}
@@ -136,8 +138,39 @@ def _is_current(sender: Network, offer: dict[str, Any], path: str, arguments: di
         now = _scan(sender, path, arguments)
     except (FileError, TypeError, ValueError):  # The options for a folder are invalid once it has gone.
         return False
-    is_settled = not any(KEPT_CHANGING in warning for warning in now.get("warnings", ()))
-    return is_settled and all(now.get(key) == offer.get(key) for key in ("file", "folder"))
+    return "incomplete" not in now and all(now.get(key) == offer.get(key) for key in ("file", "folder"))
+
+
+def _exclusion(path: str) -> str:
+    """Return the option that excludes exactly this path of a folder, quoted for the shell."""
+    return "--exclude " + machine.quoted("/" + re.sub(r"[\\*[]| \Z", r"\\\g<0>", path))
+
+
+def _snapshot(sender: Network, folder: str, arguments: dict[str, Any]) -> dict[str, tuple[int, ...]]:
+    """Return a stamp for each path that a folder would share now, or nothing. It serves only to explain a failure."""
+    try:
+        listing = _scan(sender, folder, arguments | {"dry_run": True}) if os.path.isdir(folder) else {}
+    except (FileError, TypeError, ValueError):
+        return {}
+    stamps = {}
+    for path in (*listing.get("paths", ()), *listing.get("skipped", ())):
+        with contextlib.suppress(OSError):
+            found = os.lstat(os.path.join(folder, path))
+            content = () if stat.S_ISDIR(found.st_mode) else (found.st_size, found.st_mtime_ns, found.st_ctime_ns)
+            stamps[path.rstrip("/")] = found.st_mode, *content
+    return stamps
+
+
+def _explain_change(source: str, before: dict[str, tuple[int, ...]], after: dict[str, tuple[int, ...]]) -> str:
+    """Return the error for a source that has changed between two results of `_snapshot`."""
+    changed = sorted({path for path, _ in before.items() ^ after.items()}) if before and after else []
+    if not changed:
+        return f"{source}: {_OUTDATED_ERROR}"
+    subject = f"{changed[0]} and {count(len(changed) - 1, 'other path')} have" if changed[1:] else f"{changed[0]} has"
+    return (
+        f"{subject} changed or vanished since the folder was shared. Run p2p share --once again. If a path keeps "
+        f"changing, leave it out, as with {_exclusion(changed[0])}"
+    )
 
 
 def _serve_offer(sender: Network, offer: dict[str, Any], path: str, arguments: dict[str, Any]) -> _Reports:
@@ -167,17 +200,16 @@ def _serve_offer(sender: Network, offer: dict[str, Any], path: str, arguments: d
     return reports
 
 
-def _await_copy(screen: Screen, options: Namespace, reports: _Reports, size: int) -> None:
+def _await_copy(screen: Screen, options: Namespace, reports: _Reports, size: int) -> bool:
+    """Return True once a receiver has a verified copy, or False if the source has changed."""
     screen.bar.show_text("Waiting for the receiver.")
     while True:
         try:
             report = reports.get(timeout=1)  # On Windows, Ctrl-C does not interrupt the wait.
         except queue.Empty:
             continue
-        if report == "":
-            return
-        if report == OUTDATED:
-            raise RequestRejected(_OUTDATED_ERROR)
+        if report in ("", OUTDATED):
+            return not report
         if not isinstance(report, Progress):
             event = "The receiver has stopped" if report is None else f"The fetch has failed ({report[:200]})"
             screen.print_error(f"{event}. Waiting for the receiver to repeat its command, which resumes the download.")
@@ -210,7 +242,8 @@ def fetch(screen: Screen, options: Namespace) -> int:
         try:
             path = _download(receiver, sender, screen, options, path)
         except P2PError as error:
-            is_outdated = isinstance(error, FileAbsent) or CHANGED in str(error)
+            failures = error.result.failed.values() if isinstance(error, FolderIncomplete) else ()
+            is_outdated = isinstance(error, FileAbsent) or CHANGED in failures
             # The error's text would reveal local paths.
             if _report_outcome(receiver, OUTDATED if is_outdated else type(error).__name__) is None:
                 has_left.wait(1)  # A request may fail just before the sender's leave is reported.
