@@ -13,14 +13,14 @@ from twisted.internet.interfaces import IReactorTime
 
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.handler_scope import HandlerScope, in_direct_handler
 from twisted_p2p.nodes.replies.producers import ReactorProducer
-from twisted_p2p.nodes.sends.drain import in_direct_handler
 
 _program_context: ContextVar[Context] = ContextVar("program_context")
 """In a job's context, the context from which it was copied."""
 
 
-def _new_job_context() -> Context:
+def _new_job_context(scope: HandlerScope) -> Context:
     """Return a copy of the current context, without the changes of any job.
 
     One job can start another: it may call a service of its own node, and the asyncio reactor runs timers in the context
@@ -29,7 +29,7 @@ def _new_job_context() -> Context:
     program = _program_context.get(copy_context())
     context = program.copy()
     context.run(_program_context.set, program)
-    context.run(in_direct_handler.set, True)
+    context.run(in_direct_handler.set, scope)
     return context
 
 
@@ -41,7 +41,17 @@ class ReactorCaller:
 
     def answer(self, callback: Callback, direct: Direct) -> Any:
         """Call a handler, and return its result or a Deferred of it. An iterator is wrapped in a producer."""
-        context = _new_job_context()
+        scope, result = HandlerScope(), None
+        try:
+            result = self._call(callback, direct, _new_job_context(scope))
+            return result
+        finally:
+            if isinstance(result, Deferred):
+                result.addBoth(scope.close)
+            else:
+                scope.close(None)
+
+    def _call(self, callback: Callback, direct: Direct, context: Context) -> Any:
         result = context.run(callback.function, direct)
         if inspect.iscoroutine(result):
             return context.run(Deferred.fromCoroutine, self._await(result))

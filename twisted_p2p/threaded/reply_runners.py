@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.codec.messages import snapshot
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.handler_scope import HandlerScope
 from twisted_p2p.nodes.replies.buffer import ReplyBuffer
 from twisted_p2p.nodes.replies.cancellation import StreamClosed
 from twisted_p2p.nodes.replies.producers import END, TIME_SLICE, AnyIterator, ItemProducer, close_iterator, next_item
@@ -78,7 +79,7 @@ class ThreadProducer(ItemProducer):
 
     def _run(self, buffer: ReplyBuffer) -> None:
         try:
-            with interrupted_by(buffer.closed):
+            with HandlerScope(), interrupted_by(buffer.closed):
                 self._iterate(buffer)
         except StreamClosed:
             buffer.finish()
@@ -142,7 +143,8 @@ class LoopProducer(ItemProducer):
     async def _run(self, buffer: ReplyBuffer) -> None:
         try:
             try:
-                await self._produce(buffer)
+                with HandlerScope():
+                    await self._produce(buffer)
             finally:
                 await close_iterator(self._iterator)
         except Exception:  # noqa: BLE001  # logged later, or sent to the caller

@@ -6,6 +6,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 
 import pytest
 
@@ -14,6 +15,7 @@ from tests.live.patient import PATIENT
 from tests.live.processes import TIMEOUT, wait_until
 from tests.released import HERE, unpack
 from twisted_p2p import AsyncNetwork, Network, NoAnswer, NoHandler, SendBufferFull
+from twisted_p2p.nodes.handler_scope import in_direct_handler
 from twisted_p2p.nodes.sends import drain, inbox, sender
 from twisted_p2p.nodes.sends.drain import InboxDrain
 
@@ -236,3 +238,42 @@ def test_asyncio_peer_and_release_1_7_0_reply_to_each_other(peers, tmp_path):
                 assert (await asyncio.wait_for(finished.get(), TIMEOUT)).origin == other.id
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("streams", [False, True])
+def test_context_counts_as_a_threaded_handler_only_until_that_has_returned(pair, streams):
+    (ann, bob), contexts = pair, []
+
+    def handle(request):
+        contexts.append(copy_context())
+        return bool(in_direct_handler.get())
+
+    bob.on_direct((lambda request: map(handle, [request])) if streams else handle)
+    assert ([*ann.ask_stream(bob.id, 0)] if streams else [ann.ask(bob.id, 0)]) == [True]
+    assert not contexts[0][in_direct_handler]
+
+
+@pytest.mark.parametrize("streams", [False, True])
+def test_task_counts_as_an_asyncio_handler_only_until_that_has_returned(streams):
+    async def main():
+        returned, tasks = asyncio.Event(), []
+
+        async def is_handler(after):
+            await after
+            return bool(in_direct_handler.get())
+
+        async def handle(request):
+            tasks.append(asyncio.create_task(is_handler(returned.wait())))
+            return await asyncio.create_task(is_handler(asyncio.sleep(0)))
+
+        async def produce(request):
+            yield await handle(request)
+
+        async with AsyncNetwork(config=PATIENT) as ann, AsyncNetwork(config=PATIENT) as bob:
+            bob.on_direct(produce if streams else handle)
+            await ann.join_network(*bob.address)
+            during = [each async for each in ann.ask_stream(bob.id, 0)] if streams else [await ann.ask(bob.id, 0)]
+            returned.set()
+            return during, await tasks[0]
+
+    assert asyncio.run(main()) == ([True], False)

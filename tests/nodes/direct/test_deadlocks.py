@@ -128,6 +128,44 @@ class CycleTests(CycleCase):
             events = logged(self)
             self.assertEqual(self.send_under_lock(count, seconds, latency=(latency,) * 2), ([*range(count)],) * 2)
             self.assertIn("wait=False", "".join(texts(events)))
+            self.assertIn("config=attrs.evolve(twisted_p2p.LAN, confirm_growth=50)", "".join(texts(events)))
+
+    def test_later_bursts_under_a_lock_do_not_repeat_the_stall_up_to_sixteen_messages(self):
+        nodes, locks = self.make_nodes(2), (DeferredLock(), DeferredLock())
+
+        async def announce(node, to, count):
+            for number in range(count):
+                await node.send(to.peer, number)
+
+        for node, lock in zip(nodes, locks, strict=True):
+            node.on_direct(lambda message, lock=lock: lock.run(self.got.append, message.value))
+        for count, seconds, completes in (30, 100, True), (17, 3, True), (17, 3, True), (18, 3, False):
+            self.got.clear()
+            for node, to, lock in zip(nodes, nodes[::-1], locks, strict=True):
+                lock.run(announce, node, to, count)
+            self.network.advance(seconds)
+            self.assertEqual(len(self.got), 2 * count * completes)
+
+    def test_task_that_outlives_its_handler_keeps_the_backpressure_of_slow_jobs(self):
+        async def produce(node, to):
+            for number in range(100):
+                await node.send(to, number, "job")
+                self.confirmed.append(number)
+
+        def start(node, message):
+            Deferred.fromCoroutine(produce(node, message.origin))
+
+        async def start_in_coroutine(node, message):
+            start(node, message)
+
+        for handler in start, start_in_coroutine:
+            nodes = self.make_nodes(2)
+            for node, to in nodes, nodes[::-1]:
+                node.on_direct(lambda message, node=node, handler=handler: handler(node, message))
+                node.on_direct(lambda job: (self.got.append(job), deferLater(self.network.world, 4))[1], "job")
+                node.send(to.peer, "start")
+            self.network.advance(15)
+            self.assertEqual((len(self.got), len(self.confirmed)), (8, 10))
 
     def test_burst_under_a_lock_completes_within_seconds_with_quick_growth(self):
         config = attrs.evolve(LAN, confirm_growth=50)

@@ -13,6 +13,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
+from twisted_p2p.nodes.handler_scope import HandlerScope
 from twisted_p2p.nodes.replies.buffer import ReplyBuffer
 
 AnyIterator = Iterator[Any] | AsyncIterator[Any]
@@ -94,7 +95,8 @@ class ReactorProducer(ItemProducer):
     async def _run(self, buffer: ReplyBuffer) -> None:
         try:
             try:
-                await self._produce(buffer)
+                with HandlerScope():
+                    await self._produce(buffer)
             finally:
                 await close_iterator(self._iterator)
         except GeneratorExit:  # this coroutine is being garbage-collected

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_p2p.nodes.direct_messaging import in_direct_handler as in_direct_handler
+from twisted_p2p.nodes.handler_scope import in_direct_handler
 from twisted_p2p.nodes.sends.inbox import Inbox
 
 STUCK_TIMEOUT, HURRIED_TIMEOUT = 120.0, 10.0
@@ -30,15 +30,16 @@ R = TypeVar("R")
 
 def as_caller(function: Callable[[A], R]) -> Callable[[A], R]:
     """Wrap a function for the reactor thread, so that it sees the caller's `in_direct_handler`."""
+    scope = in_direct_handler.get()
 
     def call(argument: A) -> R:
-        token = in_direct_handler.set(True)
+        token = in_direct_handler.set(scope)
         try:
             return function(argument)
         finally:
             in_direct_handler.reset(token)
 
-    return call if in_direct_handler.get() else function
+    return call if scope else function
 
 
 @attrs.define(eq=False, repr=False)

@@ -17,6 +17,7 @@ import attrs
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
+from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.direct_messaging import Direct, DirectHandler, DirectMessaging, PendingDelivery
 from twisted_p2p.nodes.wire_errors import HANDLER_FAILED, NOT_ADMITTED, RequestRefused
@@ -27,6 +28,12 @@ DOUBLING_TIME = 0.25
 """In a proven cycle, a queue may owe one message, doubled for each such period of one stall."""
 SUSPICION_PERIOD = 12.0
 """In a suspected cycle, it may owe one, and n more for the nth such period. The sender logs its wait in the first."""
+MAX_KEPT_ALLOWANCE, KEEP_AFTER = 16, 1.0
+"""A sender keeps this much of the allowance from its latest suspected cycle that has lasted these seconds.
+
+Otherwise, a program that sends under a lock would repeat the whole wait in every round.
+"""
+_MAX_KEPT_SENDERS = 1_024
 MAX_URGENT_RATE = 4
 """The messages per second of one stall that it may owe at most to keep calls from timing out."""
 OVERTAKE_AFTER = 1.0
@@ -119,6 +126,7 @@ class Inbox:
     _unfinished: set[_QueuedMessage] = attrs.field(factory=set)
     """The messages that were confirmed early or have a `delivery`, until their handlers return."""
     _queues: dict[str, _SenderQueue] = attrs.field(factory=dict)
+    _kept_allowances: dict[str, int] = attrs.field(factory=dict)
 
     @property
     def owed(self) -> int:
@@ -240,6 +248,9 @@ class Inbox:
             if not is_proven:
                 periods = (now - queue.deadlocked_at) * growth / SUSPICION_PERIOD
                 queue.suspected_allowance = 1 + int(periods * (periods + 1) / 2)
+                if now >= queue.deadlocked_at + KEEP_AFTER:
+                    kept = min(queue.suspected_allowance, MAX_KEPT_ALLOWANCE)
+                    put_bounded(self._kept_allowances, sender, kept, _MAX_KEPT_SENDERS)
                 if is_urgent:
                     most = 1 + int((now - queue.deadlocked_at) * MAX_URGENT_RATE)
                     queue.suspected_allowance = max(queue.suspected_allowance, min(len(queue.owed) + 1, most))
@@ -255,7 +266,8 @@ class Inbox:
             if not (self._may_owe(first, queue) and first.delivery is not None and first.delivery.try_reserve()):
                 return
             self._owe(first, queue)
-        allowance = queue.proven_allowance if is_proven else queue.suspected_allowance
+        suspected = max(queue.suspected_allowance, self._kept_allowances.get(sender, 1))
+        allowance = queue.proven_allowance if is_proven else suspected
         while queue.waiting and len(queue.owed) < allowance and self._may_owe(queue.waiting[0], queue):
             message = queue.waiting.popleft()
             try:

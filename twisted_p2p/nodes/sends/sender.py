@@ -29,7 +29,8 @@ REPORT_DELAY = 0.5
 """The seconds for which lost messages are collected. This also paces a callback that sends them again."""
 STALL_ADVICE = (
     "That peer's handler is slow or stuck, or the peers wait for each other. Pass wait=False or a timeout to send(), "
-    "above all in a handler or under a lock."
+    "above all in a handler or under a lock. If peers must send under a lock, create them with "
+    "config=attrs.evolve(twisted_p2p.LAN, confirm_growth=50), or set confirm_growth = 50 under [protocol]."
 )
 
 _log = Logger()
