@@ -2,7 +2,7 @@
 
 cosmic-ray supplies the mutations, apart from two kinds: deleting a statement, and dropping one operand of a compound
 condition. A first run records which tests reach the mutated statements, and each mutant then runs only those. Mutants
-exist only in the memory of a forked process.
+exist only in the memory of a forked process, except in the second pass (`mutation_live`).
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ import tempfile
 import time
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterator
+from functools import partial
 from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from types import CodeType, FunctionType
@@ -42,6 +43,8 @@ from twisted.trial.reporter import TestResult
 from twisted.trial.runner import TestLoader
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import mutation_guards
+from tests.mutation_live import TreeCopy
 from tests.seeding import hooks, seed
 
 ROOT = Path(__file__).parents[1]
@@ -238,7 +241,7 @@ def index_functions(source: str, path: Path) -> dict[tuple[int, str, tuple[str, 
 def draw_mutants(
     paths: list[Path], changed: dict[Path, Container[int]] | None, rng: random.Random, only: str | None
 ) -> Iterator[Mutant]:
-    """Yield mutants in random order. With `changed`, mutate only code that starts on one of those lines.
+    """Yield mutants in random order, or guards in the source's. With `changed`, mutate only code on those lines.
 
     Each place in the code is equally likely, however many mutations it has. Dropping an operand is a place of its own.
     """
@@ -249,11 +252,16 @@ def draw_mutants(
     places = [(path, node, True) for path, node in nodes if is_droppable(node)]
     if only == "endings":
         places = [(path, node, False) for path, node in nodes if is_ending(node)]
+    elif only == "guards":
+        places = [place for place in places if mutation_guards.is_in_condition(place[1])]
+        places += [(path, node, False) for path, node in nodes]
     elif only is None:
         places += [(path, node, False) for path, node in nodes]
-    rng.shuffle(places)
+    if only != "guards":
+        rng.shuffle(places)
+    change = mutation_guards.disable if only == "guards" else lambda node: mutate(node, rng)
     for path, place, is_dropped in places:
-        node, code = (place.parent, drop_operand(place)) if is_dropped else (place, mutate(place, rng))
+        node, code = (place.parent, drop_operand(place)) if is_dropped else (place, change(place))
         if code is None:
             continue
         lines = sources[path].splitlines(keepends=True)
@@ -332,13 +340,17 @@ def module_name(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts)
 
 
+def with_probes(mutants: list[Mutant]) -> dict[Path, ast.AST]:
+    by_path = {path: [each for each in mutants if each.path == path] for path in {each.path for each in mutants}}
+    return {path: Probes(own).visit(ast.parse(path.read_bytes())) for path, own in by_path.items()}
+
+
 def record(mutants: list[Mutant], modules: list[Path]) -> Recording:
     """Run the tests without a mutation. A test that fails already is reported and left out."""
     places = {place: index for index, place in enumerate({mutant.place for mutant in mutants})}
     reached = mmap.mmap(-1, len(places) + 1)  # shared with the processes that a test forks
     builtins.mutation_reached = lambda place: reached.__setitem__(places[place], True)
-    by_path = {path: [each for each in mutants if each.path == path] for path in {each.path for each in mutants}}
-    replace_modules({path: Probes(own).visit(ast.parse(path.read_bytes())) for path, own in by_path.items()})
+    replace_modules(with_probes(mutants))
     loader, tests, recording = TestLoader(), [], Recording({}, defaultdict(list))
     for path in modules:
         module = importlib.import_module(module_name(path))
@@ -395,6 +407,40 @@ def report(number: int, mutant: Mutant, outcome: str, detail: str) -> None:
     sys.stdout.flush()
 
 
+def judge(number: int, mutant: Mutant, recording: Recording, budget: float, run) -> str:
+    """Report and return a mutant's outcome. `run` takes tests, and returns one that fails, "", or None for a crash."""
+    reaching = choose_tests(mutant, recording)
+    starts = itertools.accumulate((recording.seconds[name] for name in reaching), initial=0)
+    names = [name for name, start in zip(reaching, starts, strict=False) if start < budget]
+    failure = run(names) if names else ""
+    outcome = "caught" if failure != "" else "survived" if names else "unreached"
+    detail = "by a timeout or crash" if failure is None else failure or f"{len(names)} of {len(reaching)} tests"
+    report(number, mutant, outcome, detail)
+    return outcome
+
+
+def second_pass(mutants: dict[int, Mutant], paths: list[str], budget: float) -> dict[int, str]:
+    """Run each mutant on those live and long tests in `paths` that reach it, and return the outcomes."""
+    files = {file for kind in ("live", "long") for file in find_files(ROOT / "tests", paths, f"{kind}_*.py")}
+    if not files:
+        sys.exit(f"There are no live or long tests in {' '.join(paths)}.")
+    probed = {path: ast.unparse(tree) for path, tree in with_probes([*mutants.values()]).items()}
+    places, recording = [*{mutant.place for mutant in mutants.values()}], Recording({}, defaultdict(list))
+
+    def run(mutant: Mutant, names: list[str]) -> str | None:
+        with tree.replaced({mutant.path: mutant.source}):
+            failed = tree.run(["-x", *names], 20 + 3 * sum(map(recording.seconds.get, names)))
+        return None if failed is None else "".join(failed[:1])
+
+    with tempfile.TemporaryDirectory() as folder:
+        tree = TreeCopy(Path(folder))
+        for name, seconds, reached in tree.record(probed, places, sorted(str(f.relative_to(ROOT)) for f in files)):
+            recording.seconds[name] = seconds
+            for place in reached:
+                recording.tests[place].append(name)
+        return {number: judge(number, each, recording, budget, partial(run, each)) for number, each in mutants.items()}
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.mutation", description=__doc__.splitlines()[0])
     add = parser.add_argument
@@ -402,9 +448,11 @@ def parse_arguments() -> argparse.Namespace:
     add("--since", metavar="COMMIT", help="mutate only the lines that have changed since this commit")
     add("--exclude", nargs="+", default=[], metavar="PATH", help="folders or modules to leave out")
     kinds = {"operands": "drop operands of compound conditions", "endings": "delete expiries, resets and renewals"}
+    kinds["guards"] = "disable refusals, resets, waits and limits, and drop the operands of their conditions"
     for kind, text in kinds.items():
         add(f"--{kind}", dest="kind", action="store_const", const=kind, help=f"only {text}")
-    add("--sample", type=int, default=100, help="number of mutants (default: 100)")
+    add("--sample", type=int, help="number of mutants (default: 100; all with --guards)")
+    add("--then", nargs="+", default=[], metavar="PATH", help="live and long tests in tests to run the survivors on")
     add("--seed", type=int, default=0, help="seed of the sample (default: 0)")
     add("--seconds", type=float, default=20, help="CPU seconds of tests after which a mutant survives (default: 20)")
     add("--only", type=int, nargs="+", metavar="NUMBER", help="run only these mutants of the sample")
@@ -416,8 +464,12 @@ def parse_arguments() -> argparse.Namespace:
         "with --since, the modules that have changed or are named after a mutated module)",
     )
     arguments = parser.parse_args()
+    arguments.sample = arguments.sample or (None if arguments.kind == "guards" else 100)
     arguments.paths = arguments.paths or (["."] if arguments.since else CRITICAL)
-    for root, names in (PACKAGE, arguments.paths + arguments.exclude), (ROOT / "tests", arguments.tests or []):
+    for root, names in (
+        (PACKAGE, arguments.paths + arguments.exclude),
+        (ROOT / "tests", [*(arguments.tests or ()), *arguments.then]),
+    ):
         for name in names:
             if not (root / name).exists():
                 parser.error(f"{root / name} does not exist")
@@ -453,26 +505,22 @@ def main() -> int:
         sys.exit(f"No test passed in {len(tests)} test modules. Name the tests with --tests.")
     print(f"{len(recording.seconds)} tests pass in {sum(recording.seconds.values()):.0f} CPU seconds.", flush=True)
 
-    outcomes, functions = Counter(), []
+    outcomes, functions = {}, []
     # The mutants that take effect at import must run before this process imports the package.
     for number, mutant in sorted(mutants.items(), key=lambda item: not item[1].needs_import):
         if not mutant.needs_import and not functions:
             functions = import_all([*mutants.values()], [*recording.seconds])
             gc.freeze()
-        reaching = choose_tests(mutant, recording)
-        starts = itertools.accumulate((recording.seconds[name] for name in reaching), initial=0)
-        names = [name for name, start in zip(reaching, starts, strict=False) if start < arguments.seconds]
-        failure = in_child(find_failure, mutant, names, recording.seconds, functions) if names else ""
-        outcome = "caught" if failure != "" else "survived" if names else "unreached"
-        outcomes[outcome] += 1
-        report(
-            number,
-            mutant,
-            outcome,
-            "by a timeout or crash" if failure is None else failure or f"{len(names)} of {len(reaching)} tests",
-        )
-    print(", ".join(f"{outcomes[outcome]} {outcome}" for outcome in ("caught", "survived", "unreached")))
-    return int(outcomes["caught"] < outcomes.total())
+        run = partial(in_child, partial(find_failure, mutant, seconds=recording.seconds, functions=functions))
+        outcomes[number] = judge(number, mutant, recording, arguments.seconds, run)
+    survivors = {number: mutant for number, mutant in mutants.items() if outcomes[number] != "caught"}
+    if survivors and arguments.then:
+        print(f"Second pass, for {len(survivors)} of {len(mutants)} mutants:", flush=True)
+        second = second_pass(survivors, arguments.then, arguments.seconds)
+        outcomes |= {number: outcome for number, outcome in second.items() if outcome != "unreached"}
+    counts = Counter(outcomes.values())
+    print(", ".join(f"{counts[outcome]} {outcome}" for outcome in ("caught", "survived", "unreached")))
+    return int(counts["caught"] < counts.total())
 
 
 if __name__ == "__main__":
