@@ -47,6 +47,9 @@ class ConfigSelectionTests(SynchronousTestCase):
         for text, expected in {"": "data-dir or port", "prot = 1": "Unknown key", 'port = "x"': "port"}.items():
             self.assertRaisesRegex(CommandLineError, f"peer.toml.*{expected}", self.select, text)
 
+    def test_port_range_is_named_as_the_reason_why_no_peer_is_identified(self) -> None:
+        self.assertRaisesRegex(CommandLineError, "port is a range. Give --port", self.select, 'port = "5051-5066"')
+
     def test_doctor_takes_its_join_settings_from_the_file(self) -> None:
         self.file.write_text('network = "shop"\nnetwork-key-file = "key"', encoding="utf-8")
         options = make_parser().parse_args(["doctor", "--join", "a:1", "--config", str(self.file)])

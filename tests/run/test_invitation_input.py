@@ -28,6 +28,9 @@ class InvitationInputTests(SynchronousTestCase):
         self.assertEqual(self.read(f" {LINE} \r\nhello\n".encode()), (LINE, b"hello\n"))
         self.assertEqual(self.read(b"\nhost:1\nhello\n"), ("host:1", b"hello\n"))
 
+    def test_file_argument_is_refused_with_the_redirection_that_works(self) -> None:
+        self.assertRaisesRegex(BadAddress, "- < FILE", self.read, b"", "@invitation.txt")
+
     def test_wrapped_or_quoted_invitation_is_read_to_its_end(self) -> None:
         """Reading continues over line breaks until the checksum matches."""
         mail = f"Hi Bob,\n\n> \u201c{LINE[:72]}\n>\n> {LINE[72:]}\u201d\nhello\n"

@@ -46,6 +46,8 @@ def find_configured_peer(options: Namespace) -> ControlClient:
                 raise
     if folder is None:
         # The only running peer may be an unrelated one, which a command such as `leave` must not reach.
+        if isinstance(ports, range):
+            raise CommandLineError(f"{path} does not identify one peer, because its port is a range. Give --port.")
         raise CommandLineError(f"{path} does not identify one peer. Set data-dir or port in it, or give --port.")
     return find_peer(str(folder), None)
 

@@ -14,7 +14,7 @@ from typing import Any
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
-from twisted_p2p.core.address_parsing import address_text, read_contact
+from twisted_p2p.core.address_parsing import address_text, in_port_ranges, read_seeds
 from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind, is_invitation, read_invitation
 from twisted_p2p.core.ip_ranges import is_this_machine
 from twisted_p2p.core.links.network_check import is_on_lan
@@ -62,7 +62,7 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
     invitation by name is only checked, so that it stays unused and no member is added.
 
     Args:
-        address: HOST:PORT, or an invitation, which includes the network name and key.
+        address: HOST:PORT[-LAST], or an invitation, which includes the network name and key.
         settings: Arguments for the temporary `Network`, such as `network_key_file`.
 
     Raises:
@@ -76,8 +76,7 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
         network, contacts = invitation.network, invitation.addresses
         grace = DISCOVERY_WAIT if is_on_lan(invitation) else 0.0
     else:
-        contacts = [read_contact(address, None)]
-        to = address_text(*contacts[0])
+        contacts = read_seeds(address)
     failures: dict[tuple[str, int], Changed] = {}
 
     def changed(change: Changed) -> None:
@@ -140,7 +139,8 @@ def _wait(
 
     The confirmation of a checked invitation arrives as a failure, and ends the wait.
     """
-    deadline = time.monotonic() + JOIN_TIMEOUT * len(contacts)
+    rounds = 1 if in_port_ranges(contacts) else len(contacts)  # The ports of a range are dialled at once.
+    deadline = time.monotonic() + JOIN_TIMEOUT * rounds
     with contextlib.suppress(queue.Empty):
         while (why := reasons.get(timeout=max(0.0, deadline - time.monotonic()))) is not None:
             failures[why.ip_addr, why.port] = why

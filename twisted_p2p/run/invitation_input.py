@@ -34,6 +34,8 @@ def read_join(text: str, fd: int = 0, timeout: float = NEXT_LINE_TIMEOUT) -> str
     Raises:
         BadAddress: The input has no complete invitation. The message never quotes the input.
     """
+    if text.startswith("@") and not is_invitation(text):
+        raise BadAddress("to read an invitation from a file, write - < FILE instead of @FILE.")
     if text != "-":
         return text
     if os.isatty(fd):

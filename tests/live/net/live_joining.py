@@ -227,3 +227,11 @@ def test_chat_blockchain_and_files_examples_connect_with_the_lan_option(
     (tmp_path / "files0" / "film.mkv").write_text("a film")
     pair("files", "Other peers find", str(tmp_path / "files{}"))[1].wait_output("Updated: 1 written")
     assert (tmp_path / "files1" / "film.mkv").read_text() == "a film"
+
+
+def test_doctor_joins_through_a_port_range(lab: NatLab, peers: Peers) -> None:
+    (ann, _), _ = lab.lans
+    p2p(peers, ann, "run", "--genesis").wait_output("is up")
+    doctor = p2p(peers, ann, "doctor", "--join", f"127.0.0.1:{PORT - 2}-{PORT + 2}")
+    assert doctor.wait_end() == 0, doctor.output
+    assert f"127.0.0.1:{PORT} accepts connections" in doctor.stdout
