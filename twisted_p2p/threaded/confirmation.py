@@ -25,15 +25,15 @@ class Confirmation:
         """Start the timeout. Called in the reactor thread; unless noted, the methods may be called in any thread."""
         self._reactor, self._delivery = reactor, delivery
         self._lock = threading.Lock()
-        self._is_confirmed = self._is_refused = self.is_owed = False
-        delivery.is_owed = lambda: self.is_owed
+        self._is_confirmed = self._is_refused = self._has_started = self.is_owed = False
+        delivery.is_owed, delivery.abandon = lambda: self.is_owed, self._abandon
         self._timer = reactor.callLater(START_TIMEOUT, self._on_timeout)
 
     def on_started(self, is_owed: bool) -> None:
         """Confirm the message, because its handler is about to be called."""
         with self._lock:
             is_new = not (self._is_confirmed or self._is_refused)
-            self._is_confirmed, self.is_owed = True, is_owed
+            self._is_confirmed, self._has_started, self.is_owed = True, True, is_owed
         if is_new:
             self._reactor.callFromThread(self._send)
 
@@ -46,6 +46,10 @@ class Confirmation:
     def cancel(self) -> None:
         """Stop the timeout of a message that was never queued. Called in the reactor thread."""
         self._timer.cancel()
+
+    def _abandon(self) -> None:
+        with self._lock:
+            self.is_owed &= not self._has_started
 
     def _on_timeout(self) -> None:
         with self._lock:

@@ -18,6 +18,8 @@ from twisted_p2p import AsyncNetwork, Network, NoAnswer, NoHandler, SendBufferFu
 from twisted_p2p.nodes.handler_scope import in_direct_handler
 from twisted_p2p.nodes.sends import drain, inbox, sender
 from twisted_p2p.nodes.sends.drain import InboxDrain
+from twisted_p2p.nodes.stop_wait import StopRequest
+from twisted_p2p.threaded.node_thread import NodeThread
 
 
 @pytest.fixture
@@ -116,6 +118,35 @@ def test_stop_waits_for_a_handler_that_starts_while_the_peer_leaves_even_if_it_a
         with bob:
             queue_message(bob, lambda: work(bob.stop))
     assert handled.is_set()
+
+
+@pytest.mark.parametrize("has_started", [True, False])
+def test_interrupted_stop_resumes_its_wait_for_a_queued_handler_but_not_for_a_running_one(
+    queue_message, monkeypatch, has_started
+):
+    monkeypatch.setattr(StopRequest, "covers", lambda *_: False)
+    monkeypatch.setattr(drain, "HURRIED_TIMEOUT", 2 * TIMEOUT)
+    started, released, handled, leave = threading.Event(), threading.Event(), threading.Event(), NodeThread._leave
+
+    def work():
+        started.set()
+        released.wait(TIMEOUT if has_started else 0.3)
+        handled.set()
+
+    def interrupt(run):
+        monkeypatch.setattr(NodeThread, "_leave", leave)
+        if has_started:
+            run.begin_leaving(is_interrupted=False)
+            assert started.wait(TIMEOUT)
+        raise KeyboardInterrupt
+
+    with Network(config=PATIENT) as bob:
+        queue_message(bob, work)
+        monkeypatch.setattr(NodeThread, "_leave", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            bob.stop()
+    assert handled.is_set() != has_started
+    released.set()
 
 
 def test_handler_of_another_peer_waits_for_the_queued_message_when_it_stops_this_one(queue_message, pair):

@@ -134,6 +134,12 @@ class Inbox:
         messages = self._unfinished.copy()
         return sum(each.is_early or (each.delivery is not None and each.delivery.is_owed()) for each in messages)
 
+    def abandon_running(self) -> None:
+        """Let a stop end without the running handlers, unless their messages were confirmed early. Thread-safe."""
+        for message in self._unfinished.copy():
+            if (delivery := message.delivery) is not None and delivery.abandon is not None:
+                delivery.abandon()
+
     def put(self, number: int, direct: Direct, size: int) -> None:
         """Queue a message of `size` bytes. The core's limits on open requests bound the queue."""
         queue = self._queues.get(direct.origin) or self._queues.setdefault(direct.origin, _SenderQueue())
