@@ -102,6 +102,14 @@ def fuzz_tunnel(data: bytes) -> None:
             trunks[side].on_drained() if trunks[side].is_congested else trunks[side].on_congested()
     for trunk in trunks:
         trunk.on_connection_lost() if is_cut else trunk.on_drained()
+    close_all(ends, settle)
+    check_outcome(ends, is_cut)
+    for pool, trunk in zip(pools, trunks, strict=True):
+        assert not (pool.tunnels.channels or pool.tunnels.unread or trunk.tunnel_bytes or trunk.tunnel_count)
+
+
+def close_all(ends, settle) -> None:
+    """Let all applications read to the end, and close."""
     # Two ends that both close with full windows would wait for each other, as in TCP.
     stuck = [pair for pair in zip(*ends, strict=True) if all(each.transport.disconnecting for each in pair)]
     for end in (*ends[0], *ends[1]):
@@ -113,6 +121,10 @@ def fuzz_tunnel(data: bytes) -> None:
     for pair in stuck:
         pair[0].transport.abortConnection()
     settle()
+
+
+def check_outcome(ends, is_cut: bool) -> None:
+    """Check what each application has read, and how its connection has ended."""
     for pair in zip(*ends, strict=True):
         for reader, writer in pair, pair[::-1]:
             got = reader.protocol.data
@@ -124,5 +136,3 @@ def fuzz_tunnel(data: bytes) -> None:
             has_failed = is_cut or reader.has_aborted or writer.has_aborted or reader.transport.disconnecting
             if not (has_failed or writer.transport.disconnecting):
                 assert (len(got), reader.protocol.end) == (writer.written, ConnectionDone), "data was lost"
-    for pool, trunk in zip(pools, trunks, strict=True):
-        assert not (pool.tunnels.channels or pool.tunnels.unread or trunk.tunnel_bytes or trunk.tunnel_count)

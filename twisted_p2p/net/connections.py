@@ -27,6 +27,7 @@ from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.proxy_url import PROXY_ERRORS, Proxy
 from twisted_p2p.core.queries import accepts_marks, has_met_peers, is_link_congested, is_link_open
 from twisted_p2p.core.shell_interface import ShellCounters
+from twisted_p2p.core.trunks.trunk import Trunk
 from twisted_p2p.net.dial_errors import DialErrorHistory
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory, LinkProtocol, RawLinkHandler
@@ -156,6 +157,8 @@ class ConnectionManager:
         if link is not None:
             by = "the remote peer" if action.is_remote else "this peer"
             self.debug("Link {link} is closed by {by}: {why}.", link=action.link, by=by, why=action.reason.value)
+            if isinstance(link.handler, Trunk):
+                link.handler.on_hangup(action)
             link.hang_up(action.abort)
 
     def pause(self, action: PauseReading) -> None:

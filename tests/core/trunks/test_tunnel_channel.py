@@ -5,7 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.trunks.test_trunk import Buffer
 from twisted_p2p.core.actions import HandOver
-from twisted_p2p.core.trunks import tunnel_channel
+from twisted_p2p.core.trunks import tunnel_table
 from twisted_p2p.core.trunks.pool import GroupPort, TrunkPool
 from twisted_p2p.core.trunks.trunk import CONTROL_BURST, HEADER, TUNNEL_OPEN_BURST, FrameType, OpenFailure, Reset
 from twisted_p2p.core.trunks.tunnel_channel import MAX_WINDOW, MIN_WINDOW
@@ -59,8 +59,8 @@ class LimitTests(ChannelCase):
         self.assertEqual((greedy.events, other.events), (["on_connection_lost"], []))
 
     def test_unread_data_refuses_new_connections_before_it_resets_any(self):
-        self.patch(tunnel_channel, "UNREAD_FOR_REFUSAL", 10)
-        self.patch(tunnel_channel, "MAX_UNREAD", 20)
+        self.patch(tunnel_table, "UNREAD_FOR_REFUSAL", 10)
+        self.patch(tunnel_table, "MAX_UNREAD", 20)
         self.open(1), self.open(3)
         self.receive(FrameType.DATA, 1, data=bytes(10))
         self.receive(FrameType.OPEN, 5, data=b":db")
@@ -69,7 +69,8 @@ class LimitTests(ChannelCase):
         self.assertEqual(self.sent(), [(FrameType.CLOSE, 5, Reset.BUSY), (FrameType.CLOSE, 3, Reset.OVERFLOW)])
 
     def test_limit_on_all_connections_applies_in_both_directions(self):
-        self.patch(tunnel_channel, "MAX_CONNECTIONS", 1)
+        self.patch(tunnel_table, "MAX_CONNECTIONS", 1)
+        self.patch(tunnel_table, "RESERVED_CONNECTIONS", 0)
         self.open(1)
         results = []
         self.trunk.open(":db", results.append)

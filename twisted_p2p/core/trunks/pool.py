@@ -9,6 +9,7 @@ from twisted_p2p.core.actions import HandOver, Reason
 from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.core.trunks.naming import peer_at
+from twisted_p2p.core.trunks.resumption import ResumptionMonitor
 from twisted_p2p.core.trunks.trunk import (
     KEEPALIVE_INTERVAL,
     SILENCE_TIMEOUT,
@@ -20,12 +21,14 @@ from twisted_p2p.core.trunks.trunk import (
     Trunk,
     Wire,
 )
-from twisted_p2p.core.trunks.tunnel_channel import TunnelTable
+from twisted_p2p.core.trunks.tunnel_table import TunnelTable
 
 MAX_HELD_BYTES = 2**25
 """The limit on what all paused channels hold together. A channel that exceeds it is closed."""
 UPGRADE_INTERVAL = 120.0
 """Seconds between attempts to replace a relayed trunk with a direct one."""
+EARLY_UPGRADE_DELAY = 10.0
+"""The same after an interruption, whose first trunk may be relayed only because a new address was not yet known."""
 SUSPICION_DELAY = 10.0
 """Seconds for which dials to a peer that is alive in the main network may fail before its group suspects it."""
 CHANNEL_BINDING = b"trunk"
@@ -52,6 +55,8 @@ class TrunkPool:
         self.fade_timeout: Callable[[str], float] = lambda peer: 0.0
         self.ports: dict[str, GroupPort] = {}
         self.tunnels = TunnelTable()
+        self.resumption: ResumptionMonitor | None = None
+        self.on_attached: Callable[[], object] | None = None
         self.trunks: dict[str, list[Trunk]] = {}
         self._waiting: dict[str, tuple[float, list[tuple[str, OpenCallback]]]] = {}
         """For each peer that is being dialled: the deadline, and the channels to open."""
@@ -78,7 +83,14 @@ class TrunkPool:
         """Return whether a tunnel connection waits for a trunk to a peer, or has used one that is still open."""
         names = [name for name, _ in self._waiting.get(peer, (0.0, []))[1]]
         has_used = any(trunk.has_had_tunnel for trunk in self.trunks.get(peer, ()))
-        return has_used or any(name.startswith(TUNNEL_PREFIX) for name in names)
+        return has_used or self._is_interrupted(peer) or any(name.startswith(TUNNEL_PREFIX) for name in names)
+
+    def _is_interrupted(self, peer: str) -> bool:
+        return self.resumption is not None and peer in self.resumption.interruptions
+
+    def has_connections(self, peer: str, link: int) -> bool:
+        """Return whether the trunk on a link of the main network carries tunnel connections."""
+        return any(trunk.link == link and trunk.tunnel_count for trunk in self.trunks.get(peer, ()))
 
     def dial_back(self, peer: str, dial: Callable[[str], object]) -> None:
         """Call `dial` for a peer that has asked for a trunk, at a limited rate."""
@@ -91,14 +103,17 @@ class TrunkPool:
         """Return the best trunk to a peer. Both ends prefer the same one, so that a duplicate becomes idle."""
         return max(
             (trunk for trunk in reversed(self.trunks.get(peer, ())) if trunk.is_ready and not trunk.is_dormant),
-            key=lambda trunk: (trunk.is_responsive, not trunk.is_relayed, trunk.is_ours == (self._own < peer)),
+            key=lambda trunk: (trunk.is_responsive, trunk.rank, trunk.is_ours == (self._own < peer)),
             default=None,
         )
 
     def attach(self, handover: HandOver, wire: Wire) -> Trunk:
         """Create the trunk for a connection that the core has handed over. Call `start` once it receives events."""
         trunk = Trunk(self, wire, handover.peer, handover.is_ours, handover.is_relayed)
+        trunk.link = handover.link
         self.trunks.setdefault(trunk.peer, []).append(trunk)
+        if self.on_attached is not None:
+            self.on_attached()
         return trunk
 
     def start(self, trunk: Trunk) -> None:
@@ -125,6 +140,9 @@ class TrunkPool:
         recently = self.clock.seconds() - SILENCE_TIMEOUT
         others = [other for other in self.trunks[trunk.peer] if other.is_ready or not other.is_ours]
         others = [other for other in others if not other.is_dormant]
+        if self._is_interrupted(trunk.peer):
+            others = [other for other in others if other.is_responsive]
+        others = [other for other in others if not (other.tunnel_count and other.rank < trunk.rank)]
         return [other for other in others if trunk.is_relayed or (not other.is_relayed and other.opened_at > recently)]
 
     def _resume_held(self, peer: str) -> None:
@@ -135,7 +153,8 @@ class TrunkPool:
 
     def on_dial_failed(self, peer: str) -> None:
         """Use the fallback, unless the dial was only meant to replace a trunk."""
-        if not self._is_stopped and (peer in self._waiting or peer not in self.trunks):
+        is_cut_off = self._is_interrupted(peer) and not any(each.is_responsive for each in self.trunks.get(peer, ()))
+        if not self._is_stopped and (peer in self._waiting or peer not in self.trunks or is_cut_off):
             self.fall_back(peer)
 
     def fail_waiting(self, peer: str) -> None:
@@ -153,7 +172,7 @@ class TrunkPool:
             self.fail_waiting(peer)
 
     def _schedule_check(self) -> None:
-        if self._timer is None and (self.trunks or self._waiting) and not self._is_stopped:
+        if self._timer is None and (self.trunks or self._waiting or self.tunnels.resumable) and not self._is_stopped:
             self._timer = self.clock.callLater(_CHECK_INTERVAL, self._check)
 
     def _check(self) -> None:
@@ -169,10 +188,15 @@ class TrunkPool:
                 if not trunk.is_closed:
                     trunk.check()
             if best is not None and best.is_relayed and best.is_ours and not best.is_closed:
-                self._try_upgrade(peer, now)
+                self._try_upgrade(best, now)
+        if self.resumption is not None:
+            self.resumption.check()
 
-    def _try_upgrade(self, peer: str, now: float) -> None:
-        if self._upgrade_at.setdefault(peer, now + UPGRADE_INTERVAL) <= now and self._may_go_direct(peer):
+    def _try_upgrade(self, trunk: Trunk, now: float) -> None:
+        peer, wants_circuit = trunk.peer, not trunk.link and trunk.tunnel_count and trunk.can_resume
+        if self._upgrade_at.setdefault(peer, now + UPGRADE_INTERVAL) <= now and (
+            wants_circuit or self._may_go_direct(peer)
+        ):
             del self._upgrade_at[peer]
             self._dial(peer)
 
@@ -191,6 +215,10 @@ class TrunkPool:
     def on_ready(self, trunk: Trunk) -> None:
         """See `TrunkOwner`."""
         trunk.is_ready = True
+        if self._is_interrupted(trunk.peer):
+            self._upgrade_at[trunk.peer] = self.clock.seconds() + EARLY_UPGRADE_DELAY
+        if self.resumption is not None:
+            self.resumption.on_trunk_ready(trunk.peer)
         for group, callback in self._waiting.pop(trunk.peer, (0.0, []))[1]:
             self.open(trunk.peer, group, callback)
         self._resume_held(trunk.peer)

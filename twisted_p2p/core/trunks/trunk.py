@@ -9,16 +9,19 @@ from __future__ import annotations
 import enum
 import re
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+from twisted_p2p.core.actions import Hangup, Reason
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.core.trunks.naming import MAX_NAME_LENGTH
 
 HEADER = struct.Struct(">BII")
 """The type of a frame, its channel, and a value whose meaning depends on the type."""
+POSITION = struct.Struct(">Q?QQi")
+"""The encoding of a `Position`."""
 WINDOW = 2**20
 """The unacknowledged bytes at which a channel is congested. Its last write may exceed the window."""
 MAX_CHANNELS = 1_000
@@ -27,7 +30,11 @@ TUNNEL_PREFIX = ":"
 """Distinguishes the name of a tunnel from that of a group, in OPEN."""
 MAX_TUNNEL_CHANNELS, TUNNEL_OPEN_BURST, TUNNEL_OPEN_INTERVAL = 900, 2_000, 0.001
 TUNNEL_SILENCE_TIMEOUT = 120.0
-"""The outage in seconds that a tunnel connection survives. Unlike a group's link, it cannot reconnect."""
+"""The seconds for which a silent trunk stays open for its tunnel connections."""
+BUSY_PERIOD, BUSY_KEEPALIVE_INTERVAL, STALL_TIME = 30.0, 0.5, 3.5
+"""For this period after the traffic of a resumable connection, a trunk counts as stalled after a short silence, so that
+another is dialled. Keepalives are frequent for twice the period, because the ends see that traffic at different times.
+"""
 CONTROL_BURST, CONTROL_INTERVAL = 4_000, 0.005
 """The rate limit on frames other than DATA and CREDIT: the burst size, and the seconds between further frames."""
 KEEPALIVE_INTERVAL, SILENCE_TIMEOUT, CONGESTION_TIMEOUT = 4.0, 20.0, 120.0
@@ -50,14 +57,44 @@ def keepalive_interval(config: Config) -> float:
 class FrameType(enum.IntEnum):
     """The first byte of a frame."""
 
-    PING = 0  # proposes a keepalive interval of `value` seconds
+    PING = 0  # proposes a keepalive interval of `value` seconds; the channel number is the sender's run tag
     OPEN = 1  # followed by the name of a group or a tunnel, of `value` bytes
-    ACCEPT = 2
+    ACCEPT = 2  # `value` is the serial number of a resumable tunnel connection, or 0
     DENY = 3  # the sender is not in the group, or does not offer the tunnel
     DATA = 4  # followed by `value` bytes
     CREDIT = 5  # acknowledges `value` bytes
     CLOSE = 6  # for a tunnel connection, `value` is a `Reset`
     FIN = 7  # ends the data of a tunnel connection; `value` is 1 if the sender has also stopped reading
+    RESUME = 8  # moves a tunnel connection to this channel; like the next three, followed by a `Position`
+    RESUMED = 9
+    QUERY = 10  # asks for ENDED if the connection no longer exists
+    ENDED = 11
+
+
+_POSITION_FRAMES = frozenset({FrameType.RESUME, FrameType.RESUMED, FrameType.QUERY, FrameType.ENDED})
+
+
+def _payload_size(kind: int, value: int) -> int:
+    """Return the bytes that follow the header of a control frame, or 0 if `value` is not a valid length."""
+    if kind == FrameType.OPEN:
+        return value if value <= MAX_NAME_LENGTH else 0
+    return value if value == POSITION.size and kind in _POSITION_FRAMES else 0
+
+
+class Position(NamedTuple):
+    """How far one end of a tunnel connection has got.
+
+    Attributes:
+        is_client: Whether that end has opened the connection.
+        received, granted: The sums of the data that it has received, and of the credit that it has granted.
+        detail: For RESUME, the number of the move. For ENDED, a `Reset`, or -1 after a clean end.
+    """
+
+    id: int
+    is_client: bool
+    received: int = 0
+    granted: int = 0
+    detail: int = 0
 
 
 class Reset(enum.IntEnum):
@@ -68,7 +105,9 @@ class Reset(enum.IntEnum):
     NO_TARGET = 2
     STOPPED = 3
     OVERFLOW = 4
-    TRUNK_LOST = -1  # never sent
+    TRUNK_LOST = 5
+    REVOKED = 6
+    EXPIRED = 7
 
     @classmethod
     def _missing_(cls, value: object) -> Reset:
@@ -87,6 +126,7 @@ class OpenFailure(enum.Enum):
 
 
 _FAILURE_BY_RESET = {Reset.BUSY: OpenFailure.BUSY, Reset.NO_TARGET: OpenFailure.NO_TARGET}
+_RESET_BY_HANGUP = {Reason.BANNED: Reset.REVOKED, Reason.NOT_ADMITTED: Reset.REVOKED, Reason.LEAVING: Reset.STOPPED}
 
 
 class Clock(Protocol):
@@ -141,15 +181,20 @@ OpenCallback = Callable[["Channel | OpenFailure"], object]
 class TunnelOwner(Protocol):
     """The members of `TunnelTable` that a trunk uses."""
 
-    @property
-    def is_full(self) -> bool:
-        """Whether the peer takes no further connection."""
+    run_tag: int
+    """Distinguishes this run of the peer from earlier ones. It is 0 if connections cannot resume."""
+
+    def has_room(self, peer: str, name: str, opening: int, opening_names: Iterable[str]) -> bool:
+        """Return whether a tunnel may have another connection with a peer, besides those that are being opened."""
+
+    def on_position(self, trunk: Trunk, kind: int, number: int, payload: bytes) -> bool:
+        """Handle a frame with a `Position`, and return whether it is valid."""
 
     def acceptor_of(self, name: str, peer: str) -> Callable[[Any], object] | None:
         """Return the function that accepts or resets a peer's channel to a tunnel, or None to deny it."""
 
-    def make_channel(self, trunk: Trunk, number: int, name: str, is_inbound: bool) -> Channel:
-        """Create the channel of a connection."""
+    def make_channel(self, trunk: Trunk, number: int, name: str, is_inbound: bool, serial: int) -> Channel:
+        """Create the channel of a connection. `serial` is the value of its ACCEPT, if that has been received."""
 
 
 class TrunkOwner(Protocol):
@@ -246,6 +291,13 @@ class Channel:
             self.trunk.send(FrameType.CLOSE, self.number)
             self.end()
 
+    def on_trunk_lost(self) -> None:
+        """Handle the end of the trunk."""
+        self.end()
+
+    def give_up(self, reason: Reset) -> None:
+        """Prevent a move to another trunk. A group's link never moves."""
+
     def end(self, reason: Reset = Reset.TRUNK_LOST) -> None:
         """Release the channel, and notify the handler once the current call has returned."""
         if not self.is_closed:
@@ -265,9 +317,15 @@ class Trunk:
         is_dormant: Whether the remote end is silent, and the trunk stays open only for its tunnel connections.
         tunnel_count, tunnel_bytes: The number of tunnel connections, and their unacknowledged bytes.
         overflow: The bytes that were written since the connection's buffer became full.
+        link: The id of the main network's link, or 0 for a request trunk.
+        remote_tag: The remote end's run tag, once a PING has carried one.
+        broken_at: When the connection has closed, if the trunk had worked until then.
     """
 
     carrier: Carrier | None = None
+    broken_at: float | None = None
+    link = remote_tag = _sent_tag = 0
+    _busy_since = _busy_at = -inf
 
     def __init__(self, owner: TrunkOwner, wire: Wire, peer: str, is_ours: bool, is_relayed: bool = False) -> None:
         self.owner, self.wire, self.peer, self.is_ours, self.is_relayed = owner, wire, peer, is_ours, is_relayed
@@ -299,46 +357,92 @@ class Trunk:
                 self.overflow += len(payload)
             self.wire.write(HEADER.pack(kind, number, value) + payload)
 
+    def send_position(self, kind: FrameType, number: int, position: Position) -> None:
+        """Write a frame that refers to a resumable connection."""
+        self.announce_tag()
+        self.send(kind, number, POSITION.size, POSITION.pack(*position))
+
     def ping(self) -> None:
         """Send a keepalive."""
-        self.send(FrameType.PING, 0, int(self.owner.keepalive) if self.owner.keepalive > KEEPALIVE_INTERVAL else 0)
+        self._sent_tag, keepalive = self.owner.tunnels.run_tag, self.owner.keepalive
+        self.send(FrameType.PING, self._sent_tag, int(keepalive) if keepalive > KEEPALIVE_INTERVAL else 0)
+
+    def announce_tag(self) -> None:
+        """Send our run tag, unless a keepalive has carried it."""
+        if self._sent_tag != self.owner.tunnels.run_tag:
+            self.ping()
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether both ends are known to support resumption."""
+        return bool(self.remote_tag and self.owner.tunnels.run_tag)
+
+    @property
+    def rank(self) -> int:
+        """The quality of the path: a direct one is better than a relay circuit, and that is better than requests."""
+        return bool(self.link) if self.is_relayed else 2
+
+    def mark_busy(self) -> None:
+        """Note that the frame which was just sent or received belongs to a tunnel connection."""
+        now = max(self._sent_at, self.heard_at)
+        if now - self._busy_at > BUSY_PERIOD and self.heard_at >= self._busy_at:
+            self._busy_since = now
+        self._busy_at = now
 
     @property
     def is_responsive(self) -> bool:
-        """Whether the remote end's keepalive is not overdue."""
-        return self.owner.clock.seconds() - self.heard_at < self._keepalive + KEEPALIVE_INTERVAL
+        """Whether the trunk is open, and the remote end's keepalive is not overdue."""
+        due = self.heard_at + self._keepalive + KEEPALIVE_INTERVAL
+        if self.heard_at < self._busy_at + BUSY_PERIOD and self.can_resume:
+            due = min(due, max(self.heard_at, self._busy_since) + STALL_TIME)
+        return not self.is_closed and self.owner.clock.seconds() < due
 
     def open(self, name: str, callback: OpenCallback) -> None:
         """Open a channel to the remote peer's member of a group or, with `TUNNEL_PREFIX`, to one of its tunnels."""
         now = self.owner.clock.seconds()
         if name.startswith(TUNNEL_PREFIX):
-            if not (self._has_room_for_tunnel() and self._tunnel_limit.try_take("out", now)):
+            if not (self._has_room_for_tunnel(name) and self._tunnel_limit.try_take("out", now)):
                 callback(OpenFailure.BUSY)
                 return
             self.has_had_tunnel = True
-        number = self._take_number()
+            self.announce_tag()
+        number = self.take_number()
         self._opening[number] = callback, now + SILENCE_TIMEOUT, name
         self._response_due = min(self._response_due, now + KEEPALIVE_INTERVAL)
         self.send(FrameType.OPEN, number, len(name), name.encode())
+        if name.startswith(TUNNEL_PREFIX):
+            self.mark_busy()
 
-    def _take_number(self) -> int:
+    def repeatable_opens(self) -> list[int]:
+        """Return the channels of the tunnel connections that await their ACCEPT, if they may use another trunk."""
+        opening = self._opening.items() if self.can_resume else ()
+        return [number for number, (_, _, name) in opening if name.startswith(TUNNEL_PREFIX)]
+
+    def repeat_opens(self, other: Trunk) -> None:
+        """Open those connections on another trunk instead. They have carried no data."""
+        for number, (callback, _, name) in [(each, self._opening.pop(each)) for each in self.repeatable_opens()]:
+            self.send(FrameType.CLOSE, number)
+            other.open(name, callback)
+
+    def take_number(self) -> int:
         """Return an unused channel number. A busy tunnel can use up all numbers within a month."""
         while True:
             number, self._next_number = self._next_number, (self._next_number + 2) % 2**32
             if number not in self.channels:
                 return number
 
-    def _has_room_for_tunnel(self) -> bool:
-        return self.tunnel_count + len(self._opening) < MAX_TUNNEL_CHANNELS and not self.owner.tunnels.is_full
+    def _has_room_for_tunnel(self, name: str) -> bool:
+        names = (each[1:] for _, _, each in self._opening.values())
+        return self.owner.tunnels.has_room(self.peer, name[1:], len(self._opening), names)
 
     def close(self) -> None:
-        """Abort the connection, and close all channels."""
+        """Abort the connection, and close the channels that cannot move."""
         if not self.is_closed:
             self.on_connection_lost()
             self.wire.abort()
 
     def retire(self) -> None:
-        """Make the groups reconnect through another trunk. Tunnel connections cannot move, so they keep this one."""
+        """Make the groups reconnect through another trunk. Tunnel connections keep this one until they move."""
         if not self.has_had_tunnel:
             self.close()
         for channel in [each for each in self.channels.values() if not each.is_tunnel]:
@@ -360,11 +464,14 @@ class Trunk:
             or (self.is_congested and now - self._congested_at > CONGESTION_TIMEOUT)
         ):
             self.close()
-        elif self.is_ready and now - self._sent_at >= self._keepalive:
+        elif self.is_ready and now - self._sent_at >= self._ping_interval(now):
             self.ping()
         for number in [number for number, (_, deadline, _) in self._opening.items() if deadline < now]:
             self.send(FrameType.CLOSE, number)
             self._fail_open(number, OpenFailure.TIMEOUT)
+
+    def _ping_interval(self, now: float) -> float:
+        return BUSY_KEEPALIVE_INTERVAL if self.can_resume and now < self._busy_at + 2 * BUSY_PERIOD else self._keepalive
 
     def _fail_open(self, number: int, failure: OpenFailure) -> None:
         if (opening := self._opening.pop(number, None)) is not None:
@@ -391,14 +498,14 @@ class Trunk:
                 continue
             start, at = at, at + HEADER.size
             kind, number, value = HEADER.unpack_from(data, start) if at <= len(data) else (0, 0, 0)
-            if kind == FrameType.OPEN and value <= MAX_NAME_LENGTH:
-                at += value
+            at += _payload_size(kind, value)
             if at > len(data):
                 self._partial = data[start:]
                 break
             if kind not in (FrameType.DATA, FrameType.CREDIT):  # the frame may open or close the channel
                 self._deliver(number, parts.pop(number, []))
             if not self._on_frame(kind, number, value, data[start + HEADER.size : at]):
+                self._give_up_tunnels(Reset.TRUNK_LOST)
                 self.close()
         for number, received in parts.items():
             self._deliver(number, received)
@@ -414,7 +521,7 @@ class Trunk:
         if (channel := self.channels.get(number)) is not None:
             channel.receive(b"".join(parts))
 
-    def _on_frame(self, kind: int, number: int, value: int, name: bytes) -> bool:
+    def _on_frame(self, kind: int, number: int, value: int, payload: bytes) -> bool:
         """Handle a frame, and return whether it is valid. Frames may still arrive for a channel that we have closed."""
         channel = self.channels.get(number)
         if kind == FrameType.DATA:
@@ -426,8 +533,9 @@ class Trunk:
             channel.on_credit(value)
             return True
         if kind == FrameType.OPEN:
-            is_valid = bool(name) and channel is None and number % 2 != self._next_number % 2
-            return is_valid and self._on_open(number, name.decode("ascii", "replace"))
+            return bool(payload) and self._is_free(number) and self._on_open(number, payload.decode("ascii", "replace"))
+        if kind in _POSITION_FRAMES:
+            return bool(payload) and self._on_position(kind, number, payload)
         # Tunnels have their own limit on OPEN, and the remaining frames cause no response.
         if not (self.has_had_tunnel or self._control_limit.try_take("", self.heard_at)):
             return False
@@ -435,9 +543,10 @@ class Trunk:
             return self.has_had_tunnel if channel is None else channel.on_fin(bool(value))
         if kind == FrameType.PING:
             self._keepalive = max(KEEPALIVE_INTERVAL, min(value, self.owner.keepalive))
+            self.remote_tag = number
         elif kind == FrameType.ACCEPT and number in self._opening:
             callback, _, opened = self._opening.pop(number)
-            callback(self._add_channel(number, opened, is_inbound=False))
+            callback(self._add_channel(number, opened, is_inbound=False, serial=value))
         elif kind in (FrameType.DENY, FrameType.CLOSE):
             failure = _FAILURE_BY_RESET.get(Reset(value), OpenFailure.CLOSED)
             self._fail_open(number, OpenFailure.DENIED if kind == FrameType.DENY else failure)
@@ -445,9 +554,22 @@ class Trunk:
                 channel.end(Reset(value))
         return kind <= FrameType.CLOSE
 
-    def _add_channel(self, number: int, name: str, is_inbound: bool) -> Channel:
+    def _is_free(self, number: int) -> bool:
+        """Return whether the remote end may open a channel with this number."""
+        return number not in self.channels and number % 2 != self._next_number % 2
+
+    def _on_position(self, kind: int, number: int, payload: bytes) -> bool:
+        if not (self._tunnel_limit.try_take("moves", self.heard_at) or self._control_limit.try_take("", self.heard_at)):
+            return False
+        if kind == FrameType.RESUME:
+            if not self._is_free(number):
+                return False
+            self.mark_busy()
+        return self.owner.tunnels.on_position(self, kind, number, payload)
+
+    def _add_channel(self, number: int, name: str, is_inbound: bool, serial: int = 0) -> Channel:
         if name.startswith(TUNNEL_PREFIX):
-            self.channels[number] = self.owner.tunnels.make_channel(self, number, name[1:], is_inbound)
+            self.channels[number] = self.owner.tunnels.make_channel(self, number, name[1:], is_inbound, serial)
         else:
             self.channels[number] = Channel(self, number)
         return self.channels[number]
@@ -471,10 +593,11 @@ class Trunk:
         return True
 
     def _on_tunnel_open(self, number: int, name: str) -> None:
+        self.mark_busy()
         accept = self.owner.tunnels.acceptor_of(name[1:], self.peer)
         if accept is None or self.is_closed:  # The application's `allow` function may have banned the peer.
             self.send(FrameType.DENY, number)
-        elif not self._has_room_for_tunnel():
+        elif not self._has_room_for_tunnel(name):
             self.send(FrameType.CLOSE, number, Reset.BUSY)
         else:
             self.has_had_tunnel = True
@@ -493,12 +616,23 @@ class Trunk:
                 self.channels[channel.number] = self.channels.pop(channel.number)
                 channel.resume_writing()
 
+    def on_hangup(self, action: Hangup) -> None:
+        """Reset the tunnel connections if the core is about to close the link for good, so that neither end waits."""
+        if not action.is_remote and action.reason in _RESET_BY_HANGUP:
+            self._give_up_tunnels(_RESET_BY_HANGUP[action.reason])
+
+    def _give_up_tunnels(self, reason: Reset) -> None:
+        for channel in [*self.channels.values()]:
+            channel.give_up(reason)
+
     def on_connection_lost(self) -> None:
-        """Close all channels."""
+        """Close the channels that cannot move."""
         if not self.is_closed:
+            if self.link and self.is_responsive:
+                self.broken_at = self.owner.clock.seconds()
             self.is_closed = True
             self.owner.on_lost(self)
             for channel in [*self.channels.values()]:
-                channel.end()
+                channel.on_trunk_lost()
             for number in [*self._opening]:
                 self._fail_open(number, OpenFailure.CLOSED)

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from twisted_p2p.core import queries
 from twisted_p2p.core.actions import HandOver
-from twisted_p2p.core.direct.piece_links import MAX_INBOUND_TRUNKS, MAX_TRUNKS_PER_PEER
+from twisted_p2p.core.direct.piece_links import MAX_BUSY_TRUNKS_PER_PEER, MAX_INBOUND_TRUNKS, MAX_TRUNKS_PER_PEER
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.token_buckets import TokenBuckets
 from twisted_p2p.core.trunks.pool import TrunkPool
@@ -147,7 +147,9 @@ class RequestTrunks:
         if not self._open_limit.try_take(peer, now):
             raise AskError(_REFUSED)
         inbound = [wire.trunk for wire in self.wires.values() if not wire.trunk.is_ours]
-        same_peer = [trunk for trunk in inbound if trunk.peer == peer]
+        same_peer = [trunk for trunk in inbound if trunk.peer == peer and not trunk.tunnel_count]
+        if sum(trunk.peer == peer for trunk in inbound) - len(same_peer) >= MAX_BUSY_TRUNKS_PER_PEER:
+            raise AskError(_REFUSED)
         if len(same_peer) >= MAX_TRUNKS_PER_PEER:
             same_peer[0].close()
         elif len(inbound) >= MAX_INBOUND_TRUNKS:

@@ -12,12 +12,13 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
 from twisted_p2p.core.trunks.pool import TrunkPool
 from twisted_p2p.core.trunks.trunk import TUNNEL_PREFIX, Channel, OpenFailure, Reset
-from twisted_p2p.core.trunks.tunnel_channel import TunnelChannel, TunnelTable
+from twisted_p2p.core.trunks.tunnel_channel import TunnelChannel
+from twisted_p2p.core.trunks.tunnel_table import TunnelTable
 from twisted_p2p.errors import AskError, CannotListen, NoAnswer, P2PError, PeerAway, PeerLost, TunnelRefused
 from twisted_p2p.net.log_limits import BoundedLog, RateLimitedLog
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.tunnels.arguments import NAME
-from twisted_p2p.nodes.tunnels.sockets import LocalSockets
+from twisted_p2p.nodes.tunnels.sockets import FEW_CONNECTIONS, LocalSockets
 from twisted_p2p.nodes.tunnels.splice import Splice
 from twisted_p2p.nodes.waiters import pause
 from twisted_p2p.nodes.wire_errors import NO_HANDLER
@@ -37,6 +38,9 @@ RESET_TEXTS = {
     Reset.STOPPED: "A peer has stopped, or has closed the tunnel.",
     Reset.OVERFLOW: "A peer has reached its limit on the unread data of tunnels.",
     Reset.TRUNK_LOST: "The link between the peers was lost: by a crash, a long outage, a ban or an expulsion.",
+    Reset.REVOKED: "A peer no longer admits the other: after a ban, an expulsion or a change of its access rules.",
+    Reset.EXPIRED: "The connection could not resume: a peer has restarted, or a long outage has exceeded its "
+    "tunnel_resume_timeout.",
 }
 
 
@@ -77,6 +81,9 @@ class TunnelManager:
         self.users: dict[TunnelUser, None] = {}
         self._served: dict[str, tuple[Callable[[str], bool], Callable[[TunnelChannel], object]]] = {}
         self._accept_log = BoundedLog("Tunnel connections", "more tunnel connections were accepted.", _LOG_INTERVAL)
+        self._refusal_log = BoundedLog(
+            "Refused tunnel connections", "more tunnel connections were refused.", _LOG_INTERVAL
+        )
         self._is_stopping = False
         _keep_freed_buffers()
         parts.directs.set_internal_handler(LIST_TOPIC, self._list_names)
@@ -88,6 +95,10 @@ class TunnelManager:
     def _attach(self, _: object = None) -> None:
         self.table = self._get_pool().tunnels
         self.table.acceptor_of = self._acceptor_of
+
+    def is_small(self, name: str) -> bool:
+        """Return whether a tunnel may use the spare sockets, because other tunnels have taken the ordinary ones."""
+        return self.table.count_named(name) < min(FEW_CONNECTIONS, len(self.table.channels))
 
     # --- server
 
@@ -107,19 +118,31 @@ class TunnelManager:
         return True
 
     def _allows(self, name: str, peer: str) -> bool:
+        return name in self._served and not self._is_stopping and self._passes(self._served[name][0], name, peer)
+
+    def _passes(self, allow: Callable[[str], bool], name: str, peer: str) -> bool:
         try:
             # Only True counts. A Deferred or a coroutine would otherwise admit every peer.
-            return name in self._served and not self._is_stopping and self._served[name][0](peer) is True
+            return allow(peer) is True
         except Exception:  # noqa: BLE001  # an application callback
             self.log.failure("The allow function of the tunnel {name} has failed, so it refuses the peer.", name=name)
             return False
 
     def _acceptor_of(self, name: str, peer: str) -> Callable[[TunnelChannel], object] | None:
         if not (self._allows(name, peer) and name in self._served):
+            if name in self._served and not self._is_stopping:
+                text = "Refused the peer {peer}, which the tunnel {name} does not allow."
+                self._refusal_log.emit(self.clock.seconds(), text, (peer, name), peer=peer, name=name)
             return None
         text = "The peer {peer} connects to the tunnel {name}."
         self._accept_log.emit(self.clock.seconds(), text, (peer, name), peer=peer, name=name)
-        return self._served[name][1]
+        allow, accept = self._served[name]
+
+        def accept_channel(channel: TunnelChannel) -> None:
+            channel.is_allowed = lambda: self._passes(allow, name, peer)  # It may outlast the listening port.
+            accept(channel)
+
+        return accept_channel
 
     def _list_names(self, request: Direct) -> list[str]:
         if not (names := [name for name in [*self._served] if self._allows(name, request.origin)]):

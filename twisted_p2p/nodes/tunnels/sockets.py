@@ -31,6 +31,8 @@ from twisted_p2p.system import loopback, machine
 
 RESERVED_SOCKETS = 250
 """The descriptors that tunnels leave to the peer's links and files, and to the program."""
+FEW_CONNECTIONS, _SPARE_SHARE, _MAX_SPARE = 8, 8, 64
+"""A tunnel with fewer connections may exceed the limit by an eighth, up to this many sockets, beside a hung one."""
 CONNECT_TIMEOUT = 10.0
 """The seconds in which a tunnel's server must accept. The remote peer waits for twice as long."""
 _SELECT_LIMIT, _FREE_PORT_ATTEMPTS = 1_024, 10
@@ -79,13 +81,14 @@ class LocalSockets:
         limit = int(min(each for each in limits if each > 0))
         return max(limit - RESERVED_SOCKETS, limit // 4)
 
-    def check_room(self) -> None:
-        """Raise TooManySockets if there is no room for another connection."""
+    def check_room(self, is_small: bool = False) -> None:
+        """Raise TooManySockets if there is no room for another connection. For `is_small`, see `FEW_CONNECTIONS`."""
+        spare = min(self.limit // _SPARE_SHARE, _MAX_SPARE) if is_small else 0
         used = len(self.splices) + len(self._connecting)
         if used + len(self._lent) >= self.limit:
             self._lent = WeakSet(sock for sock in self._lent if sock.fileno() >= 0)
         is_reactor_full = machine.SOCKETS_MAX and count_sockets(self._reactor) >= machine.SOCKETS_MAX
-        if used + len(self._lent) >= self.limit or is_reactor_full:
+        if used + len(self._lent) >= self.limit + spare or is_reactor_full:
             raise TooManySockets()
 
     def _build(self, on_made: Callable[[Splice], object] = bool) -> Splice:
@@ -106,9 +109,9 @@ class LocalSockets:
 
     # --- outbound
 
-    async def connect(self, host: str, port: int) -> Splice:
+    async def connect(self, host: str, port: int, is_small: bool = False) -> Splice:
         """Connect to a TCP server. Raises TooManySockets, TargetUnreachable."""
-        self.check_room()
+        self.check_room(is_small)
         connecting = defer.Deferred.fromCoroutine(self._connect(host, port)).addTimeout(CONNECT_TIMEOUT, self._reactor)
         self._connecting.add(connecting)
         try:
@@ -138,10 +141,10 @@ class LocalSockets:
                 return splice
         raise errors[0]
 
-    async def make_pair(self) -> tuple[Splice, socket.socket]:
+    async def make_pair(self, is_small: bool = False) -> tuple[Splice, socket.socket]:
         """Return both ends of a new loopback connection. The socket is for the program. Raises TunnelRefused."""
         with _as_refusal(), loopback.listen() as listener:
-            splice = await self.connect(*listener.getsockname())
+            splice = await self.connect(loopback.HOST, listener.getsockname()[1], is_small)
             try:
                 sock = loopback.accept_from(listener, splice.transport.getHost().port)
             except OSError:
