@@ -19,7 +19,7 @@ ONLY_NETWORK = {
 NOT_ON_NODE = {
     *("start", "stop"),  # a Twisted service has startService and stopService
     "open_page",  # MonitoredNode serves the page
-    *("serve_tunnel", "open_tunnel", "forward_tunnel"),  # Twisted programs use the endpoints
+    "open_tunnel",  # Twisted programs use the endpoints
 }
 ONLY_NODE = {
     *dir(Service),

@@ -78,6 +78,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.sends.sender import SendFailure
     from twisted_p2p.nodes.signatures import verify
     from twisted_p2p.nodes.tunnels.endpoints import TunnelClientEndpoint, TunnelServerEndpoint
+    from twisted_p2p.nodes.tunnels.forwarding import TunnelListener
     from twisted_p2p.nodes.tunnels.transport import TunnelAddress
     from twisted_p2p.store.folders.change_report import FolderResult
     from twisted_p2p.threaded.async_network import AsyncNetwork
@@ -157,6 +158,7 @@ __all__ = [
     "TunnelAddress",
     "TunnelClientEndpoint",
     "TunnelHandle",
+    "TunnelListener",
     "TunnelRefused",
     "TunnelServerEndpoint",
     "TypeMismatch",
@@ -211,6 +213,7 @@ _DEFINING_MODULES = {
     "Subscription": "nodes.pubsub.handle",
     "MonitoredNode": "web.monitored_node",
     "TunnelHandle": "threaded.tunnels",
+    "TunnelListener": "nodes.tunnels.forwarding",
     "TunnelAddress": "nodes.tunnels.transport",
     "TunnelClientEndpoint": "nodes.tunnels.endpoints",
     "TunnelServerEndpoint": "nodes.tunnels.endpoints",

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import os
 import queue
+import re
 import select
 import socket
+import stat
 import threading
 from argparse import Namespace
 from collections.abc import Callable, Iterator
@@ -41,6 +43,15 @@ def is_standalone(options: Namespace) -> bool:
     return bool(options.standalone)
 
 
+def no_peer_hint(options: Namespace) -> str:
+    """Return what to add to the error of a command that has found no running peer."""
+    if options.command == "serve":
+        return " For a tunnel that starts with its peer, add a table [serve.NAME] to the peer's --config file."
+    if options.command == "connect" and options.port and options.listen is None:
+        return f" Note that --port selects the local peer. To forward a local port, use --listen {options.port}."
+    return ""
+
+
 def serve(peer: ControlClient, screen: Screen, options: Namespace, invitation: str = "") -> NoReturn:
     """Run `p2p serve` until it is interrupted. With an invitation, all of its holders may connect."""
 
@@ -63,7 +74,7 @@ def connect(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     body = {"peer": options.peer, "name": options.name, "address": options.listen}
     if options.listen is not None:
         text = "Forwarding {address} to the tunnel {name} of {peer} until Ctrl-C."
-        _keep_open(peer, screen, options, "/api/tunnel-forwards", body, lambda _: [text.format(**body)], {})
+        _keep_open(peer, screen, options, "/api/tunnel-forwards", body, lambda ready: [text.format(**body | ready)], {})
     with loopback.listen() as listener:
         events = _events(peer, "/api/tunnel-connections", body | {"address": str(listener.getsockname()[1])})
         ready = _next_event(events)
@@ -81,7 +92,7 @@ def connect(peer: ControlClient, screen: Screen, options: Namespace) -> int:
 
 def _events(peer: ControlClient, path: str, body: dict[str, Any]) -> Iterator[dict[str, Any]]:
     try:
-        yield from map(json.loads, peer.events(path, body))
+        yield from map(json.loads, peer.events(path, body, outlasts_stalls=True))
     except RequestRejected as error:
         if str(error).startswith(f"Not found: {path}"):
             raise RequestRejected("The running peer has no tunnels. Restart it with this release.") from None
@@ -109,14 +120,18 @@ def _keep_open(
     describe: Callable[[dict[str, Any]], list[str]],
     extra: dict[str, str],
 ) -> NoReturn:
-    """Hold a request open. Repeat it after a restart of the peer, with the ids and the port of the first one."""
+    """Hold a request open. Repeat it after a restart of the peer, with the port of the first one."""
+    has_names = not all(re.fullmatch("[0-9a-fA-F]{64}", each) for each in body.get("allow", [body.get("peer")]))
     has_started = False
     while True:
         try:
             for event in _events(peer, path, body):
                 is_ready = event["event"] == "ready"
                 if is_ready:
-                    body |= {key: event[key] for key in body.keys() & event.keys()}
+                    body |= {key: event[key] for key in body.keys() & {"address"}}
+                    if has_names:  # A member that has been expelled since must not end the tunnel for the others.
+                        body["check_names"] = False
+                    peer.on_slow = lambda: None  # A second request would collide with one that is only delayed.
                 if options.json:
                     screen.print_json([event | extra if is_ready else event])
                 elif is_ready:
@@ -157,6 +172,7 @@ def _copy_stdio(sock: socket.socket, screen: Screen, await_end: Callable[[], obj
         with suppress(OSError):  # `await_end` gives the reason.
             while data := sock.recv(_CHUNK):
                 _write_output(data)
+            _half_close_output()
             if os.isatty(0):  # A user would not know that the connection only waits for the end of the input.
                 outcome.put(end_input)
         output_errors.redirect_to_devnull(screen.out)  # Its reader sees the end now, as it would on a socket.
@@ -179,6 +195,13 @@ def _copy_stdio(sock: socket.socket, screen: Screen, await_end: Callable[[], obj
             if isinstance(step, BaseException):
                 raise step
             step()
+
+
+def _half_close_output() -> None:
+    """Send the end of file if one socket is both input and output, as under inetd. Closing the output would not."""
+    if stat.S_ISSOCK(os.fstat(1).st_mode) and os.path.sameopenfile(0, 1):
+        with socket.socket(fileno=os.dup(1)) as output:
+            output.shutdown(socket.SHUT_WR)
 
 
 def _read_input() -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import socket
 import threading
@@ -25,7 +26,7 @@ from twisted_p2p.system.loopback import reset_on_close
 from twisted_p2p.threaded.node_thread import NodeThread
 from twisted_p2p.threaded.reactor_thread import PendingCall
 
-StreamHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter, str], Awaitable[object]]
+StreamHandler = Callable[[asyncio.StreamReader, asyncio.StreamWriter, str], Awaitable[object] | None]
 
 _log = RateLimitedLog(Logger())
 
@@ -99,11 +100,15 @@ def in_tasks(handler: StreamHandler) -> SocketHandler:
     """Return a function that runs a handler as a new task of the current event loop. Raises TypeError."""
     _check_handler(handler, "async def handler(reader, writer, peer_id)", 3, is_async=True)
     loop, tasks = asyncio.get_running_loop(), set[asyncio.Task[None]]()
+    context = contextvars.copy_context()
 
     async def run(sock: socket.socket, peer: str) -> None:
         reader, writer = await asyncio.open_connection(sock=sock)
         try:
-            await handler(reader, writer, peer)
+            if inspect.isawaitable(result := handler(reader, writer, peer)):
+                await result
+            else:  # As with `asyncio.start_server`, a plain function may pass the streams on.
+                await writer.wait_closed()
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  # an application callback
             _on_handler_failed(sock, error)
             writer.transport.abort()
@@ -115,7 +120,7 @@ def in_tasks(handler: StreamHandler) -> SocketHandler:
         tasks.add(task)
         task.add_done_callback(tasks.discard)
 
-    return lambda sock, peer: loop.call_soon_threadsafe(start, sock, peer)
+    return lambda sock, peer: loop.call_soon_threadsafe(start, sock, peer, context=context)
 
 
 def _check_handler(handler: Callable[..., object], form: str, arguments: int, is_async: bool) -> None:

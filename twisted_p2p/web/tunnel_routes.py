@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -11,13 +11,12 @@ import msgspec
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.web.server import NOT_DONE_YET, Request
 
-from twisted_p2p.core import queries
 from twisted_p2p.core.address_parsing import address_text, read_port
 from twisted_p2p.core.trunks.trunk import Reset
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.members import name_key
-from twisted_p2p.nodes.node import Node, internals_of
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.peer_names import PeerLookupError
+from twisted_p2p.nodes.tunnels import access
 from twisted_p2p.nodes.user_text import sanitise_text
 from twisted_p2p.settings import is_local
 from twisted_p2p.system import loopback
@@ -35,14 +34,16 @@ class ServeBody(msgspec.Struct, forbid_unknown_fields=True):
 
     Attributes:
         target: The TCP server, as PORT or HOST:PORT.
-        allow: The peers that may connect: whole ids, or names on the member list.
+        allow: The peers that may connect: whole ids, or names of members or open invitations.
         allow_all: Admit every peer. This needs a network key or a member list.
+        check_names: Refuse a name that is not on the member list now. Each connection looks it up anyway.
     """
 
     name: str
     target: str
     allow: list[str] = []
     allow_all: bool = False
+    check_names: bool = True
 
 
 class ConnectBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -51,19 +52,19 @@ class ConnectBody(msgspec.Struct, forbid_unknown_fields=True):
     Attributes:
         peer: A whole id, or a name on the member list.
         address: For a forward, the PORT or HOST:PORT to listen on. For one connection, the client's port on 127.0.0.1.
+        check_names: For a forward, refuse a name that no member has now. Each connection looks it up anyway.
     """
 
     peer: str
     name: str
     address: str
+    check_names: bool = True
 
 
-def _find_ids(overview: NodeOverview, word: str) -> list[str]:
-    """Return the peers with this whole id, or with this name on the member list. Raises PeerLookupError."""
-    if re.fullmatch("[0-9a-fA-F]{64}", word := word.strip()):
-        return [word.lower()]
-    if ids := [each.peer for each in overview.node.members() if each.peer and name_key(each.name) == name_key(word)]:
-        return ids
+def _check_known(overview: NodeOverview, word: str) -> None:
+    """Raise PeerLookupError unless a word is a whole id, or a name on the member list."""
+    if access.find_ids(overview.node.shell, word := word.strip()):
+        return
     hint = ""
     with suppress(PeerLookupError):
         hint = f" At the moment, it matches the peer {overview.find(word)}."
@@ -74,13 +75,11 @@ def _find_ids(overview: NodeOverview, word: str) -> list[str]:
 
 
 def _find_id(overview: NodeOverview, word: str) -> str:
-    if len(ids := _find_ids(overview, word)) > 1:
-        raise PeerLookupError(f"{len(ids)} members have that name. Give the whole id of one, from p2p id.")
-    return ids[0]
-
-
-def _is_closed_network(node: Node) -> bool:
-    return bool(queries.network_keys(node.shell.core)) or queries.roster_of(node.shell.core).is_enforcing
+    _check_known(overview, word)
+    try:
+        return access.find_server(overview.node.shell, word)
+    except P2PError as error:
+        raise PeerLookupError(str(error)) from None
 
 
 def serve(overview: NodeOverview, body: ServeBody, request: Request) -> Any:
@@ -91,17 +90,18 @@ def serve(overview: NodeOverview, body: ServeBody, request: Request) -> Any:
     node, (host, port) = overview.node, read_local_address(body.target)
     if bool(body.allow) == body.allow_all:
         raise BadRequest("Give either the peers that may connect (allow), or allow_all.")
-    if body.allow_all and not _is_closed_network(node):
+    if body.allow_all and not access.is_closed_network(node.shell):
         raise BadRequest(
             "Any peer can join this network, so --allow-all would admit anyone. Use --allow ID, a network key or a "
             "member list."
         )
-    ids = [*dict.fromkeys(peer for word in body.allow for peer in _find_ids(overview, word))]
-    # A reload can remove the network key, so it is checked for each connection.
-    allow = (lambda peer: _is_closed_network(node)) if body.allow_all else ids
+    for word in body.allow if body.check_names else ():
+        _check_known(overview, word)
+    ids = [*dict.fromkeys(peer or word for word in body.allow for peer in access.find_ids(node.shell, word) or [""])]
+    allow = access.make_allow(node.shell, body.allow, body.allow_all)
     tunnel = ServedTunnel(internals_of(node).tunnel_manager(), body.name, body.target, allow)
     is_page = is_local(host) and port == urlsplit(overview.page()).port
-    warning = "That port is this peer's web UI, so the allowed peers can control this peer." if is_page else ""
+    warning = f"{access.WEB_UI_WARNING * is_page} {access.missing_names_warning(node.shell, body.allow)}".strip()
     return _stream(overview, request, tunnel, peer=node.peer, allow=ids, warning=warning)
 
 
@@ -109,9 +109,10 @@ def forward(overview: NodeOverview, body: ConnectBody, request: Request) -> Any:
     """Handle `POST /api/tunnel-forwards`."""
     from twisted_p2p.nodes.tunnels.forwarding import ForwardedPort
 
-    peer = _find_id(overview, body.peer)
+    peer = _find_id(overview, body.peer) if body.check_names or not body.peer else body.peer
     port = ForwardedPort(internals_of(overview.node).tunnel_manager(), peer, body.name, body.address)
-    warning = "" if is_local(port.host) else "Every machine that can reach this port can use the tunnel, as this peer."
+    port.find_server = partial(access.find_server, overview.node.shell, body.peer)
+    warning = "" if is_local(port.host) else access.OPEN_PORT_WARNING
     return _stream(overview, request, port, peer=peer, address=address_text(port.host, port.port), warning=warning)
 
 
@@ -135,8 +136,8 @@ def connect(overview: NodeOverview, body: ConnectBody, request: Request) -> Any:
     manager = internals_of(overview.node).tunnel_manager()
     writer = EventWriter(manager.clock, request)
 
-    async def connect_to_client() -> tuple[Splice, None]:
-        return await manager.sockets.connect(loopback.HOST, port), None
+    async def connect_to_client(is_small: bool) -> tuple[Splice, None]:
+        return await manager.sockets.connect(loopback.HOST, port, is_small), None
 
     async def run() -> None:
         try:
@@ -155,6 +156,7 @@ def connect(overview: NodeOverview, body: ConnectBody, request: Request) -> Any:
         writer.finish()
 
     writer.open(on_disconnect=lambda: task.cancel())
+    writer.send_comment()  # Twisted sends the headers only with the first write.
     writer.start_keepalives()
     task = Deferred.fromCoroutine(run())
     task.addErrback(lambda failure: failure.trap(CancelledError))

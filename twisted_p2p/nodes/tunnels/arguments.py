@@ -43,6 +43,10 @@ def read_local_address(address: object, least_port: int = 1) -> tuple[str, int]:
     """Read PORT or HOST:PORT. Raises BadAddress."""
     if not (isinstance(address, str) and ":" in address):
         return LOCALHOST, read_port(address, least_port)
+    if not least_port and address.endswith(":0"):
+        host, port = read_address(address.removesuffix(":0"), port_needed=False)
+        if port is None:
+            return host, 0
     host, port = read_address(address)
     assert port is not None
     return host, port

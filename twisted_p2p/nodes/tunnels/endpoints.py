@@ -56,6 +56,15 @@ class _ConnectTimedOut(_EndpointError, NoAnswer, error.TimeoutError):
 _CONNECT_ERRORS = {TunnelRefused: _ConnectRefused, PeerAway: _NoRoute, NoAnswer: _ConnectTimedOut}
 
 
+def _check_node(node: Node) -> Node:
+    if not isinstance(node, Node):
+        raise TypeError(
+            f"The first argument of a tunnel endpoint must be a Node, not {type(node).__name__}. A Network has "
+            "serve_tunnel and open_tunnel instead."
+        )
+    return node
+
+
 @implementer(IListeningPort)
 class _TunnelPort:
     peer = ""
@@ -101,12 +110,12 @@ class TunnelServerEndpoint:
     """A Twisted endpoint that accepts connections from other peers. Its transports have a `TunnelAddress`."""
 
     def __init__(self, node: Node, name: str, *, allow: Allow, port: int = 80) -> None:
-        """Describe a tunnel. For `name` and `allow`, see `Network.serve_tunnel`.
+        """Create the endpoint of the tunnel `name` of `node`. For `name` and `allow`, see `Network.serve_tunnel`.
 
         Args:
             port: the number that `getHost` reports. `twisted.web` puts it into URLs, so pass 443 below TLS.
         """
-        self._node, self._allow = node, read_allow(allow)
+        self._node, self._allow = _check_node(node), read_allow(allow)
         self._address = TunnelAddress(node.peer, read_name(name), read_port(port))
 
     def listen(self, protocolFactory: Any) -> Deferred[IListeningPort]:
@@ -120,8 +129,8 @@ class TunnelClientEndpoint:
     """A Twisted endpoint that connects to a tunnel of another peer."""
 
     def __init__(self, node: Node, peer: str | PeerInfo, name: str, timeout: float | None = 30.0) -> None:
-        """Describe the tunnel. The arguments are those of `Network.open_tunnel`."""
-        self._node, self._timeout = node, read_seconds("timeout", timeout)
+        """Create an endpoint that connects from `node`. The other arguments are those of `Network.open_tunnel`."""
+        self._node, self._timeout = _check_node(node), read_seconds("timeout", timeout)
         self._address = TunnelAddress(read_peer(peer), read_name(name))
 
     def connect(self, protocolFactory: Any) -> Deferred[Any]:

@@ -11,18 +11,19 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.trunks.trunk import Reset
 from twisted_p2p.core.trunks.tunnel_channel import TunnelChannel
-from twisted_p2p.errors import CannotListen, P2PError
+from twisted_p2p.errors import CannotListen, P2PError, PeerAway
 from twisted_p2p.net.log_limits import BoundedLog
 from twisted_p2p.nodes.tunnels.arguments import Allow, read_allow, read_local_address, read_name
 from twisted_p2p.nodes.tunnels.manager import TunnelManager
 from twisted_p2p.nodes.tunnels.sockets import TargetUnreachable
 from twisted_p2p.nodes.tunnels.splice import Splice
+from twisted_p2p.nodes.waiters import pause
 
 T = TypeVar("T")
 
 SocketHandler = Callable[[socket.socket, str], object]
 """Takes a connection's socket, and the id of its peer."""
-OPEN_TIMEOUT = 30.0
+OPEN_TIMEOUT, _RETRY_DELAY = 30.0, 2.0
 _REPEAT_INTERVALS = {"connected": 3_600.0, "error": 10.0}
 """The seconds for which the same event is not reported again."""
 
@@ -122,13 +123,14 @@ class ServedTunnel(Forwarder):
 
     async def _accept(self, channel: TunnelChannel) -> None:
         reason: Reset | None = Reset.STOPPED
+        is_small = self._manager.is_small(self.name)
         try:
             if callable(self._target):
-                splice, sock = await self._manager.sockets.make_pair()
+                splice, sock = await self._manager.sockets.make_pair(is_small)
                 self._join(splice, channel)
                 self._target(sock, channel.trunk.peer)
             else:
-                self._join(await self._manager.sockets.connect(*self._target), channel)
+                self._join(await self._manager.sockets.connect(*self._target, is_small), channel)
             reason = None
         except (P2PError, RuntimeError) as error:  # RuntimeError: no thread can start, or the event loop has ended
             reason = Reset.NO_TARGET if isinstance(error, TargetUnreachable) else Reset.BUSY
@@ -139,11 +141,19 @@ class ServedTunnel(Forwarder):
 
 
 class ForwardedPort(Forwarder):
-    """Joins each connection of a local port to a tunnel of another peer. Raises CannotListen, ValueError."""
+    """Joins each connection of a local port to a tunnel of another peer. Raises CannotListen, ValueError.
+
+    Attributes:
+        find_server: Returns the id of the peer for a new connection. Raises P2PError.
+        waits_for_peer: Whether a client waits for an absent peer until the timeout, as it may after a boot.
+    """
+
+    waits_for_peer = False
 
     def __init__(self, manager: TunnelManager, peer: str, name: str, address: int | str) -> None:
         super().__init__(manager, name)
         self.peer, (self.host, port) = peer, read_local_address(address, least_port=0)
+        self.find_server: Callable[[], str] = lambda: peer
         for each in manager.users:
             if isinstance(each, ForwardedPort) and (each.host, each.port) == (self.host, port):
                 raise CannotListen(f"This peer already forwards port {port}, to {each.name}. Choose another port.")
@@ -155,10 +165,22 @@ class ForwardedPort(Forwarder):
         self._track(splice)
         self._open(self._forward(splice))
 
+    async def _connect(self) -> TunnelChannel:
+        clock = self._manager.clock
+        deadline = clock.seconds() + OPEN_TIMEOUT
+        while True:
+            try:
+                self.peer = self.find_server()
+                return await self._manager.connect(self.peer, self.name, max(0.0, deadline - clock.seconds()))
+            except PeerAway:
+                if not self.waits_for_peer or clock.seconds() + 2 * _RETRY_DELAY >= deadline:
+                    raise
+            await pause(clock, _RETRY_DELAY)
+
     async def _forward(self, splice: Splice) -> None:
         try:
-            self._manager.sockets.check_room()
-            self._join(splice, await self._manager.connect(self.peer, self.name, OPEN_TIMEOUT))
+            self._manager.sockets.check_room(self._manager.is_small(self.name))
+            self._join(splice, await self._connect())
         except P2PError as error:
             self._report(event="error", error=str(error))
         finally:
@@ -166,18 +188,37 @@ class ForwardedPort(Forwarder):
                 splice.abort(Reset.PROGRAM)
 
 
+class TunnelListener:
+    """The result of `Node.serve_tunnel` and `Node.forward_tunnel`.
+
+    Attributes:
+        port: the local port of a forward, and 0 for a served tunnel.
+    """
+
+    def __init__(self, forwarder: Forwarder) -> None:
+        self._forwarder, self.port = forwarder, forwarder.port
+
+    def close(self) -> Deferred[None]:
+        """See `TunnelHandle.close`. The result fires once the port is free."""
+        return self._forwarder.close(drains=True).addCallback(lambda _: None)
+
+
 async def open_spliced(
     manager: TunnelManager,
     peer: str,
     name: str,
     timeout: float | None,
-    connect: Callable[[], Awaitable[tuple[Splice, T]]],
+    connect: Callable[[bool], Awaitable[tuple[Splice, T]]],
 ) -> tuple[Splice, T]:
-    """Open a tunnel connection, and join it to the local connection that `connect` then makes. Raises P2PError."""
-    manager.sockets.check_room()
+    """Open a tunnel connection, and join it to the local connection that `connect` then makes. Raises P2PError.
+
+    Args:
+        connect: Takes the argument of `LocalSockets.check_room`.
+    """
+    manager.sockets.check_room(is_small := manager.is_small(name))
     channel = await manager.connect(peer, name, timeout)
     try:
-        splice, result = await connect()
+        splice, result = await connect(is_small)
     except BaseException:
         channel.abort()
         raise

@@ -7,12 +7,19 @@ from typing import Any
 
 import attrs
 from twisted.internet import error
-from twisted.internet.interfaces import IAddress, IConsumer, IHalfCloseableProtocol, IPushProducer, ITCPTransport
+from twisted.internet.interfaces import (
+    IAddress,
+    IConsumer,
+    IHalfCloseableProtocol,
+    ILoggingContext,
+    IPushProducer,
+    ITCPTransport,
+)
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twisted_p2p.core.trunks.trunk import Reset
-from twisted_p2p.core.trunks.tunnel_channel import TunnelChannel
+from twisted_p2p.core.trunks.tunnel_channel import MAX_WINDOW, TunnelChannel
 from twisted_p2p.net.log_limits import RateLimitedLog
 from twisted_p2p.nodes.tunnels.manager import RESET_TEXTS
 
@@ -38,12 +45,14 @@ class TunnelAddress:
         return self.peer
 
 
-@implementer(ITCPTransport, IConsumer, IPushProducer)
+@implementer(ITCPTransport, IConsumer, IPushProducer, ILoggingContext)
 class TunnelTransport:
     """Behaves like Twisted's TCP transport. Apart from pausing a producer, no method calls the application at once."""
 
     protocol: Any = None
     producer: Any = None
+    bufferSize = MAX_WINDOW
+    """A larger write pauses a push producer, even if the connection has taken all of it."""
 
     def __init__(self, channel: TunnelChannel, host: TunnelAddress, log: RateLimitedLog) -> None:
         self._channel, self._host, self._log, self._clock = channel, host, log, channel.trunk.owner.clock
@@ -103,6 +112,8 @@ class TunnelTransport:
         channel = self._channel
         if channel.is_congested or self._is_aborted or not self.connected:
             return
+        if self.disconnecting and channel.has_lost_data:  # On TCP, that write would have failed.
+            self._stop_producer()
         if self._is_producer_waiting and self.producer is not None:
             self._is_producer_waiting = False
             self.producer.resumeProducing()
@@ -169,10 +180,19 @@ class TunnelTransport:
         elif self.producer is not None and (self._channel.is_congested or self._channel.has_ended):
             self._is_producer_waiting = True
             self.producer.pauseProducing()
+        elif self.producer is not None and len(data) > self.bufferSize:
+            self._is_producer_waiting = True
+            self._schedule()
+            self.producer.pauseProducing()
 
     def writeSequence(self, data: Iterable[bytes]) -> None:
         """Send a sequence of byte strings."""
-        self.write(b"".join(data))
+        parts = [*data]
+        try:
+            joined = b"".join(parts)
+        except TypeError:
+            raise TypeError("Data must be bytes") from None
+        self.write(joined)
 
     def loseConnection(self) -> None:
         """Stop reading, and close the connection after the written data."""
@@ -198,6 +218,10 @@ class TunnelTransport:
     def getHost(self) -> TunnelAddress:  # type: ignore[override]  # likewise
         """Return the address of the local end."""
         return self._host
+
+    def logPrefix(self) -> str:
+        """Return the name of the connection in logs."""
+        return f"{type(self.protocol).__name__},{self._host.name},{self._channel.trunk.peer[:8]}"
 
     def getTcpNoDelay(self) -> bool:
         """Return True, as does `getTcpKeepAlive`: the trunk has both properties."""
@@ -229,6 +253,11 @@ class TunnelTransport:
         self.producer = None
         self._schedule()
 
+    def stopConsuming(self) -> None:
+        """Forget the producer, and close the connection."""
+        self.unregisterProducer()
+        self.loseConnection()
+
     # --- IPushProducer
 
     def pauseProducing(self) -> None:
@@ -241,4 +270,4 @@ class TunnelTransport:
         self._is_paused = False
         self._schedule()
 
-    stopProducing = loseConnection
+    stopProducing, stopReading, startReading = loseConnection, pauseProducing, resumeProducing

@@ -176,7 +176,7 @@ async function pollStatus(signal) {
   });
   groupError = "";
   groupPanel.update(status.groups);
-  tunnelPanel.update(status.tunnels, network);
+  tunnelPanel.update(status.tunnels);
   memberPanel.update(status.member_list, status.warnings.some(warning => warning.code === "expelled"));
   render();
   return 5;

@@ -4,8 +4,9 @@ import { formatInteger, formatSize, make } from "./words.js";
 
 const COLUMNS = ["tunnel", "peer", "path", "connections", "received", "sent"];
 
-function row({ name, served, peer, path, connections, received, sent }, network) {
-  const who = peer && `${served ? "from" : "to"} ${network.peers.get(peer)?.name ?? peer.slice(0, 8)}`;
+function row({ name, served, peer, path, connections, received, sent }) {
+  // Any peer can choose a nickname, so only the id tells who uses a tunnel.
+  const who = peer && `${served ? "from" : "to"} ${peer.slice(0, 8)}`;
   const cells = [name, who || "served", path || "idle", formatInteger(connections), ...[received, sent].map(formatSize)];
   const element = make("tr", "", ...cells.map(content => make("td", "theirs", content)));
   element.title = peer;
@@ -22,8 +23,8 @@ export class TunnelPanel {
   }
 
   /** Take the `tunnels` field of the status. The tab appears with the first tunnel, and stays. */
-  update(tunnels = [], network) {
+  update(tunnels = []) {
     if (tunnels.length) this.tab.hidden = false;
-    this.body.replaceChildren(...tunnels.map(tunnel => row(tunnel, network)));
+    this.body.replaceChildren(...tunnels.map(row));
   }
 }
