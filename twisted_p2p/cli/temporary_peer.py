@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import re
 import secrets
 import signal
-import tempfile
 from argparse import Namespace
 from collections.abc import Iterator
 
@@ -26,7 +24,6 @@ from twisted_p2p.core.ip_ranges import is_address, is_public
 from twisted_p2p.errors import JoinError, P2PError
 from twisted_p2p.net.own_address import own_addresses, public_ipv6_addresses
 from twisted_p2p.nodes.user_text import explain_join_failure
-from twisted_p2p.system import disk
 from twisted_p2p.threaded.network import Network
 
 NETWORK = "p2p-once"
@@ -44,17 +41,13 @@ _FORWARD_ADVICE = "forward a TCP port, and add --port PORT --advertise PUBLIC_AD
 
 
 def start_server(stack: contextlib.ExitStack, options: Namespace) -> Network:
-    """Start a peer whose network is closed from the first moment. Afterwards, its key is only in memory."""
+    """Start a peer whose network is closed from the first moment. Its key is only in memory."""
     host, advertise = "localhost", options.advertise
     if advertise is None and (ipv6 := public_ipv6_addresses()):
         # Piece links go to the advertised address, and more receivers have IPv4.
         host, advertise = "::", None if own_addresses() else ipv6[0]
-    with tempfile.TemporaryDirectory(prefix="p2p-once-") as folder:
-        key_file = os.path.join(folder, "key")
-        with open(disk.open_file(key_file, os.O_WRONLY | os.O_CREAT, 0o600), "w", encoding="ascii") as file:
-            file.write(secrets.token_hex(32))
-        address = {"lan": True, "port": options.port or 0, "advertise": advertise}
-        return stack.enter_context(Network(host, genesis=True, network=NETWORK, network_key_file=key_file, **address))
+    address, key = {"lan": True, "port": options.port or 0, "advertise": advertise}, secrets.token_hex(32)
+    return stack.enter_context(Network(host, genesis=True, network=NETWORK, network_key=key, **address))
 
 
 def invite(server: Network, screen: Screen, options: Namespace) -> str:

@@ -1,1 +1,1 @@
-"""Adapters for other frameworks, built on the public API. Each needs the extra of its name."""
+"""Adapters for other frameworks. Each needs the extra of its name."""

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
 
 import attrs
 import msgspec
@@ -28,7 +28,9 @@ from django.core.exceptions import ImproperlyConfigured
 
 from twisted_p2p import AskError, MessageTooBig, NoAnswer, NoHandler, PeerAway, PeerLost
 from twisted_p2p.contrib.mailboxes import Mailboxes, MailboxLimits
-from twisted_p2p.contrib.process_peer import PeerOptions, ProcessPeer, warn
+from twisted_p2p.contrib.peer_options import PeerOptions, read_number
+from twisted_p2p.contrib.process_peer import ProcessPeer, peer_for, warn
+from twisted_p2p.contrib.redis_hosts import name_databases
 
 if TYPE_CHECKING:
     from twisted_p2p import Direct, Network
@@ -39,6 +41,11 @@ REQUEST_TIMEOUT = 2.0
 """Seconds in which a reader of a named channel must accept a message."""
 _OWNER_DIGITS = 16
 """How many digits of its peer's id the name of a process-specific channel has before the "!"."""
+_CONTAINERS = dict, list, tuple
+_INSECURE_KEY = (
+    "The channel layer accepts connections from other machines, but its key is a django-insecure- development key. "
+    "Anyone who knows it can read and send messages. Set a new SECRET_KEY, or key in the layer's CONFIG."
+)
 
 
 class _Command(msgspec.Struct, array_like=True):
@@ -67,7 +74,14 @@ def _encode(value: object) -> bytes:
 def _encode_message(message: object) -> bytes:
     if not isinstance(message, dict):
         raise TypeError(f"A message must be a dict, not {type(message).__name__}.")
-    return _encode(message)
+    return _encode(_to_plain(message))
+
+
+def _to_plain(value: Any) -> object:
+    """Copy a container through its methods. msgspec reads the storage of the base class, which differs in QueryDict."""
+    if isinstance(value, dict):
+        return {key: _to_plain(each) if isinstance(each, _CONTAINERS) else each for key, each in value.items()}
+    return [_to_plain(each) if isinstance(each, _CONTAINERS) else each for each in value]
 
 
 def _owner_of(channel: str) -> str:
@@ -79,13 +93,24 @@ def _topic_of(*names: str) -> str:
     return "channels." + hashlib.sha256(" ".join(names).encode()).hexdigest()[:32]
 
 
-def _is_local_redis(host: Any) -> bool:
-    """Return whether an entry of channels_redis's `hosts` names this machine."""
-    if isinstance(host, Mapping):
-        host = host.get("address") or (host.get("host"),)
-    if isinstance(host, str):
-        host = ("localhost" if host.startswith("unix:") else urlsplit(host).hostname,)
-    return isinstance(host, list | tuple) and bool(host) and host[0] in ("localhost", "127.0.0.1", "::1")
+def _read_options(options: dict[str, Any]) -> PeerOptions:
+    if "symmetric_encryption_keys" in options:
+        raise TypeError(
+            "Remove symmetric_encryption_keys. This layer encrypts all links, and writes no message to disk."
+        )
+    is_complete = options.get("key") or (options.get("key_file") and options.get("network"))
+    secret = None if is_complete else settings.SECRET_KEY
+    checked = PeerOptions.read(secret, **options)
+    if checked.key and checked.is_exposed and str(options.get("key") or secret).startswith("django-insecure-"):
+        warn(_INSECURE_KEY)
+    return checked
+
+
+@attrs.define(eq=False)
+class _QueuedRequests:
+    """The queued requests for one named channel. If one finds no reader, the rest fail too, instead of each waiting."""
+
+    error: Exception | None = None
 
 
 @attrs.define(eq=False)
@@ -106,9 +131,12 @@ class _Exchange:
         """The peer's id, once this process may have channels."""
         self._lock = threading.Lock()
         self._readers: dict[str, _NamedReader] = {}
+        self._queued: WeakValueDictionary[str, _QueuedRequests] = WeakValueDictionary()
         self._requests = ThreadPoolExecutor(1, "p2p named channels")  # one thread keeps the order of the calls
 
     async def start(self) -> Network:
+        """Start the peer for good, because the names of this process's channels contain its id."""
+        self.peer.is_receiving = True
         network = await self.peer.started()
         self.own_id = self.own_id or network.id
         return network
@@ -145,25 +173,29 @@ class _Exchange:
             raise MessageTooLarge(f"The message has {error.size:,} bytes, but the limit is {error.limit:,}.") from None
         return payload
 
-    async def publish(self, command: _Command) -> None:
-        await self.peer.send(self.topic, self.encode(command))
+    async def publish(self, command: _Command, buffered: bool = False) -> None:
+        await self.peer.send(self.topic, self.encode(command), buffered)
 
     # --- named channels
 
     async def request(self, command: _Command) -> str | None:
         """Pass a command to one process that reads its channel, and return that peer's id. None if there is none."""
-        payload, topic, started = self.encode(command), _topic_of(self.topic, command.channel), self.peer.start()
-        asked_at = time.monotonic() if started.done() else None
+        payload, topic = self.encode(command), _topic_of(self.topic, command.channel)
+        queued = self._queued.setdefault(topic, _QueuedRequests())
 
         def ask() -> str:
-            network = started.result()
-            waited = 0.0 if asked_at is None else time.monotonic() - asked_at
-            if waited >= REQUEST_TIMEOUT:
-                raise AskError("Earlier messages are still waiting.")
-            return network.ask_any(payload, topic, REQUEST_TIMEOUT - waited, type=str)
+            if queued.error is not None:
+                raise queued.error.with_traceback(None)
+            try:
+                return started.result().network.ask_any(payload, topic, REQUEST_TIMEOUT, type=str)
+            except (NoAnswer, NoHandler, PeerAway) as error:
+                queued.error = error
+                self._queued.pop(topic, None)
+                raise
 
         try:
-            return await asyncio.wrap_future(self._requests.submit(ask))
+            with self.peer.keep_running() as started:
+                return await asyncio.wrap_future(self._requests.submit(ask))
         except NoHandler:
             return None
         except (AskError, NoAnswer, PeerAway, PeerLost) as error:
@@ -215,7 +247,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no a
         prefix: Separates layers, such as two aliases in `CHANNEL_LAYERS`.
         expiry, group_expiry: Seconds for which an unread message and a group membership last.
         capacity, channel_capacity: How many unread messages a channel holds, by default and by pattern of its name.
-        hosts: Left over from channels_redis. It is ignored if it names only this machine, and otherwise refused.
+        hosts: Left over from channels_redis. Different local databases separate layers, and other hosts are refused.
         options: The peer's options. By default, its key and its network's name are derived from `SECRET_KEY`.
 
     Raises:
@@ -230,30 +262,30 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no a
         self,
         *,
         prefix: str = "asgi",
-        expiry: float = 60,
-        group_expiry: int = 86_400,
-        capacity: int = 10_000,
-        channel_capacity: Mapping[Any, int] | None = None,
+        expiry: float | str | None = 60,
+        group_expiry: float | str | None = 86_400,
+        capacity: int | str | None = 10_000,
+        channel_capacity: Mapping[Any, int | str] | None = None,
         hosts: Any = None,
         **options: Any,
     ) -> None:
-        super().__init__(expiry=expiry, capacity=capacity)
-        self.channel_capacity = self.compile_capacities(channel_capacity or {})
-        self.group_expiry, self._topic = group_expiry, _topic_of(prefix)
-        if hosts and not (isinstance(hosts, list | tuple) and all(map(_is_local_redis, hosts))):
-            raise ImproperlyConfigured(
-                "hosts names a Redis server, which this channel layer does not use. Remove it. If the site runs on "
-                'several machines, list them: "seeds": ["10.0.0.1:5051-5066", "10.0.0.2:5051-5066"].'
-            )
-        is_complete = options.get("key") or (options.get("key_file") and options.get("network"))
         try:
-            self._options = PeerOptions.read(None if is_complete else settings.SECRET_KEY, **options)
+            super().__init__(read_number("expiry", expiry, 60), read_number("capacity", capacity, 10_000))
+            self.group_expiry = read_number("group_expiry", group_expiry, 86_400)
+            if not isinstance(capacities := channel_capacity or {}, Mapping):
+                raise TypeError('channel_capacity must be a dict, such as {"jobs*": 100}.')
+            self.channel_capacity = self.compile_capacities(
+                {name: read_number("channel_capacity", each, self.capacity) for name, each in capacities.items()}
+            )
+            if not isinstance(prefix, str):
+                raise TypeError(f"prefix must be a string, not {prefix!r}.")
+            self._topic, self._options = _topic_of(prefix, *name_databases(hosts)), _read_options(options)
         except (TypeError, ValueError) as error:
             raise ImproperlyConfigured(f"Invalid CONFIG for the channel layer: {error}") from None
         self._exchange().mailboxes.limits = self
 
     def _exchange(self) -> _Exchange:
-        peer = self._options.peer()
+        peer = peer_for(self._options)
         exchange: _Exchange | None = peer.shared.get(self._topic)
         if exchange is None:
             exchange = peer.shared.setdefault(self._topic, _Exchange(peer, self._topic, self))
@@ -277,7 +309,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no a
         if exchange.is_own(channel):
             exchange.encode(command)  # the size limit must not depend on where the reader is
         elif "!" in channel:
-            return await exchange.publish(command)
+            return await exchange.publish(command, self._options.buffered)
         elif await exchange.request(command) is not None:
             return None
         else:
@@ -329,7 +361,8 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no a
     async def group_send(self, group: str, message: dict[str, Any]) -> None:
         """Send a message to all members of a group. Raises MessageTooLarge."""
         self.require_valid_group_name(group)
-        await self._exchange().publish(_Command("group_send", group=group, message=_encode_message(message)))
+        command = _Command("group_send", group=group, message=_encode_message(message))
+        await self._exchange().publish(command, self._options.buffered)
 
     async def flush(self) -> None:
         """Remove the messages and groups of all processes, and wait until they have done so."""
@@ -338,11 +371,11 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]  # Channels has no a
         await exchange.peer.confirm()
 
     async def close(self) -> None:
-        """Stop reading named channels, and wait until the other processes have all messages of this one.
+        """Stop reading named channels, and wait until other processes have all messages of this one.
 
-        Call this before `os._exit`. The layer stays usable, and its peer runs until the process exits.
+        Call this before `os._exit`. A process that only sends then leaves the network. The layer stays usable.
         """
         exchange = self._exchange()
-        if exchange.peer.is_used:
+        if exchange.own_id:
             exchange.stop_reading(await exchange.start())
-            await exchange.peer.confirm()
+        await asyncio.wrap_future(exchange.peer.close())

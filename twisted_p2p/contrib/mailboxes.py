@@ -64,11 +64,12 @@ class Mailboxes:
         full, woken = 0, dict[asyncio.AbstractEventLoop, list[asyncio.Future[None]]]()
         with self._lock:
             now = self._sweep_if_due()
+            entry = now + self.limits.expiry, message  # shared, because members that have gone stay for a day
             for channel in channels:
                 if len(self._unexpired(channel, now)) >= self.limits.get_capacity(channel):
                     full += 1
                     continue
-                self._queues.setdefault(channel, deque()).append((now + self.limits.expiry, message))
+                self._queues.setdefault(channel, deque()).append(entry)
                 for waiter in self._waiters.pop(channel, ()):
                     woken.setdefault(waiter.get_loop(), []).append(waiter)
         for loop, waiters in woken.items():

@@ -12,7 +12,6 @@ import contextlib
 import hashlib
 import importlib
 import os
-import queue
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Any
@@ -20,12 +19,12 @@ from typing import Any
 from socketio.async_pubsub_manager import AsyncPubSubManager
 from socketio.pubsub_manager import PubSubManager
 
-from twisted_p2p.contrib.process_peer import PeerOptions, warn
+from twisted_p2p.contrib.event_queue import EventQueue
+from twisted_p2p.contrib.peer_options import PeerOptions
+from twisted_p2p.contrib.process_peer import ProcessPeer, peer_for
 
 __all__ = ["AsyncPeerManager", "PeerManager"]
 
-MAX_QUEUED = 10_000
-"""How many received events may wait for the server. Further ones are dropped, with a warning."""
 RETRY_FIRST, RETRY_MAX = 1.0, 60.0
 """The backoff after a failed start of the peer, in seconds."""
 _NOT_SENT = "Cannot send a Socket.IO event to the other processes: %s"
@@ -68,19 +67,22 @@ class _ManagerBase:
         text = self.json.dumps(data)
         return text if isinstance(text, bytes) else str.encode(text)
 
+    def _receiving_peer(self) -> ProcessPeer:
+        peer = peer_for(self._options)
+        peer.is_receiving = True
+        return peer
+
     @contextlib.contextmanager
-    def _subscribe(self, on_queued: Callable[[], object] = bool) -> Iterator[queue.Queue[str]]:
-        """Queue the events from now on. They are text, because old releases of python-socketio unpickle bytes."""
-        events = queue.Queue[str](MAX_QUEUED)
+    def _subscribe(self, on_queued: Callable[[], object] | None = None) -> Iterator[EventQueue]:
+        """Queue the events from now on."""
+        events = EventQueue()
 
         def listener(payload: bytes) -> None:
-            try:
-                events.put_nowait(payload.decode(errors="replace"))
-            except queue.Full:
-                warn("Dropping Socket.IO events, because %d are waiting for the server.", MAX_QUEUED)
-            on_queued()
+            events.put(payload)
+            if on_queued is not None:
+                on_queued()
 
-        listeners = self._options.peer().listeners.setdefault(self._topic, [])
+        listeners = self._receiving_peer().listeners.setdefault(self._topic, [])
         listeners.append(listener)
         try:
             yield events
@@ -106,24 +108,31 @@ class PeerManager(_ManagerBase, PubSubManager):  # type: ignore[misc]  # python-
 
     def connect(self, eio_sid: str, namespace: str) -> Any:
         """Register a client once the peer has joined, so that the client misses no later event."""
-        self._options.peer().start().exception()  # `_listen` logs it
+        self._receiving_peer().start().exception()  # `_listen` logs it
         return super().connect(eio_sid, namespace)
 
     def pre_connect(self, eio_sid: str, namespace: str) -> Any:
         """Wait like `connect`, which newer servers call only after they have accepted the client."""
-        self._options.peer().start().exception()
+        self._receiving_peer().start().exception()
         return super().pre_connect(eio_sid, namespace)
+
+    def close(self) -> None:
+        """Wait until other processes have all events of this one. A process that only emits then leaves the network.
+
+        Call this before `os._exit`. The manager stays usable.
+        """
+        peer_for(self._options).close().result()
 
     def _publish(self, data: object) -> None:
         try:
-            self._options.peer().publish(self._topic, self._encode(data)).result()
+            peer_for(self._options).publish(self._topic, self._encode(data), self._options.buffered).result()
         except Exception as error:  # noqa: BLE001  # as with Redis: the local clients already have the event
             self._get_logger().error(_NOT_SENT, error)
 
     def _listen(self) -> Iterator[str]:
         with self._subscribe() as events:
             pause = RETRY_FIRST
-            while error := self._options.peer().start().exception():
+            while error := self._receiving_peer().start().exception():
                 self._get_logger().error(_NOT_STARTED, error, pause)
                 time.sleep(pause)
                 pause = min(2 * pause, RETRY_MAX)
@@ -144,16 +153,20 @@ class AsyncPeerManager(_ManagerBase, AsyncPubSubManager):  # type: ignore[misc] 
         await self._start()
         return await super().pre_connect(eio_sid, namespace)
 
+    async def close(self) -> None:
+        """Wait until other processes have all events of this one. See `PeerManager.close`."""
+        await asyncio.wrap_future(peer_for(self._options).close())
+
     async def _start(self) -> Exception | None:
         try:
-            await self._options.peer().started()
+            await self._receiving_peer().started()
         except Exception as error:  # noqa: BLE001  # the server would retry at once, without a pause
             return error
         return None
 
     async def _publish(self, data: object) -> None:
         try:
-            await self._options.peer().send(self._topic, self._encode(data))
+            await peer_for(self._options).send(self._topic, self._encode(data), self._options.buffered)
         except Exception as error:  # noqa: BLE001  # as with Redis: the local clients already have the event
             self._get_logger().error(_NOT_SENT, error)
 
@@ -173,5 +186,5 @@ class AsyncPeerManager(_ManagerBase, AsyncPubSubManager):  # type: ignore[misc] 
             while True:
                 await queued.wait()
                 queued.clear()
-                for _ in range(events.qsize()):
-                    yield events.get_nowait()
+                for _ in range(len(events)):
+                    yield events.get()

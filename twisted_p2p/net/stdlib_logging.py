@@ -13,6 +13,7 @@ from twisted.logger import (
     ILogObserver,
     LogLevel,
     LogLevelFilterPredicate,
+    STDLibLogObserver,
     formatEvent,
     globalLogBeginner,
     globalLogPublisher,
@@ -51,29 +52,45 @@ class _LoggingBridge:
 
     def __init__(self, others: Sequence[ILogObserver]) -> None:
         self._others = others
-        self._logger = logging.getLogger(LOGGER_NAME)
 
     def __call__(self, event: dict[str, Any]) -> None:
-        if not _is_ours(event) or len(_observers_of(globalLogPublisher)) > 1:
+        if not _is_ours(event) or len(_program_observers()) > 1:
             for other in self._others:
                 if event.get("log_level") is LogLevel.critical:
                     _emit(functools.partial(other, event), 0)
                 else:
                     other(event)
             return
-        level = _LEVELS.get(event.get("log_level", LogLevel.info), logging.INFO)
-        if self._logger.isEnabledFor(level):
-            failure = event.get("log_failure")
-            cause = failure and (failure.type, failure.value, failure.getTracebackObject())
-            # Create the record here, so that it has the time, thread and source line of the event.
-            caller, text = sys._getframe(_FRAMES), formatEvent(event)
-            while caller.f_globals is vars(log_limits) and caller.f_back is not None:
-                caller = caller.f_back
-            code = caller.f_code
-            record = self._logger.makeRecord(
-                LOGGER_NAME, level, code.co_filename, caller.f_lineno, text, (), cause, code.co_name
-            )
-            _emit(functools.partial(self._logger.handle, record), len(text))
+        _forward(event, _FRAMES + 1)
+
+
+def _forward(event: dict[str, Any], depth: int) -> None:
+    """Pass an event to `logging`. The call that has logged it is `depth` frames up."""
+    logger = logging.getLogger(LOGGER_NAME)
+    level = _LEVELS.get(event.get("log_level", LogLevel.info), logging.INFO)
+    if logger.isEnabledFor(level):
+        failure = event.get("log_failure")
+        cause = failure and (failure.type, failure.value, failure.getTracebackObject())
+        # Create the record here, so that it has the time, thread and source line of the event.
+        caller, text = sys._getframe(depth), formatEvent(event)
+        while caller.f_globals is vars(log_limits) and caller.f_back is not None:
+            caller = caller.f_back
+        code = caller.f_code
+        record = logger.makeRecord(LOGGER_NAME, level, code.co_filename, caller.f_lineno, text, (), cause, code.co_name)
+        _emit(functools.partial(logger.handle, record), len(text))
+
+
+def _forward_unless_bridged(event: dict[str, Any]) -> None:
+    """Forward our events although the program has set up Twisted's logging, unless that leads to `logging` too."""
+    observers = _program_observers()
+    is_bridged = observers == [getattr(globalLogBeginner, "_temporaryObserver", None)]
+    if _is_ours(event) and not is_bridged and not any(isinstance(each, STDLibLogObserver) for each in observers):
+        _forward(event, _FRAMES)
+
+
+def _program_observers() -> list[object]:
+    observers: Sequence[object] = _observers_of(globalLogPublisher)
+    return [each for each in observers if each is not _forward_unless_bridged]
 
 
 def _is_ours(event: dict[str, Any]) -> bool:
@@ -116,6 +133,13 @@ def use_standard_log() -> None:
             # Twisted has printed the critical events already.
             if _is_ours(event) and event.get("log_level") is not LogLevel.critical:
                 globalLogPublisher(event)
+
+
+def always_use_standard_log() -> None:
+    """Log to `logging` even if the program sets up Twisted's logging. Daphne sets it up to discard everything."""
+    use_standard_log()
+    observer: Any = _forward_unless_bridged
+    globalLogPublisher.addObserver(observer)  # does nothing the second time
 
 
 def set_log_level(level: Any, publisher: Any = globalLogPublisher) -> None:

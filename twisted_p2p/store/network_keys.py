@@ -9,7 +9,11 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Sequence
 
-from twisted_p2p.core.links.access import derive_key
+import attrs
+
+from twisted_p2p.core.links.access import KEYS_MAX, derive_key
+from twisted_p2p.errors import AccessError
+from twisted_p2p.store.text_decoding import numbered_lines
 from twisted_p2p.system import machine
 
 MIN_KEY_BYTES = 16
@@ -41,6 +45,32 @@ class BadKey(ValueError):
 
     def __init__(self, number: int, text: str) -> None:
         super().__init__(f"line {number}: {text}")
+
+
+@attrs.frozen
+class GivenKeys:
+    """The keys of the argument `network_key`, in a form whose `repr` does not show them."""
+
+    keys: tuple[bytes, ...] = attrs.field(repr=False)
+
+
+def read_given_keys(value: object) -> GivenKeys | None:
+    """Parse the argument `network_key` like the content of a key file. Raises TypeError, AccessError."""
+    if value is None or isinstance(value, GivenKeys):
+        return value
+    if not isinstance(value, str | bytes):
+        raise TypeError(
+            f"network_key must be str or bytes, not {type(value).__name__}. For a path, use network_key_file."
+        )
+    try:
+        found = find_keys(numbered_lines(value.encode(errors="surrogatepass") if isinstance(value, str) else value))
+    except BadKey as error:
+        raise AccessError(f"network_key, {error}") from None
+    except ValueError:
+        raise AccessError("network_key must be text. Pass random bytes as key.hex().") from None
+    if not 0 < len(found) <= KEYS_MAX:
+        raise AccessError(f"network_key must contain 1 to {KEYS_MAX} keys, not {len(found)}; {KEYGEN_ADVICE}")
+    return GivenKeys(tuple(key for _, key in found))
 
 
 def find_keys(lines: Iterable[tuple[int, str]]) -> list[tuple[int, bytes]]:

@@ -6,22 +6,28 @@ It answers each line of JSON on its standard input with one line. With `once`, i
 import asyncio
 import importlib
 import json
+import os
 import sys
 import time
 
 from django.conf import settings
 
 
-async def send(layer, count, pause=0.0, size=200):
+async def send(layer, count, pause=0.0, size=200, group="room"):
     for _ in range(count):
-        await layer.group_send("room", {"type": "chat.message", "at": time.monotonic(), "text": "x" * size})
+        await layer.group_send(group, {"type": "chat.message", "at": time.monotonic(), "text": "x" * size})
         if pause:
             await asyncio.sleep(pause)
+
+
+async def send_together(layer, count, senders):
+    await asyncio.gather(*(send(layer, len(range(first, count, senders))) for first in range(senders)))
 
 
 async def serve(layer):
     channel, arrivals, arrived = await layer.new_channel(), [], asyncio.Event()
     await layer.group_add("room", channel)
+    await layer.group_add(f"user{os.getpid()}", channel)
 
     async def receive():
         while True:
@@ -33,8 +39,8 @@ async def serve(layer):
     print("null", flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):
         verb, count, *arguments = json.loads(line)
-        if verb == "send":
-            await send(layer, count, *arguments)
+        if verb != "collect":
+            await (send if verb == "send" else send_together)(layer, count, *arguments)
             print("null", flush=True)
             continue
         while len(arrivals) < count:

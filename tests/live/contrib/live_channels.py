@@ -3,53 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import functools
-import inspect
-from typing import Any
 
 import pytest
 
 pytest.importorskip("channels", reason="needs the dev extra")
 
 from asgiref.sync import async_to_sync
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.test import override_settings
 from django.utils.safestring import mark_safe
 
+from tests.live.contrib.helpers import in_loop, member, reader_of
 from tests.live.processes import TIMEOUT
 from twisted_p2p import Network
 from twisted_p2p.contrib.channels import ChannelLayer
-
-if not settings.configured:
-    settings.configure(SECRET_KEY="unused")  # noqa: S106
-
-
-def in_loop(test: Any) -> Any:
-    """Run a coroutine test in a new event loop, with a timeout."""
-
-    @functools.wraps(test)
-    def run(**fixtures: Any) -> None:
-        asyncio.run(asyncio.wait_for(test(**fixtures), TIMEOUT))
-
-    run.__signature__ = inspect.signature(test)
-    del run.__wrapped__
-    return run
-
-
-async def member(layer: ChannelLayer, *groups: str) -> str:
-    channel = await layer.new_channel()
-    for group in groups:
-        await layer.group_add(group, channel)
-    return channel
-
-
-async def reader_of(layer: ChannelLayer, channel: str) -> asyncio.Task:
-    """Return a task that is waiting for a message."""
-    await layer.new_channel()
-    task = asyncio.create_task(layer.receive(channel))
-    await asyncio.sleep(0)
-    return task
+from twisted_p2p.contrib.process_peer import peer_for
 
 
 @in_loop
@@ -89,7 +57,7 @@ async def test_changes_of_a_remote_channel_and_a_flush_are_applied_before_they_r
     await owner.send(channel, {"via": "new"})
     assert await owner.receive(channel) == {"via": "new"}
     await admin.group_discard("room", "specific.0123456789abcdef!gone")
-    assert admin._options.peer()._barriers == {}
+    assert peer_for(admin._options).start().result()._barriers == {}
 
 
 @in_loop
@@ -103,9 +71,9 @@ async def test_channel_that_its_own_process_has_discarded_gets_no_group_messages
 
 
 def test_caller_cannot_cancel_the_start_that_other_callers_await(process_options):
-    started = ChannelLayer(**process_options())._options.peer().start()
+    started = peer_for(ChannelLayer(**process_options())._options).start()
     assert not started.cancel()
-    assert isinstance(started.result(TIMEOUT), Network)
+    assert isinstance(started.result(TIMEOUT).network, Network)
 
 
 @in_loop

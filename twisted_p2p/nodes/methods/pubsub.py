@@ -108,6 +108,11 @@ class PubSubMethods(EventSubscriptions):
         prepared = [self.__prepare_valid(value, now, about) for value in read_values(values)]
         return self.broadcast_prepared(prepared).addCallback(lambda _: [message.id for message in prepared])
 
+    def when_written(self) -> Deferred[None]:
+        """Wait until this peer's broadcasts are written to every uncongested link. See `Network.when_written`."""
+        self.__parts.check_running()
+        return self.__parts.outbox.when_written()
+
     @property
     def said(self) -> int:
         """The number of messages that this peer has broadcast."""

@@ -1,0 +1,54 @@
+"""Tracks how far our own bundles have been written to each link, for a sender that waits for that."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from twisted_p2p.core.broadcast.forwarding import EagerPush
+from twisted_p2p.core.broadcast.send_state import LinkFlow
+from twisted_p2p.core.interfaces import Stream
+
+
+class WriteProgress(NamedTuple):
+    """The state of our bundles below a position.
+
+    Attributes:
+        complete: The ids of the links to which all of them have been passed.
+        is_pending: Whether an uncongested link still takes more of them, without any reply from its neighbour.
+        has_offers: Whether that requires `push_offered`.
+    """
+
+    complete: list[int]
+    is_pending: bool
+    has_offers: bool
+
+
+def measure_progress(push: EagerPush, position: int) -> WriteProgress:
+    """Return the state of our bundles below `position`. Links that get them from another peer are ignored."""
+    own, complete, is_pending, has_offers = push.own, list[int](), False, False
+    position = min(position, push.positions.of(own))  # a new stream may have started
+    for link_id, flow in push.flows.items():
+        if not flow.live:
+            continue
+        offered = flow.offered[own].start if own in flow.offered else position
+        if min(offered, flow.cursor.get(own, position)) >= position:
+            if flow.eager or flow.followed.get(own) or flow.served.get(own, 0) >= position:
+                complete.append(link_id)
+        elif _awaits_request(flow, own):
+            is_pending = has_offers = True
+        elif not flow.link.congested:
+            is_pending |= own in flow.owed or own in flow.due_offers
+    return WriteProgress(complete, is_pending, has_offers)
+
+
+def push_offered(push: EagerPush) -> None:
+    """Send our large bundles without waiting for the neighbours' requests, because this process may be about to end."""
+    own = push.own
+    for flow in push.flows.values():
+        if _awaits_request(flow, own):
+            flow.served_before_push.setdefault(own, flow.served.get(own, 1))
+            push.sender.send_range(flow, own, flow.offered[own].start)
+
+
+def _awaits_request(flow: LinkFlow, own: Stream) -> bool:
+    return own in flow.offered and not (flow.link.congested or own in flow.cursor or own in flow.due_offers)
