@@ -55,7 +55,7 @@ LITERALS = {
     "net/lan_discovery.py": ['"p2p nearby"'],
     "store/network_state.py": ['b"p2p key fingerprint"'],
     "store/partial_downloads.py": ['"p2p part {}\\n"'],
-    "run/nat_status.py": ['.secret(f"port {', '} of the router")'],
+    "nodes/port_mapping.py": ['.secret(f"port {', '} of the router")'],
 }
 
 

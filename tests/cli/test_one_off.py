@@ -280,7 +280,9 @@ class AddressTests(SynchronousTestCase):
     def invite(self, *hosts: str, advertise: str | None = None) -> tuple[list[str], str]:
         sender, err = mock.Mock(port=7), io.StringIO()
         sender.invite.return_value = Invitation([(host, 7) for host in hosts]).line()
-        line = temporary_peer.invite(sender, Screen.of(io.StringIO(), err, None, {}), Namespace(advertise=advertise))
+        line = temporary_peer.invite(
+            sender, Screen.of(io.StringIO(), err, None, {}), Namespace(advertise=advertise, map_port=False)
+        )
         return [host for host, _ in read_invitation(line).addresses], err.getvalue()
 
     def test_addresses_are_printed_with_a_notice_unless_one_is_public(self) -> None:
@@ -306,6 +308,6 @@ class AddressTests(SynchronousTestCase):
         ):
             self.set_ipv6(*ipv6)
             with mock.patch.multiple(temporary_peer, Network=mock.MagicMock(), own_addresses=ipv4.copy):
-                temporary_peer.start_server(ExitStack(), Namespace(port=None, advertise=given))
+                temporary_peer.start_server(ExitStack(), Namespace(port=None, advertise=given, map_port=False))
                 (host,), settings = temporary_peer.Network.call_args
             self.assertEqual((host, settings["advertise"]), expected)

@@ -54,15 +54,17 @@ class NatLab:
     Args:
         public: The number of publicly reachable hosts.
         machines: The number of machines in each private network.
+        network: The first three numbers of the public addresses, if not the default. No packet leaves the lab.
 
     Raises:
         NoLab: On entry, if a permission or a required program is missing.
     """
 
-    def __init__(self, public: int, machines: Sequence[int]) -> None:
+    def __init__(self, public: int, machines: Sequence[int], network: str = "") -> None:
+        self._network = network or _NETWORK
         self._prefix = f"{PREFIX}{os.getpid()}-"
         self._made: list[str] = []
-        self.public = [self._host(f"p{n}", f"{_NETWORK}.{n}") for n in range(1, public + 1)]
+        self.public = [self._host(f"p{n}", f"{self._network}.{n}") for n in range(1, public + 1)]
         """The public hosts. Peers there get the host's address as --interface."""
         self.lans = [
             [Host(f"{_LAN}.{n + 2}", self._command(f"h{lan}-{n}")) for n in range(count)]
@@ -103,10 +105,9 @@ class NatLab:
     inner = f"{_LAN}.1"
     """The LAN address of every router."""
 
-    @staticmethod
-    def router(home: int) -> str:
+    def router(self, home: int) -> str:
         """Return the public address of a private network's router."""
-        return f"{_NETWORK}.{101 + home}"
+        return f"{self._network}.{101 + home}"
 
     def on_router(self, home: int) -> tuple[str, ...]:
         """Return the command prefix that runs a program on a private network's router."""

@@ -6,15 +6,12 @@ import struct
 from types import SimpleNamespace
 from typing import Any
 
-from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import OWN, PUBLIC, ROUTER, Wire, pcp
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.net.portmap import MAX_RENEWAL_DELAY
 from twisted_p2p.run.nat_status import (
-    CHECK_INTERVAL,
-    ROUTER_LOOKUP_INTERVAL,
     NatStatusReporter,
     interface_for_port_mapping,
 )
@@ -32,7 +29,9 @@ class FakeNatNode:
     def __init__(self, host: str, port: int = 5050, interface: str = "") -> None:
         self.address, self.shell = (host, port), self
         self.settings = Settings(interface=interface or host)
-        self.core: Any = SimpleNamespace(reach=SimpleNamespace(observed_host=""))
+        self.core: Any = SimpleNamespace(reach=SimpleNamespace(observed_host=""), member_since=0.0)
+        self.core.links = SimpleNamespace(access=SimpleNamespace(keys=(b"key",)))
+        self.core.roster = SimpleNamespace(is_enforcing=False)
         self.opened: list[Any] = []
         self.mapped = self.opened.append
 
@@ -106,7 +105,7 @@ class NatStatusReporterTests(SynchronousTestCase):
 
     def test_mapping_requests_the_advertised_port_and_keeps_a_host_name(self) -> None:
         for host, expected in (("home.example", "home.example"), ("203.0.113.9", PUBLIC)):
-            self.node, self.wire = FakeNatNode(host, 7070), Wire(lambda request: pcp(request, port=7070))
+            self.node, self.wire = FakeNatNode(host, 7070, OWN), Wire(lambda request: pcp(request, port=7070))
             reporter = NatStatusReporter(self.node, self.wire, lambda _: None, True, lambda: ROUTER[0], lambda _: OWN)
             reporter.on_change(HIDDEN)
             self.wire.pass_time(0.2)
@@ -123,61 +122,7 @@ class NatStatusReporterTests(SynchronousTestCase):
         reporter.stop()
         self.assertFalse(self.wire.is_open)
 
-    def test_map_port_without_a_router_is_reported(self) -> None:
-        self.begin(map_port=True, router=None).stop()
-        self.assertIn("no router", self.lines[-1])
-
     def test_interface_is_replaced_only_if_it_is_loopback_and_a_router_exists(self) -> None:
         self.assertEqual(interface_for_port_mapping("192.168.7.9", lambda: "127.0.0.1"), "192.168.7.9")
         self.assertEqual(interface_for_port_mapping("127.0.0.1", lambda: None), "127.0.0.1")
         self.assertEqual(interface_for_port_mapping("127.0.0.1", lambda: "127.0.0.2"), "127.0.0.1")
-
-
-class MappingMaintenanceTests(SynchronousTestCase):
-    """With `--map-port`, a peer keeps its mapping current without ever being reported as unreachable."""
-
-    def join(self, interface: str = "0.0.0.0", host: str = OWN, router: str | None = ROUTER[0], own: str = OWN) -> None:
-        """Create a reporter, and tell it that the node has joined."""
-        self.public, self.router, self.own = PUBLIC, router, own
-        self.node, self.wire = FakeNatNode(host, interface=interface), Wire(lambda sent: pcp(sent, host=self.public))
-        self.reporter = NatStatusReporter(
-            self.node, self.wire, self.fail, True, lambda: self.router, lambda _: self.own
-        )
-        self.reporter.on_change(Changed(Kind.READY, "a" * 64))
-        self.wire.pass_time(0.2)
-
-    def test_mapping_is_requested_on_joining_and_nothing_runs_after_stop(self) -> None:
-        """The peer may be reachable only through the mapping of its previous run."""
-        self.join()
-        self.wire.pass_time(2 * ROUTER_LOOKUP_INTERVAL)
-        self.assertEqual((self.node.opened, len(self.wire.requests)), ([(PUBLIC, 5050)], 1))
-        self.reporter.stop()
-        self.reporter.on_change(Changed(Kind.LINK_UP, "b" * 64))
-        self.assertEqual(self.wire.getDelayedCalls(), [])
-
-    def test_no_mapping_is_requested_for_a_public_ipv6_or_other_interface(self) -> None:
-        for situation in ({"own": PUBLIC}, {"interface": "::1"}, {"host": "2001:db8::7"}, {"interface": "10.8.0.2"}):
-            self.join(**situation)
-            self.assertEqual(self.wire.requests, [], situation)
-
-    def test_mapping_is_renewed_when_a_relay_observes_another_address(self) -> None:
-        self.join()
-        self.public = self.node.core.reach.observed_host = "203.0.113.8"
-        self.wire.pass_time(CHECK_INTERVAL + MAX_RENEWAL_DELAY)
-        self.assertEqual(self.node.opened, [(PUBLIC, 5050), ("203.0.113.8", 5050)])
-        self.wire.pass_time(60)
-        self.assertEqual(len(self.wire.requests), 2)
-
-    def test_mapping_is_requested_once_a_router_appears(self) -> None:
-        self.join(router=None)
-        self.router = ROUTER[0]
-        self.wire.pass_time(ROUTER_LOOKUP_INTERVAL + CHECK_INTERVAL)
-        self.assertEqual(self.node.opened, [(PUBLIC, 5050)])
-
-    def test_mapping_follows_a_new_local_address(self) -> None:
-        self.join()
-        self.own = "192.168.7.3"
-        self.wire.joinGroup = lambda group, interface: succeed(None)  # type: ignore[method-assign]  # any interface
-        self.wire.pass_time(CHECK_INTERVAL + 1)
-        self.assertEqual(self.node.opened, [(PUBLIC, 5050), None, (PUBLIC, 5050)])
-        self.assertEqual(self.wire.requests[-1][20:24], bytes([192, 168, 7, 3]))

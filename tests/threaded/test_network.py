@@ -30,7 +30,13 @@ class NetworkTests(NetworkCase):
         self.assertEqual(self.node.steps, ["listen", "start"])
         expected = {"port": 0, "interface": "127.0.0.1", "network": "chat", "config": WAN}
         nothing = {"data_dir": None, "synchronous": "NORMAL", "history": None, "plaintext": False, "proxy": None}
-        nothing |= {"network_key": None, "network_key_file": None, "allow_file": None, "deny_file": None}
+        nothing |= {
+            "network_key": None,
+            "network_key_file": None,
+            "allow_file": None,
+            "deny_file": None,
+            "map_port": False,
+        }
         nothing |= {"advertise": None, "lan": False, "trust_lan": False, "genesis": False, "join": [], "about": None}
         self.assertEqual(self.node.arguments, expected | nothing)
         self.assertEqual(self.peer.port, 4711)

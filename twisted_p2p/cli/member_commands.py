@@ -25,8 +25,8 @@ from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_SUCCESS
 ListedMember = Mapping[str, Any]
 """An item of `GET /api/members`."""
 
-_LIST_TIMEOUT = 15.0
-"""Extra seconds for a request that reads or signs the whole member list, which may be long on a slow machine."""
+_LIST_TIMEOUT = 30.0
+"""Extra seconds for a request that reads or signs a long member list, or waits for the first port mapping."""
 _ONLY_MEMBERS = "From now on, the network admits only its members, and peers that you invite by name."
 _OPEN_GROUP = "The group stays open to any peer until each of these members has joined with an invitation."
 _GROUP_INVITATION_SCOPES = {
@@ -96,7 +96,7 @@ def _confirm_new_list(peer: ControlClient, screen: Screen) -> bool:
     """Return whether to create the member list. The user is asked if that affects other peers."""
     others = [name_of(each) for each in peer.request("GET", "/api/peers") if not each["self"]]
     # An invitation without a name changes nothing, and shows whether the request with a name could succeed.
-    if not others or not peer.request("POST", "/api/invitations", {})["founder"]:
+    if not others or not peer.request("POST", "/api/invitations", {}, server_timeout=_LIST_TIMEOUT)["founder"]:
         return True
     effect = _OPEN_GROUP if peer.group else _ONLY_MEMBERS
     screen.print_error(

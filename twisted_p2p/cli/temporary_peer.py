@@ -23,8 +23,9 @@ from twisted_p2p.core.invitation import read_invitation
 from twisted_p2p.core.ip_ranges import is_address, is_public
 from twisted_p2p.errors import JoinError, P2PError
 from twisted_p2p.net.own_address import own_addresses, public_ipv6_addresses
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.user_text import explain_join_failure
-from twisted_p2p.threaded.network import Network
+from twisted_p2p.threaded.network import Network, thread_of
 
 NETWORK = "p2p-once"
 JOIN_TIMEOUT = 15.0
@@ -35,7 +36,7 @@ _DIAL_ERRORS = {
 """They replace the usual explanations, whose advice applies to `p2p run`."""
 _UNREACHABLE_ADVICE = (
     "Check that {name} is still running. A {role} in another network needs an open or forwarded TCP port: "
-    "{command} --port PORT --advertise PUBLIC_ADDRESS"
+    "{command} --map-port, or with a manually forwarded port, --port PORT --advertise PUBLIC_ADDRESS"
 )
 _FORWARD_ADVICE = "forward a TCP port, and add --port PORT --advertise PUBLIC_ADDRESS."
 
@@ -46,22 +47,26 @@ def start_server(stack: contextlib.ExitStack, options: Namespace) -> Network:
     if advertise is None and (ipv6 := public_ipv6_addresses()):
         # Piece links go to the advertised address, and more receivers have IPv4.
         host, advertise = "::", None if own_addresses() else ipv6[0]
-    address, key = {"lan": True, "port": options.port or 0, "advertise": advertise}, secrets.token_hex(32)
+    address = {"lan": True, "port": options.port or 0, "advertise": advertise, "map_port": options.map_port}
+    key = secrets.token_hex(32)
     return stack.enter_context(Network(host, genesis=True, network=NETWORK, network_key=key, **address))
 
 
 def invite(server: Network, screen: Screen, options: Namespace) -> str:
     """Return an invitation to a peer from `start_server`, and print its addresses on standard error."""
     invitation = read_invitation(server.invite(days=0))
+    advice = _FORWARD_ADVICE if options.map_port else f"add --map-port. Alternatively, {_FORWARD_ADVICE}"
+    if options.map_port and (mapping := internals_of(thread_of(server).node).port_mapping) is not None:
+        screen.print_error(f"{mapping.report.text} {mapping.report.advice}".strip())
     ipv6 = [(host, server.port) for host in public_ipv6_addresses()[:1] if options.advertise is None]
-    # A receiver in another network waits a dial timeout for each private address that precedes the public one.
+    # A distant receiver of an older release waits a dial timeout for each private address that precedes the public one.
     addresses = [*dict.fromkeys([*invitation.addresses[:1], *ipv6, *invitation.addresses[1:]])]
     screen.print_error(f"The invitation leads to {', '.join(address_text(*each) for each in addresses)}.")
     public = [host for host, _ in addresses if is_public(host) or not is_address(host)]
     if not public:
-        screen.print_error(f"Other networks cannot reach this machine there. For them, {_FORWARD_ADVICE}")
+        screen.print_error(f"Other networks cannot reach this machine there. For them, {advice}")
     elif all(":" in host for host in public):
-        screen.print_error(f"Other networks need IPv6, and your firewall must admit them. Otherwise, {_FORWARD_ADVICE}")
+        screen.print_error(f"Other networks need IPv6, and your firewall must admit them. Otherwise, {advice}")
     return attrs.evolve(invitation, addresses=addresses).line()
 
 

@@ -38,6 +38,8 @@ def is_standalone(options: Namespace) -> bool:
         return bool(options.peer == "-" or options.peer.startswith("@") or is_invitation(options.peer))
     if options.advertise is not None and not options.standalone:
         raise CommandLineError("--advertise requires --standalone")
+    if options.map_port and not options.standalone:
+        raise CommandLineError("--map-port requires --standalone")
     if not options.standalone and bool(options.allow) == options.allow_all:
         raise CommandLineError("give either --allow ID for each peer that may connect, or --allow-all")
     return bool(options.standalone)

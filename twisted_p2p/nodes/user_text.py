@@ -258,6 +258,7 @@ def invitation_notice(addresses: Sequence[str], kind: str = "open") -> str:
         where += " Without IPv4, use --interface and an IPv6 address instead."
     elif all(not is_public(host) if is_address(host) else host.endswith(".local") for host in hosts):
         where = " It works only on your local network, because no member is reachable from the Internet."
+        where += " Start this peer with --map-port, and check the result with p2p status."
     return _INVITATION_SCOPES.get(kind, "Keep this invitation secret.") + where
 
 

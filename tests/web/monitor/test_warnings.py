@@ -246,9 +246,8 @@ class WarningTests(FindingsCase):
         core.membership.reachability = behind_nat([self.bob.peer])
         is_ok, text = self.reachable_check()
         self.assertEqual((is_ok, text[:15], self.codes()), (True, "through 1 relay", []))
-        self.overview.findings.maps_port = True
+        self.patch(internals_of(self.ann), "settings", Settings(map_port=True))
         self.assertFalse(self.reachable_check()[0])
-        self.overview.findings.maps_port = False
         self.patch(internals_of(self.ann), "settings", Settings(advertise="203.0.113.7"))
         self.assertFalse(self.reachable_check()[0])
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from twisted_p2p.core.address_parsing import address_text
-from twisted_p2p.core.queries import is_list_unconfirmed
+from twisted_p2p.core.queries import directory_of, is_list_unconfirmed
 from twisted_p2p.nodes.node import GroupNode, internals_of
 from twisted_p2p.nodes.user_text import count, ipv6_advice, is_local, size_text
 from twisted_p2p.system import machine
@@ -26,6 +26,7 @@ CHECKS = {
     ),
     "clock": ("clock",),
     "reachable": ("unreachable",),
+    "mapping": ("not-mapped",),
     "disk": ("log-failed", "disk-full", "disk-slow", "archive-stuck"),
     "machine": ("busy",),
     "keys": ("no-key", "key-copied", "wrong-key"),
@@ -79,6 +80,9 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         else f"offset from the neighbours' clocks {abs(ahead):.2f} s",
     )
     address = address_text(*node.address)
+    if state.is_reached and internals_of(node).port_mapping is not None:
+        own = directory_of(node.shell.core).own
+        address = address_text(own.ip_addr, own.port)
     if isinstance(node, GroupNode):
         reach = "through the connections of the main network"
     elif advice := ipv6_advice(internals_of(node).settings, node.address[0], ""):
@@ -98,6 +102,8 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
     else:
         reach = f"no incoming connection to {address} has been observed yet"
     yield "reachable", reach
+    if (mapping := internals_of(node).port_mapping) is not None:
+        yield "mapping", f"{mapping.report.text} {mapping.advice}".strip()
     free = "nothing is stored on disk" if vitals.disk.free is None else f"{size_text(vitals.disk.free)} free"
     yield "disk", free + (f", {vitals.commit_time * 1000:.1f} ms per commit" if vitals.disk.free is not None else "")
     lag = vitals.lag.recent

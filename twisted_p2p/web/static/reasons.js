@@ -26,6 +26,7 @@ const CAUSES = {
   "unsent-dropped": ["dropping unsent messages", "Its log was full while no other peer had them. Raise --retention."],
   "send-stalled": ["waiting for the recipient of a direct message", "Run p2p doctor there to see which peer."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
+  "not-mapped": ["unable to map a port on the router", "Run p2p doctor there to see the cause."],
   "no-key": ["running without a network key", "The network had a key. Restart the peer with --network-key-file."],
   "key-copied": ["sharing an identity key with another process", "Run each data directory in one process only."],
   "wrong-key": ["refusing clients with a wrong network key", "A client is trying to join, perhaps with an old key."],

@@ -1,0 +1,257 @@
+"""Three homes and no public host, with MiniUPnPd as the router. Every peer runs in a namespace of the lab."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.live.natlab import NatLab, available
+from tests.live.processes import Peers, Process, wait_until
+from tests.released import RELEASES, unpack
+
+NETWORK = "11.0.0"
+"""MiniUPnPd refuses the documentation ranges. The lab has no route to the real owner of this one."""
+PUBLIC, MOVED = f"{NETWORK}.101", f"{NETWORK}.201"
+HOST, NEIGHBOUR, FRIEND, STRANGER = (0, 0), (0, 1), (1, 0), (2, 0)
+"""Machines, as (home, number). The last is behind a symmetric NAT."""
+CHAINS = """table inet filter {
+    chain miniupnpd {}
+    chain prerouting_miniupnpd {}
+    chain postrouting_miniupnpd {}
+    chain coming { type nat hook prerouting priority -101; jump prerouting_miniupnpd; }
+}"""
+PROTOCOLS = {
+    "PCP": "enable_upnp=no enable_natpmp=yes",
+    "UPnP": "enable_upnp=yes enable_natpmp=no",
+    "UPnP-IGD1": "enable_upnp=yes enable_natpmp=no force_igd_desc_v1=yes",
+}
+nightly = pytest.mark.nightly
+
+
+class Homes:
+    def __init__(self, lab: NatLab, peers: Peers) -> None:
+        self.lab, self.peers, self.hosts_file = lab, peers, peers.folder / "hosts"
+        self.set_name(PUBLIC)
+        lab.make_symmetric(2)
+
+    def set_name(self, address: str) -> None:
+        """Point home.example to an address, as a dynamic DNS service does."""
+        self.hosts_file.write_text(f"127.0.0.1 localhost\n{address} home.example\n", encoding="ascii")
+
+    def on_router(self, script: str, home: int = 0) -> str:
+        return subprocess.check_output([*self.lab.on_router(home), "sh", "-ec", script], encoding="utf-8")
+
+    def boot_router(self, protocol: str, home: int = 0, rule: str = "") -> Process:
+        """Start MiniUPnPd without any mapping."""
+        self.on_router(f"nft add table inet filter; nft delete table inet filter; echo '{CHAINS}' | nft -f -", home)
+        settings = f"ext_ifname=eth0 listening_ip=lan secure_mode=yes ipv6_disable=yes {PROTOCOLS[protocol]}".split()
+        file = self.peers.folder / f"router{home}.conf"
+        file.write_text("\n".join([*settings, "uuid=00000000-0000-4000-8000-000000000001", rule, ""]), encoding="ascii")
+        daemon = self.peers.process(*self.lab.on_router(home), "miniupnpd", "-d", "-f", file, "-P", f"{file}.pid")
+        daemon.wait_for(lambda: re.search(":(1900|5351) ", self.on_router("ss -lun", home)), "the router's socket")
+        return daemon
+
+    def wait_mappings(self, count: int) -> None:
+        listing = "nft list chain inet filter prerouting_miniupnpd"
+        wait_until(lambda: self.on_router(listing).count("dnat") == count, f"{count} mappings", 120)
+
+    def python(self, machine: tuple[int, int], *words: str | Path, code: Path | None = None) -> Process:
+        (folder := self.folder(machine)).mkdir(exist_ok=True)
+        variables = [f"XDG_STATE_HOME={folder}", *([f"PYTHONPATH={code}"] if code else [])]
+        resolver = "unshare", "-m", "sh", "-c", 'mount --bind "$0" /etc/hosts && exec "$@"', self.hosts_file
+        host = self.lab.lans[machine[0]][machine[1]]
+        return self.peers.process(*host.command, *resolver, "env", "-C", folder, *variables, sys.executable, *words)
+
+    def folder(self, machine: tuple[int, int]) -> Path:
+        return self.peers.folder / "{}-{}".format(*machine)
+
+    def p2p(self, machine: tuple[int, int], *words: str | Path, code: Path | None = None) -> Process:
+        return self.python(machine, "-m", "twisted_p2p", *words, code=code)
+
+    def ask(self, machine: tuple[int, int], *words: str) -> str:
+        """Run a command for the machine's peer, and return its output."""
+        (command := self.p2p(machine, *words, "--data-dir", "data")).wait_end()
+        return command.stdout
+
+    def create(self, machine: tuple[int, int], *options: str) -> Process:
+        (peer := self.p2p(machine, "run", "--genesis", "--map-port", "--data-dir", "data", *options)).wait_output(
+            "is up"
+        )
+        return peer
+
+    def join(self, machine: tuple[int, int], *options: str, code: Path | None = None) -> Process:
+        line = self.ask(HOST, "invite", "peer{}{}".format(*machine), "--yes").strip()
+        (peer := self.p2p(machine, "run", "--join", line, "--data-dir", "data", *options, code=code)).wait_output(
+            "Joined"
+        )
+        return peer
+
+    def send_file(self, machine: tuple[int, int], *options: str, code: Path | None = None) -> Process:
+        """Send a file with `share --once`, and return the finished sender."""
+        (source := self.peers.folder / "photo").write_bytes(bytes(range(256)) * 20_000)
+        sender = self.p2p(HOST, "share", "--once", source, "--map-port", *options)
+        receiver = self.p2p(machine, "fetch", invitation_of(sender), code=code)
+        assert receiver.wait_end() == 0, receiver.output
+        assert sender.wait_end() == 0, sender.output
+        assert (self.folder(machine) / "photo").read_bytes() == source.read_bytes()
+        return sender
+
+
+def invitation_of(process: Process) -> str:
+    return process.wait_for(lambda: re.search(r"p2p:\w{40,}", process.output), "an invitation")[0]
+
+
+@pytest.fixture
+def homes(peers: Peers) -> Iterator[Homes]:
+    if not (shutil.which("miniupnpd") and shutil.which("conntrack") and importlib.util.find_spec("miniupnpc")):
+        pytest.skip("needs miniupnpd and conntrack (.ci/packages), and the extra upnp")
+    if why_not := available():
+        pytest.skip(why_not)
+    with NatLab(0, [2, 1, 1], NETWORK) as lab:
+        yield Homes(lab, peers)
+        peers.destroy()
+
+
+@pytest.mark.parametrize("protocol", ["UPnP", pytest.param("PCP", marks=nightly)])
+def test_invitation_works_from_another_home_and_from_the_lan(homes: Homes, protocol: str) -> None:
+    homes.boot_router(protocol)
+    host = homes.create(HOST)
+    friend, neighbour = homes.join(STRANGER), homes.join(NEIGHBOUR)
+    friend.say("hello")
+    neighbour.wait_output("hello")
+    for output in host.output, homes.ask(HOST, "status"), homes.ask(HOST, "doctor"):
+        assert f"{PUBLIC}:5050 to this peer ({protocol})" in output
+    assert host.stop() == 0
+    homes.wait_mappings(0)
+
+
+@nightly
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_two_peers_behind_one_router_both_get_a_port(homes: Homes, protocol: str) -> None:
+    homes.boot_router(protocol)
+    first, second = homes.create(HOST), homes.create(NEIGHBOUR)
+    for peer in first, second:
+        peer.wait_output("Anyone on the Internet can join")
+    found = {json.loads(homes.ask(each, "status", "--json"))["port_mapping"]["address"] for each in (HOST, NEIGHBOUR)}
+    assert len(found) == 2
+    second.stop(signal.SIGINT)
+    homes.wait_mappings(1)
+    homes.join(FRIEND)
+
+
+def test_release_1_9_fetches_and_joins_with_the_invitations(homes: Homes, tmp_path: Path) -> None:
+    code = unpack(next(each for each in RELEASES if each.name == "1.9.0") / "code.tar.xz", tmp_path / "code")
+    homes.boot_router("PCP")
+    assert "(PCP)" in homes.send_file(STRANGER, code=code).stderr
+    homes.wait_mappings(0)
+    homes.create(HOST)
+    homes.join(STRANGER, code=code)
+
+
+@nightly
+@pytest.mark.parametrize("options", [(), ("--advertise", "home.example")], ids=["address", "name"])
+def test_file_reaches_the_lan_and_another_home(homes: Homes, options: tuple[str, ...]) -> None:
+    homes.boot_router("PCP")
+    for machine in NEIGHBOUR, STRANGER:
+        assert f"leads to {options[1] if options else PUBLIC}:" in homes.send_file(machine, *options).stderr
+
+
+@nightly
+def test_standalone_tunnel_serves_another_home_and_then_the_lan(homes: Homes) -> None:
+    homes.boot_router("UPnP")
+    homes.python(HOST, "-um", "http.server", "-b", "127.0.0.1", "8000").wait_output("Serving")
+    server = homes.p2p(HOST, "serve", "web", "8000", "--standalone", "--map-port")
+    for machine in STRANGER, NEIGHBOUR:
+        client = homes.p2p(machine, "connect", invitation_of(server), "web")
+        client.say("GET / HTTP/1.0\r\n\r")
+        client.wait_output("200 OK")
+    server.stop()
+    homes.wait_mappings(0)
+
+
+PROGRAM = """
+import asyncio
+from twisted.internet.task import react
+from twisted_p2p import AsyncNetwork, Network, Node
+from twisted_p2p.core.invitation import read_invitation
+
+def show(line, address):
+    print(address[0], read_invitation(line).addresses[0] == address)
+
+async def with_asyncio():
+    async with AsyncNetwork(genesis=True, map_port=True) as peer:
+        show(await peer.invite(), await peer.when_port_mapped())
+
+async def with_twisted(reactor):
+    node = Node(reactor, genesis=True, map_port=True)
+    node.startService()
+    address = await node.when_port_mapped()
+    show(node.invite(), address)
+    await node.stopService()
+
+never_stopped = Network(genesis=True, map_port=True)
+never_stopped.start()
+show(never_stopped.invite(), never_stopped.when_port_mapped())
+asyncio.run(with_asyncio())
+react(with_twisted)
+"""
+
+
+@pytest.mark.parametrize("protocol", ["PCP", pytest.param("UPnP", marks=nightly)])
+def test_all_three_apis_map_a_port_and_remove_it(homes: Homes, protocol: str) -> None:
+    homes.boot_router(protocol)
+    program = homes.python(HOST, "-c", PROGRAM)
+    assert (program.wait_end(), program.stdout) == (0, f"{PUBLIC} True\n" * 3), program.output
+    homes.wait_mappings(0)
+
+
+@nightly
+@pytest.mark.parametrize("fault", ["slow", "silent", "nonsense", "endless"])
+def test_faulty_router_costs_only_an_error(homes: Homes, fault: str) -> None:
+    program = Path(__file__).parents[1] / "faulty_router.py"
+    homes.peers.process(*homes.lab.on_router(0), sys.executable, program, homes.lab.inner, fault).wait_output("ready")
+    errors = homes.send_file(NEIGHBOUR).stderr
+    assert ("does not respond" if fault == "silent" else "no valid response") in errors
+    assert "Traceback" not in errors
+
+
+@nightly
+@pytest.mark.parametrize(
+    ("protocol", "cause"), [("UPnP", "refuse"), ("UPnP", "carrier-grade"), ("PCP", "carrier-grade")]
+)
+def test_console_status_and_doctor_give_the_cause(homes: Homes, protocol: str, cause: str) -> None:
+    """A refusal by PCP has only a unit test: MiniUPnPd in the foreground first logs each of the 65,535 ports."""
+    if cause != "refuse":
+        homes.on_router("ip -4 address flush dev eth0; ip address add 100.64.0.7/24 dev eth0")
+    homes.boot_router(protocol, rule="deny 0-65535 0.0.0.0/0 0-65535" if cause == "refuse" else "")
+    assert cause in homes.create(HOST).wait_output("did not open a port")
+    assert cause in homes.ask(HOST, "status")
+    (failed,) = [line for line in homes.ask(HOST, "doctor", "--json").splitlines() if not json.loads(line)["ok"]]
+    assert cause in failed
+
+
+@nightly
+@pytest.mark.parametrize(("remedy", "protocol"), [("name", "UPnP"), ("member", "PCP")])
+def test_network_survives_a_reboot_with_a_new_address(homes: Homes, remedy: str, protocol: str) -> None:
+    router = homes.boot_router(protocol)
+    host = homes.create(HOST, *(["--advertise", "home.example"] if remedy == "name" else []))
+    if remedy == "member":
+        homes.boot_router(protocol, home=1)
+        homes.join(FRIEND, "--map-port").wait_output("Other peers can connect")
+    stranger = homes.join(STRANGER)
+    router.stop(signal.SIGKILL)
+    homes.on_router(f"ip -4 address flush dev eth0; conntrack -F 2>&1; ip address add {MOVED}/24 dev eth0")
+    homes.boot_router(protocol)
+    homes.set_name(MOVED)
+    host.wait_output(f"forwards {MOVED}:5050", 120)
+    host.say("from the new address")
+    stranger.wait_output("from the new address", 180)

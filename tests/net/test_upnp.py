@@ -1,0 +1,160 @@
+"""Port mapping with UPnP, against a gateway in memory. `live_home_server.py` uses the real library and MiniUPnPd."""
+
+from __future__ import annotations
+
+import io
+import json
+import sys
+from contextlib import ExitStack
+from types import SimpleNamespace
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.net.test_portmap import NONCE, OWN, ROUTER, Wire, pcp
+from twisted_p2p.net.portmap import LIFETIME, MAX_RENEWAL_INTERVAL, PortMapper, PortMapping, PortMappingError
+from twisted_p2p.net.upnp import REMOVAL_WAIT, UpnpClient, start_worker
+from twisted_p2p.net.upnp_worker import DESCRIPTION, TIMEOUT, handle
+
+PUBLIC, URL = "11.0.0.101", f"http://{ROUTER[0]}:5000/igd"
+OTHER_PROGRAM = OWN, 80, "web server", True, 0
+
+
+class FakeGateway:
+    """Stands in for `miniupnpc.UPnP`. Like an IGD, it lets a host overwrite the entries that point to that host."""
+
+    def __init__(self) -> None:
+        self.table, self.host, self.control_url, self.lease_error = {}, PUBLIC, URL, ""
+
+    def selectigd(self, location):
+        return self.control_url
+
+    def externalipaddress(self):
+        return self.host
+
+    def getspecificportmapping(self, port, protocol):
+        return self.table.get(port)
+
+    def getgenericportmapping(self, index):
+        entries = [(port, "TCP", each[:2], each[2], str(int(each[3]))) for port, each in self.table.items()]
+        return entries[index] if index < len(entries) else None
+
+    def addportmapping(self, port, protocol, host, internal, description, remote, lease):
+        if lease and self.lease_error:
+            raise RuntimeError(self.lease_error)
+        self.table[port] = host, internal, description, True, lease
+
+    def deleteportmapping(self, port, protocol):
+        del self.table[port]
+
+
+class UpnpTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.gateway, self.wire, self.results, self.killed = FakeGateway(), Wire(lambda _: None), [], []
+        self.responder, self.location, self.exit_code = ROUTER[0], URL, 0
+        reactor = SimpleNamespace(seconds=self.wire.seconds, callLater=self.wire.callLater, listenUDP=self.listen)
+        client = UpnpClient(reactor, ROUTER[0], OWN, 5050, self.start_worker)
+        self.mapper = PortMapper(self.wire, ROUTER, OWN, 5050, lambda _: None, NONCE, 0, client, self.results.append)
+
+    def listen(self, port, protocol, interface):
+        def respond(search, address):
+            protocol.datagramReceived(f"Location: {self.location}\r\n".encode() + search, (self.responder, 1900))
+
+        protocol.transport = SimpleNamespace(write=respond, stopListening=lambda: None)
+        return protocol.transport
+
+    def start_worker(self, request):
+        worker = ExitStack()
+        worker.stdout = io.BytesIO(json.dumps(handle(self.gateway, request)).encode())
+        worker.poll, worker.kill = lambda: self.exit_code, lambda: self.killed.append(worker)
+        return worker
+
+    def map(self, seconds: float = 7):
+        self.mapper.start()
+        self.wire.pass_time(seconds)
+        return self.results[-1] if self.results else None
+
+    def test_mapping_is_created_restored_without_pcp_and_removed(self) -> None:
+        self.assertEqual(self.map(), PortMapping((PUBLIC, 5050), LIFETIME, "UPnP"))
+        self.gateway.table, self.wire.requests = {}, []
+        self.wire.pass_time(MAX_RENEWAL_INTERVAL)
+        self.assertEqual(self.gateway.table, {5050: (OWN, 5050, DESCRIPTION, True, LIFETIME)})
+        self.successResultOf(self.mapper.stop())
+        self.assertEqual((self.gateway.table, self.wire.requests, self.wire.getDelayedCalls()), ({}, [], []))
+
+    def test_upnp_is_used_only_once_the_pcp_mapping_is_lost(self) -> None:
+        self.wire.router = pcp
+        self.map()
+        self.wire.router = lambda _: None
+        self.assertEqual((self.map(60).protocol, self.gateway.table), ("PCP", {}))
+        self.wire.router = lambda request: pcp(request, result=2)
+        self.assertEqual(self.map(60).protocol, "UPnP")
+
+    def test_other_mapping_is_kept_even_if_its_lookup_fails(self) -> None:
+        for entry in OTHER_PROGRAM, ("192.168.7.3", 5050, DESCRIPTION, True, 0), (OWN, 5050, "disabled", False, 0):
+            for lookup_fails in False, True:
+                self.setUp()
+                self.gateway.table[5050] = entry
+                if lookup_fails:
+                    self.gateway.getspecificportmapping = lambda *_: None
+                self.assertNotEqual(self.map().address[1], 5050)
+                self.mapper.stop()
+                self.assertEqual(self.gateway.table, {5050: entry})
+
+    def test_manual_mapping_to_the_peer_is_used_but_not_changed(self) -> None:
+        entry = self.gateway.table[5050] = OWN, 5050, "manual", True, 0
+        self.assertEqual(self.map().address, (PUBLIC, 5050))
+        self.mapper.stop()
+        self.assertEqual(self.gateway.table, {5050: entry})
+
+    def test_stop_keeps_a_mapping_that_has_taken_our_port(self) -> None:
+        self.map()
+        self.gateway.table[5050] = OTHER_PROGRAM
+        self.mapper.stop()
+        self.assertEqual(self.gateway.table, {5050: OTHER_PROGRAM})
+
+    def test_permanent_lease_is_requested_only_if_the_router_demands_it(self) -> None:
+        self.gateway.lease_error = "Action not authorized"
+        self.assertIn("refused the UPnP request (Action not authorized)", str(self.map()))
+        self.gateway.lease_error = "OnlyPermanentLeasesSupported"
+        self.assertEqual((self.map(40).protocol, self.gateway.table[5050][4]), ("UPnP", 0))
+
+    def test_success_without_an_entry_is_an_error(self) -> None:
+        self.gateway.addportmapping = lambda *_: True
+        self.assertIn("no valid response", str(self.map()))
+
+    def test_nothing_is_mapped_behind_a_second_nat(self) -> None:
+        for self.gateway.host, text in ("100.64.0.7", "100.64.0.7 is not public"), ("", "no public address"):
+            self.assertIn(text, str(error := self.map(40)))
+            self.assertEqual(("carrier-grade" in error.advice, self.gateway.table), (True, {}))
+
+    def test_only_the_gateway_is_accepted(self) -> None:
+        for self.responder, self.location, self.gateway.control_url in (
+            ("192.168.7.9", URL, URL),
+            (ROUTER[0], "http://192.168.7.19/", URL),
+            (ROUTER[0], f"http://{ROUTER[0]}:1@192.168.7.9/", URL),
+            (ROUTER[0], URL, "http://192.168.7.9/"),
+        ):
+            self.assertIsInstance(self.map(40), PortMappingError)
+            self.assertEqual(self.gateway.table, {})
+
+    def test_stuck_worker_is_killed(self) -> None:
+        self.exit_code = None
+        self.assertEqual((self.map(), self.killed), (None, []))
+        self.assertIn("no valid response in time", str(self.map(TIMEOUT)))
+        self.assertEqual(len(self.killed), 1)
+
+    def test_stop_during_a_request_removes_its_mapping_and_waits_only_briefly(self) -> None:
+        self.exit_code = None
+        self.map()
+        self.assertNoResult(stopped := self.mapper.stop())
+        self.wire.pass_time(REMOVAL_WAIT + 0.2)
+        self.successResultOf(stopped)
+        self.assertEqual((self.gateway.table, len(self.killed), self.wire.getDelayedCalls()), ({}, 1, []))
+
+    def test_missing_extra_or_interpreter_is_named(self) -> None:
+        with ExitStack() as stack:
+            stack.callback(self.patch(sys, "path", []).restore)
+            error = self.assertRaises(PortMappingError, start_worker, {})
+        self.assertIn("pip install miniupnpc", error.advice)
+        self.patch(sys, "executable", "")
+        self.assertIn("frozen", str(self.assertRaises(PortMappingError, start_worker, {})))
