@@ -30,7 +30,7 @@ WIRE_ERRORS = {
 }
 LOG_KEYS = {
     *("network ", "begun", "founder", "had a key", "had a list", "copied", "restores", "list unchecked", "revision "),
-    *("epoch", "unproven", "member", "rejoining", "returned", "returned member"),
+    *("epoch", "unproven", "member", "rejoining", "returned", "returned member", "ready since", "complete since"),
     *("seen", "dated", "met", "boot", "uptime"),
     *("anchor ", "former ", "reached ", "banned ", "ban-kind ", "ban-pending "),
     *("backlog ", "tracks backlog", "newest ", "late ", "replay ", "rests ", "tombstone ", "displaced", "question "),

@@ -112,7 +112,7 @@ class ApplicationStateTests(FuzzerCase):
         receiver.restart()
         self.assertEqual(receiver.received, [])
 
-    def test_new_genesis_need_not_receive_what_its_first_neighbour_has_dropped(self) -> None:
+    def test_new_genesis_gets_a_gap_for_what_its_first_neighbour_has_dropped(self) -> None:
         sender, _ = self.begin(2, attrs.evolve(LAN, retention_count=4))
         self.world.run(120)
         genesis = self.world.genesis()
@@ -120,10 +120,10 @@ class ApplicationStateTests(FuzzerCase):
         broadcast_from([sender], 20)
         self.world.run(1)
         genesis.join([sender.address], genesis=True)
-        self.world.run(5)
-        self.assertEqual((0 < len(genesis.received) < 20, genesis.gaps), (True, []))
+        self.world.run(2 * LAN.gap_patience)
+        self.assertEqual((len(genesis.received), [(gap.first, gap.last) for gap in genesis.gaps]), (4, [(1, 16)]))
         self.assertEqual(validity(self.world, [sender, genesis]), [])
-        genesis.received.clear()
+        genesis.gaps.clear()
         self.assertEqual(len(validity(self.world, [sender, genesis])), 1)
 
     def test_process_that_replaces_a_peer_acknowledges_direct_messages(self) -> None:

@@ -56,10 +56,12 @@ class LoneGenesisTests(SynchronousTestCase):
     """The clock of a genesis jumps ahead by an hour before it meets its first neighbour, which has no history."""
 
     def received_by_genesis(self, delay: float, initial_error: float) -> int:
-        """Start the genesis `delay` seconds after a sender, and count the sender's earlier bundles that it delivers."""
+        """Start the genesis `delay` seconds after a sender, and count its bundles: one precedes its start, two follow."""
         world = World(1)
         sender = world.genesis()
         holder = world.newcomer()
+        world.run(1)
+        broadcast_from([sender])
         world.run(delay)
         genesis = world.add()
         genesis.clock_error = initial_error
@@ -70,7 +72,7 @@ class LoneGenesisTests(SynchronousTestCase):
         world.run(1)
         newcomer = world.newcomer()
         world.run(2)
-        self.assertEqual((len(holder.received), newcomer.received), (2, []))
+        self.assertEqual((len(holder.received), newcomer.received), (3, []))
         world.partition([genesis], [sender, holder])
         genesis.clock_error += 3_600.0
         genesis.describe("new")  # Its record then no longer shows when it started.
@@ -82,7 +84,7 @@ class LoneGenesisTests(SynchronousTestCase):
         return len(genesis.received)
 
     def test_wrong_step_loses_no_messages_of_peers_that_started_together(self) -> None:
-        self.assertEqual(self.received_by_genesis(delay=2.0, initial_error=0.0), 2)
+        self.assertEqual(self.received_by_genesis(delay=2.0, initial_error=0.0), 3)
 
     def test_correction_of_a_slow_clock_does_not_replay_older_streams(self) -> None:
-        self.assertEqual(self.received_by_genesis(delay=100.0, initial_error=-3_600.0), 0)
+        self.assertEqual(self.received_by_genesis(delay=100.0, initial_error=-3_600.0), 2)

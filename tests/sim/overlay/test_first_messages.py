@@ -86,7 +86,7 @@ class LateMeetingTests(SynchronousTestCase):
         self.meet(self.add_younger())
         self.assertEqual(self.host.seen, ["~early"])
 
-    def test_older_peer_resolves_the_doubt_of_a_younger_one(self):
+    def test_nothing_is_replayed_or_lost_if_an_older_peer_becomes_reachable(self):
         for history, options in (None, {"genesis": False}), (NONE, {"history": NONE}):
             self.begin(history)
             self.meet(self.add_younger(**options), is_healed=True)
@@ -120,6 +120,7 @@ class LateMeetingTests(SynchronousTestCase):
 
     def test_start_of_a_lone_genesis_outlasts_its_reboot(self):
         self.begin(NONE)
+        self.host.reboot()
         self.host.reboot()
         self.assertEqual(self.finish(), ["early", "late"])
         self.assertNotIn("ready since", self.host.peer.log.saved.values)

@@ -1,0 +1,133 @@
+"""Tests for how a genesis and its neighbours locate its start in each stream."""
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.puppet import FIRST, Puppet, Stage
+from twisted_p2p.core import wire
+from twisted_p2p.core.config import LAN
+
+ALICE, BOB, CAROL, DAVE = (Puppet(number) for number in (0x10, 0x20, 0x30, 0x40))
+STREAM = CAROL.stream
+
+
+def page(uncertain, live, known=(ALICE, BOB, CAROL)):
+    records = [each.record() for each in known]
+    return wire.NodesInNetwork(records, [], [(*STREAM, 20)], starts=[(*STREAM, uncertain, live)])
+
+
+def locate(stage, uptime):
+    """Return `uncertain` and `live` of the stream, as the core reports them to a genesis of that age."""
+    line = stage.meet(DAVE)
+    line.send(wire.GiveNodesInNetwork(uptime=uptime))
+    [reply] = line.take_kind(wire.NodesInNetwork)
+    line.close()
+    return next(each[2:] for each in reply.starts if each[:2] == STREAM)
+
+
+class DoubtTests(SynchronousTestCase):
+    """The core is a genesis that has been alone for ten seconds."""
+
+    def setUp(self, config=LAN):
+        self.stage = Stage(config)
+        self.stage.pass_time(10)
+        self.first = self.neighbour(ALICE)
+
+    def neighbour(self, puppet):
+        line = self.stage.meet(puppet)
+        self.assertTrue(line.become_neighbour())
+        return line
+
+    def start(self):
+        """Return the first seq and the end of the replayed bundles, or None if the stream has not begun."""
+        core = self.stage.core
+        return (core.positions.of(STREAM), core.eager_push.replay.get(STREAM)) if core.positions.knows(STREAM) else None
+
+    def test_certain_report_needs_no_second_neighbour(self):
+        second = self.neighbour(BOB)
+        self.first.send(page(7, 7))
+        self.assertEqual((self.start(), second.take_kind(wire.GiveNodesInNetwork)), ((7, None), []))
+
+    def test_later_neighbour_resolves_a_doubt_at_once(self):
+        self.first.send(page(1, 9))
+        self.stage.pass_time(LAN.handshake_timeout - 1)
+        self.assertIsNone(self.start())
+        self.neighbour(BOB).send(page(7, 7))
+        self.assertEqual((self.start(), self.stage.core.has_company), ((7, None), True))
+
+    def test_reports_narrow_the_doubt_and_do_not_extend_its_deadline(self):
+        for one, other in ((3, 9), (5, 12)), ((5, 12), (3, 9)):
+            self.setUp()
+            self.first.send(page(*one))
+            self.stage.pass_time(LAN.handshake_timeout - 1)
+            self.neighbour(BOB).send(page(*other))
+            self.assertIsNone(self.start())
+            self.stage.pass_time(1.1)
+            self.assertEqual(self.start(), (5, 9))
+
+    def test_doubt_is_not_awaited_if_there_is_no_other_peer(self):
+        self.first.send(page(3, 9, known=[ALICE]))
+        self.assertEqual(self.start(), (3, 9))
+
+    def test_silent_second_neighbour_is_given_up(self):
+        self.first.send(page(3, 9))
+        self.neighbour(BOB)
+        self.stage.pass_time(LAN.handshake_timeout + 0.1)
+        self.assertEqual((self.start(), self.stage.core.has_company), ((3, 9), True))
+
+    def test_doubt_is_passed_on_and_outlasts_the_serving_of_a_page(self):
+        self.first.send(page(3, 9))
+        self.assertEqual([locate(self.stage, 5), locate(self.stage, 15)], [(3, 9), (1, 9)])
+        self.neighbour(BOB).send(page(7, 7))
+        self.assertEqual(self.start(), (7, None))
+
+    def test_neighbour_that_arrives_during_mutual_transfers_is_asked_too(self):
+        self.first.send(wire.GiveNodesInNetwork())
+        second = self.neighbour(BOB)
+        self.first.send(page(3, 9))
+        second.send(page(7, 7))
+        self.assertEqual(self.start(), (7, None))
+
+    def test_endless_pages_do_not_grow_the_table_of_doubts(self):
+        self.setUp(attrs.evolve(LAN, max_streams=20))
+        for origin in (f"{number:064x}" for number in range(1, 50)):
+            self.first.send(wire.NodesInNetwork([], [], [(origin, 1, 9)], origin, starts=[(origin, 1, 1, 9)]))
+        self.assertEqual(len(self.stage.core.baseline._starts.doubted), 20)
+
+    def test_older_release_is_believed_about_other_streams_only_if_it_was_running_at_our_start(self):
+        for age, own_streams, start in (11, [], (9, None)), (9, [], (1, 9)), (9, [(*ALICE.stream, 2)], (9, None)):
+            self.setUp()
+            self.stage.core.links.by_id[self.first.number].date = FIRST + 1_000 * age
+            self.first.send(wire.NodesInNetwork([ALICE.record()], [], [(*STREAM, 9), *own_streams]))
+            self.assertEqual(self.start(), start)
+
+
+class EvidenceTests(SynchronousTestCase):
+    """The core has received two bundles 20 seconds ago."""
+
+    def setUp(self, config=LAN):
+        self.stage = Stage(config)
+        self.line = self.stage.befriend(ALICE)
+        self.line.send_lines(CAROL.bundle(1), CAROL.bundle(2))
+        self.stage.pass_time(20)
+
+    def test_arrival_decides(self):
+        self.line.send_lines(CAROL.bundle(3))
+        self.assertEqual([locate(self.stage, 10), locate(self.stage, 30)], [(3, 3), (1, 1)])
+
+    def test_gap_is_uncertain_only_for_a_peer_that_started_before_it(self):
+        self.stage.core.eager_push.skip_to(STREAM, 6)
+        self.line.send_lines(CAROL.bundle(6))
+        self.stage.pass_time(2)
+        self.assertEqual([locate(self.stage, 10), locate(self.stage, 1)], [(3, 6), (7, 7)])
+
+    def test_eviction_is_uncertain_only_for_a_peer_that_started_before_the_evicted_bundles(self):
+        self.setUp(attrs.evolve(LAN, retention_count=2))
+        self.line.send_lines(CAROL.bundle(3), CAROL.bundle(4))
+        self.assertEqual([locate(self.stage, 30), locate(self.stage, 10)], [(1, 3), (3, 3)])
+
+    def test_expiry_in_an_earlier_process_is_uncertain_beyond_the_age_limit(self):
+        self.setUp(attrs.evolve(LAN, retention_age=15.0))
+        self.stage.core.log.expire(self.stage.core.turn.now)
+        self.stage.core.log.dropped_until = 0.0
+        self.assertEqual([locate(self.stage, 30), locate(self.stage, 10)], [(1, 3), (3, 3)])
