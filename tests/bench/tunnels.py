@@ -1,8 +1,9 @@
-"""Measures tunnels against `ssh -L`, from a local port to a local port, in about four minutes. Needs root and OpenSSH.
+"""Measures tunnels against `ssh -L`, from a local port to a local port, in about five minutes. Needs root and OpenSSH.
 
-    python -m tests.bench.tunnels [--cases near far slow stalled] [--write docs:tunnels]
+    python -m tests.bench.tunnels [--cases near far slow stalled moves] [--write docs:tunnels]
 
-Both forward to the same server, in alternating rounds. Each end is a network namespace.
+Both forward to the same server, in alternating rounds. Each end is a network namespace. The case `moves` runs
+all profiles at once, since it mostly waits.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
 
@@ -30,9 +33,11 @@ from tests.live.loopback import CLONE_NEWNET
 from tests.live.natlab import NatLab
 from tests.live.netlab import Lab
 from tests.live.processes import Host, Peers
+from tests.live.roaming import RoamingNetwork
 from twisted_p2p.system.loopback import reset_on_close
 
 SERVER, TUNNEL, SSH = 9000, 9001, 9002
+PROFILES = "lan", "wan", "metered"
 STALLED, SLOW_RATE = 500, 1e6
 SERVER_PROGRAM = f"""
 import socketserver
@@ -59,7 +64,6 @@ with socketserver.ThreadingTCPServer(("127.0.0.1", {SERVER}), Handler) as server
 @contextlib.contextmanager
 def forwarders(server: Host, client: Host) -> Iterator[list[psutil.Process]]:
     """Start both forwarders, and move this thread to the client's host. Provide the processes of the two peers."""
-    setns = ctypes.CDLL(None).setns
     with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
         peers = Peers(Path(folder))
         stack.callback(peers.destroy)
@@ -73,13 +77,22 @@ def forwarders(server: Host, client: Host) -> Iterator[list[psutil.Process]]:
         ):
             peers.process(*host.command, sys.executable, "-m", "twisted_p2p", *words.split()).wait_output("Ctrl-C")
         SSHServer(peers, server).forward(client, "-L", SSH, f"127.0.0.1:{SERVER}")
-        here = stack.enter_context(open("/proc/thread-self/ns/net", "rb"))
-        there = stack.enter_context(open(f"/run/netns/{client.command[-1]}", "rb"))
-        if setns(there.fileno(), CLONE_NEWNET):
-            raise SystemExit("Cannot enter the client's network namespace.")
-        stack.callback(setns, here.fileno(), CLONE_NEWNET)
+        stack.enter_context(on_host(client))
         connect(TUNNEL, b"e").close()  # opens the trunk, as ssh has opened its connection
         yield [psutil.Process(each.popen.pid) for each in (home, laptop)]
+
+
+@contextlib.contextmanager
+def on_host(host: Host) -> Iterator[None]:
+    """Move this thread to a host."""
+    setns = ctypes.CDLL(None).setns
+    with open("/proc/thread-self/ns/net", "rb") as here, open(f"/run/netns/{host.command[-1]}", "rb") as there:
+        if setns(there.fileno(), CLONE_NEWNET):
+            raise SystemExit("Cannot enter the client's network namespace.")
+        try:
+            yield
+        finally:
+            setns(here.fileno(), CLONE_NEWNET)
 
 
 def connect(port: int, mode: bytes) -> socket.socket:
@@ -188,7 +201,40 @@ def stalled(options: argparse.Namespace) -> Iterator[str]:
             yield f"| memory for {STALLED} stalled connections at the {end}, MB | {figure(grown)} | | |"
 
 
-CASES = {case.__name__: case for case in (near, far, slow, stalled)}
+def pauses(profile: str, outage: float) -> dict[str, float]:
+    """Return the seconds from the end of each event to the next echo, on one relayed connection between two NATs."""
+    with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+        lab, peers = stack.enter_context(NatLab(public=1, machines=[1, 1])), Peers(Path(folder))
+        stack.callback(peers.destroy)
+        lab.make_symmetric(1)
+        peers.process(*lab.lans[0][0].command, sys.executable, "-c", SERVER_PROGRAM).wait_output("listening")
+        changes = {'"wan"': f'"{profile}"', "port = 22": f"port = {SERVER}", "= 2222": f"= {TUNNEL}"}
+        network = RoamingNetwork(peers, lab, changes)
+        network.running["laptop"].wait_output("not publicly reachable")
+        stack.enter_context(on_host(network.hosts["laptop"]))
+        sock, found = stack.enter_context(connect(TUNNEL, b"e")), {}
+        events: dict[str, Callable[[], None]] = {
+            "a new address of the client": network.change_wifi,
+            "a new address of the server": network.renumber,
+            "a restart of the relay": network.restart_relay,
+            f"an outage of {outage:g} s": lambda: network.outage(outage),
+        }
+        for title, event in events.items():
+            median_ms(lambda: echo(sock), 30, pause=0.1)
+            event()
+            found[title] = median_ms(lambda: echo(sock), 1) / 1e3
+        return found
+
+
+def moves(options: argparse.Namespace) -> Iterator[str]:
+    with ProcessPoolExecutor(len(PROFILES), get_context("spawn")) as pool:  # A process can have only one lab.
+        results = [*pool.map(pauses, PROFILES, [options.outage] * len(PROFILES))]
+    for title in results[0]:
+        seconds = "; ".join(f"{each[title]:.1f}" for each in results)
+        yield f"| pause after {title}, s ({'; '.join(PROFILES)}) | {seconds} | | |"
+
+
+CASES = {case.__name__: case for case in (near, far, slow, stalled, moves)}
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -197,6 +243,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES], help="default: all")
     parser.add_argument("--rounds", type=int, default=3, help="default: 3")
     parser.add_argument("--seconds", type=float, default=2.0, help="the length of one measurement (default: 2)")
+    parser.add_argument("--outage", type=float, default=35.0, help="its length in seconds (default: 35)")
     parser.add_argument("--write", metavar="PATH:MARK", help="write the table between its markers in a page or folder")
     options = parse_with_spread_limit(parser, arguments)
     lines = ["| figure | tunnel | `ssh -L` | ratio |", "|---" * 4 + "|"]

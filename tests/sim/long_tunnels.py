@@ -45,13 +45,15 @@ class PathTests(SynchronousTestCase):
         self.start(NatPortPolicy.DRAWS)
         self.assertEqual(self.connect(self.ann, self.relay)[2], "direct")
 
-    def test_relayed_connection_outlasts_a_direct_trunk_and_then_frees_its_circuit(self):
+    def test_relayed_connection_moves_to_a_direct_trunk_and_frees_its_circuit(self):
         self.start(NatPortPolicy.DRAWS)
         client, server, path = self.connect()
         self.world.routers.usual = NatPortPolicy.KEEPS
         self.wait(lambda: len(self.bob.trunks) == 2, 4 * UPGRADE_INTERVAL)
         self.world.run(10)
-        self.assertEqual((path, self.connect()[2]), ("relayed", "direct"))
+        self.assertEqual(
+            (path, client.transport._channel.path, relay_circuit_count(self.relay.core)), ("relayed", "direct", 0)
+        )
         client.transport.write(b"still open")
         client.transport.loseConnection()
         self.world.run(10)
@@ -59,9 +61,11 @@ class PathTests(SynchronousTestCase):
             (server.data, server.end, relay_circuit_count(self.relay.core)), (b"still open", ConnectionDone, 0)
         )
 
-    def test_loss_of_the_relay_is_a_reset(self):
+    def test_lasting_loss_of_the_relay_is_a_reset(self):
         self.start(NatPortPolicy.DRAWS)
         client, server, _ = self.connect()
         self.relay.kill()
-        self.world.run(2)
+        self.world.run(120)
+        self.assertEqual((client.end, server.end), (None, None))
+        self.world.run(15)
         self.assertEqual((client.end, server.end), (ConnectionLost, ConnectionLost))

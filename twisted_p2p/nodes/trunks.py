@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Protocol, cast
 
 from twisted_p2p.core import queries
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.trunks.pool import TrunkPool
-from twisted_p2p.core.trunks.trunk import keepalive_interval
+from twisted_p2p.core.trunks.resumption import ResumptionMonitor
+from twisted_p2p.core.trunks.trunk import Reset, keepalive_interval
 from twisted_p2p.errors import LogError
 from twisted_p2p.net.groups import attach_trunk
 from twisted_p2p.net.service import PeerService
@@ -28,7 +30,7 @@ class TrunkHost(Protocol):
 
 
 class NodeTrunks:
-    """Connects a pool to the shell of a running node.
+    """Connects a pool to the shell of a running node. It implements `Surroundings`.
 
     Args:
         is_needed: Returns whether the node has a group or a tunnel. Otherwise it dials no trunk for other peers.
@@ -36,9 +38,15 @@ class NodeTrunks:
 
     def __init__(self, shell: IPeerShell, directs: DirectMessaging, is_needed: Callable[[], bool]) -> None:
         self._shell, self._directs, self._is_needed = shell, directs, is_needed
-        self.pool = TrunkPool(shell.clock, shell.peer, self._dial, lambda peer: queries.may_go_direct(shell.core, peer))
+        self.pool = TrunkPool(shell.clock, shell.peer, self.dial, lambda peer: queries.may_go_direct(shell.core, peer))
         self.pool.keepalive = keepalive_interval(shell.core.config)
         self.pool.fade_timeout = lambda peer: queries.fades_of(shell.core).silence_timeout(peer)
+        # The shell replaces its core after a failure of the log.
+        self.pool.on_attached = lambda: shell.core.protect_trunks(self.pool.has_connections)
+        if timeout := shell.core.config.tunnel_resume_timeout:
+            self.pool.resumption = ResumptionMonitor(self.pool, self, timeout)
+            self.pool.tunnels.run_tag = queries.directory_of(shell.core).own.incarnation % (2**32 - 1) + 1
+            self.pool.tunnels.run_of = lambda peer: queries.run_of_peer(shell.core, peer)
         self._request_trunks = RequestTrunks(shell, directs, self.pool, self._dial_back)
         self.pool.fall_back = self._request_trunks.open
         directs.set_internal_handler(DIAL_BACK_TOPIC, self._on_dial_back)
@@ -52,7 +60,25 @@ class NodeTrunks:
         self.pool.stop()
         self._request_trunks.stop()
 
-    def _dial(self, peer: str) -> None:
+    def repair_path(self, peer: str) -> None:
+        """See `Surroundings`."""
+        with suppress(LogError):
+            self._shell.run(lambda core, now: core.repair_links(peer, now))
+
+    def reason_to_reset(self, peer: str, run: str) -> Reset | None:
+        """See `Surroundings`."""
+        if queries.is_shut_out(self._shell.core, peer):
+            return Reset.REVOKED
+        return Reset.STOPPED if queries.has_run_ended(self._shell.core, peer, run) else None
+
+    def has_stayed_online(self, peer: str, since: float, was_relayed: bool) -> bool:
+        """See `Surroundings`."""
+        return queries.has_stayed_online(self._shell.core, peer, self._shell.clock.seconds() - since, was_relayed)
+
+    def dial(self, peer: str, only_directly: bool = False) -> None:
+        """See `Surroundings`."""
+        if only_directly and not queries.may_dial(self._shell.core, peer):
+            return
         if queries.should_dial_us(self._shell.core, peer):
             asked = self._directs.ask(peer, None, DIAL_BACK_TOPIC, answer=True, timeout=DIAL_BACK_TIMEOUT)
             asked.addErrback(lambda _: self._open_trunk(peer))

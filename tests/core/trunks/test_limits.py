@@ -33,6 +33,13 @@ class InboundTrunkTests(SynchronousTestCase):
         lines = [self.connect(1) for _ in range(MAX_TRUNKS_PER_PEER + 3)]
         self.assertEqual([line for line in (other, *lines) if line.ended], lines[:3])
 
+    def test_trunks_with_connections_are_never_evicted_but_limited(self) -> None:
+        self.patch(piece_links, "MAX_BUSY_TRUNKS_PER_PEER", 3)
+        self.stage.core.protect_trunks(lambda peer, link: True)
+        lines = [self.connect(number, f"10.0.0.{number}") for number in (1, 1, 1, 1, *range(2, MAX_TRUNKS - 1))]
+        lines.append(self.connect(0x41, "99.0.0.1"))
+        self.assertEqual([line for line in lines if line.ended], [lines[3], lines[-1]])
+
     def test_trunk_is_refused_until_a_slot_is_free(self) -> None:
         lines = [self.connect(number) for number in range(1, MAX_TRUNKS + 1)]
         late = self.connect(0x41)

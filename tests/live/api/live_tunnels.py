@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import errno
 import hashlib
 import os
@@ -22,6 +23,7 @@ from tests.released import RELEASES, unpack
 from twisted_p2p import AsyncNetwork, CannotListen, Network, P2PError, TunnelRefused
 from twisted_p2p.net.listen_address import pausable_sockets
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.system import loopback
 from twisted_p2p.system.loopback import reset_on_close
 from twisted_p2p.threaded.network import thread_of
 
@@ -258,6 +260,56 @@ def test_asyncio_streams_work_in_both_roles(ann):
                 await cat.open_tunnel(bob.id, "shout")
 
     asyncio.run(main())
+
+
+def test_asyncio_handler_has_its_context_and_may_be_a_plain_function(ann):
+    word = contextvars.ContextVar("word")
+
+    def plain(reader, writer, peer):
+        asyncio.get_running_loop().call_later(0.05, lambda: (writer.write(word.get()), writer.close()))
+
+    async def coroutine(reader, writer, peer):
+        writer.write(word.get())
+
+    async def main():
+        async with AsyncNetwork() as bob:
+            await bob.join_network("127.0.0.1", ann.port, timeout=TIMEOUT)
+            word.set(b"kept")
+            for handler in plain, coroutine:
+                await bob.serve_tunnel(handler.__name__, handler, allow=[ann.id])
+                with await asyncio.to_thread(ann.open_tunnel, bob.id, handler.__name__) as sock:
+                    sock.settimeout(TIMEOUT)
+                    assert await asyncio.to_thread(read_all, sock) == b"kept"
+
+    asyncio.run(main())
+
+
+def test_another_local_program_cannot_take_the_socket_of_a_connection():
+    with (
+        loopback.listen() as listener,
+        socket.create_connection(listener.getsockname(), TIMEOUT) as other,
+        socket.create_connection(listener.getsockname(), TIMEOUT) as ours,
+        loopback.accept_from(listener, ours.getsockname()[1]) as accepted,
+    ):
+        assert accepted.getpeername() == ours.getsockname()
+        assert other.recv(1) == b""
+
+
+def test_connections_with_release_1_9_work_in_both_roles_and_end_with_their_trunk(ann, peers, tmp_path):
+    code = unpack(next(each for each in RELEASES if each.name == "1.9.0") / "code.tar.xz", tmp_path / "code")
+    ann.serve_tunnel("data", lambda sock, peer: (sock.sendall(DATA), sock.recv(1)), allow=lambda peer: True)
+    program = f"port = peer.forward_tunnel({ann.id!r}, 'data').port; "
+    program += f"peer.serve_tunnel('back', port, allow=[{ann.id!r}]); print('serving'); input()"
+    older = peers.process("env", f"PYTHONPATH={code}", sys.executable, "-c", REMOTE, str(ann.port), program)
+    older.wait_output("serving")
+    with ann.open_tunnel(older.stdout.split()[0], "back") as sock, sock.makefile("rb") as file:
+        sock.settimeout(TIMEOUT)
+        assert file.read(len(DATA)) == DATA
+        table = internals_of(thread_of(ann).node).tunnels.table
+        assert (len(table.channels), table.resumable, table.retained) == (2, {}, 0)
+        older.stop(signal.SIGKILL)
+        with pytest.raises(ConnectionResetError):
+            sock.recv(1)
 
 
 def test_exit_delivers_what_was_written_and_a_kill_is_a_reset(ann, peers):

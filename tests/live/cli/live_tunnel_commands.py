@@ -10,6 +10,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 import urllib.request
 from contextlib import suppress
 
@@ -143,6 +144,44 @@ def test_only_whole_ids_and_member_names_select_a_peer(peers, web):
     waiting.wait_output("directly")
     assert home.p2p("expel laptop").wait_end() == 0
     assert (waiting.wait_end(), "an expulsion" in waiting.stderr) == (1, True), waiting.output
+
+
+def test_name_follows_the_member_list_and_may_be_missing_after_a_restart(peers, web):
+    home = Machine(peers, "home", "--genesis", "--port", str(free_port()))
+    assert home.p2p("invite laptop --yes").wait_end() == 0
+    server = home.p2p(f"serve web {web} --allow laptop")
+    server.wait_output("\n  laptop\n")
+    assert home.p2p("expel laptop").wait_end() == 0
+    home.peer.stop()
+    home.fails(f"serve web {web} --allow laptop", 3, "[serve.NAME]")
+    home.fails(f"connect {home.id} web --port 8080", 3, "use --listen 8080")
+    home.start()
+    server.wait_output("until a member has that name: laptop")
+    assert home.p2p("invite laptop").wait_end() == 0
+    laptop = Machine(peers, "new", "--port", "0", "--join", peers.last.stdout.strip())
+    assert laptop.p2p(f"connect {home.id} web").wait_end() == 0
+
+
+@pytest.mark.nightly
+def test_commands_outlast_stalled_peers_and_half_close_a_shared_socket(peers, web):
+    home = Machine(peers, "home", "--genesis", "--port", "0")
+    laptop = Machine(peers, "laptop", "--port", "0", join=home.peer)
+    impatient = "import runpy, twisted_p2p.cli.client as c; c.STREAM_IDLE_TIMEOUT = 1; "
+    impatient = sys.executable, "-c", impatient + "runpy.run_module('twisted_p2p', run_name='__main__')"
+    server = peers.process(*impatient, *f"serve web {web} --allow {laptop.id} --data-dir home".split())
+    server.wait_output("Serving")
+    assert laptop.p2p(f"connect {home.id} web").wait_end() == 0
+    home.peer.send_signal(signal.SIGSTOP)
+    ours, theirs = socket.socketpair()
+    with ours, theirs, ours.makefile("rb") as response:
+        words = "sh", "-c", 'exec "$@" >&0', "sh", *impatient, "connect", home.id, "web", "--data-dir", "laptop"
+        peers.process(*words, stdin=theirs)
+        time.sleep(8)
+        home.peer.send_signal(signal.SIGCONT)
+        ours.settimeout(TIMEOUT)
+        ours.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        assert response.read().endswith(PAGE.encode())
+    assert "Waiting" not in server.stderr
 
 
 def test_standalone_invitation_works_from_a_file_and_from_standard_input(peers, web):

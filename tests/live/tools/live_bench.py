@@ -40,10 +40,10 @@ def test_tunnel_benchmark_writes_a_row_for_each_figure(tmp_path: Path) -> None:
     docs = copy_pages(tmp_path)
     command = [sys.executable, "-m", "tests.bench.tunnels", "--rounds", "1", "--seconds", "0.2", *ANY_SPREAD]
     done = subprocess.run(
-        [*command, "--write", f"{docs}:tunnels"], cwd=ROOT, capture_output=True, text=True, timeout=600
+        [*command, "--outage", "1", "--write", f"{docs}:tunnels"], cwd=ROOT, capture_output=True, text=True, timeout=600
     )
     assert done.returncode == 0, done.stderr
-    assert done.stdout.count("\n") == 9 and marked(docs / "benchmarks.md", "tunnels").lstrip().startswith(done.stdout)
+    assert done.stdout.count("\n") == 13 and marked(docs / "benchmarks.md", "tunnels").lstrip().startswith(done.stdout)
 
 
 def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> None:

@@ -7,9 +7,10 @@ from twisted.python.failure import Failure
 
 from tests.nodes.tunnels.case import Recorder, TunnelTestCase
 from tests.nodes.tunnels.test_splice import BufferedSocket
-from twisted_p2p import TunnelRefused, TunnelServerEndpoint
+from twisted_p2p import BadAddress, TunnelClientEndpoint, TunnelRefused, TunnelServerEndpoint
 from twisted_p2p.net.listen_address import count_sockets
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.tunnels.access import find_server
 from twisted_p2p.nodes.tunnels.forwarding import ForwardedPort, ServedTunnel
 from twisted_p2p.nodes.tunnels.sockets import LocalSockets
 
@@ -50,6 +51,15 @@ class ServedTunnelTests(ForwardingCase):
         self.assertEqual(sock.end, "reset")
         self.assertIn("has closed the tunnel", client.text)
 
+    def test_node_serves_a_port_but_no_handler(self):
+        self.served.close()
+        self.assertRaises(TypeError, self.ann.serve_tunnel, "web", print, allow=[])
+        self.assertRaises(BadAddress, self.ann.serve_tunnel, "web", "127.0.0.1:0", allow=[])
+        self.ann.serve_tunnel("web", 8000, allow=[self.bob.id])
+        connecting, factory = self.dial()
+        self.attach(factory)
+        self.assertIsNone(self.network.result(connecting).end)
+
     def test_draining_close_gives_up_a_dial_at_once(self):
         connecting, _ = self.dial()
         self.served.close(drains=True)
@@ -84,6 +94,31 @@ class ForwardedPortTests(ForwardingCase):
         self.assertEqual((sock.end, self.forward._opening), ("reset", set()))
         self.assert_released()
 
+    def test_client_beyond_the_limit_on_sockets_is_reset(self):
+        self.sockets.limit, self.forward.on_event = 1, (events := []).append
+        socks = [self.attach(self.factory) for _ in range(2)]
+        self.network.advance(1)
+        self.assertEqual(([each.end == "reset" for each in socks], len(self.servers)), ([False, True], 1))
+        self.assertIn("limit on open files", events[0]["error"])
+
+    def test_client_waits_for_an_absent_peer_only_if_asked_to_and_not_for_ever(self):
+        for waits, seconds, is_reset in (False, 15, True), (True, 15, False), (True, 31, True):
+            self.forward.waits_for_peer, self.forward.find_server = waits, lambda: find_server(self.bob.shell, "home")
+            sock = self.attach(self.factory)
+            self.network.advance(seconds)
+            self.forward.find_server, self.servers = lambda: self.ann.id, []
+            self.network.advance(3)
+            self.assertEqual((sock.end == "reset", len(self.servers)), (is_reset, not is_reset))
+
+    def test_node_forwards_a_port_until_it_is_closed(self):
+        listener = self.bob.forward_tunnel(self.ann.id, "test", "127.0.0.1:0")
+        sock = self.attach(self.factory)
+        self.network.advance(1)
+        self.assertEqual((len(self.servers), self.network.result(listener.close())), (1, None))
+        self.network.advance(1)
+        self.assertEqual(sock.end, "reset")
+        self.assertRaises(BadAddress, self.bob.forward_tunnel, self.ann.id, "test", "127.0.0.1:1:0")
+
     def test_lost_socket_no_longer_counts_towards_the_reactors_limit(self):
         before = count_sockets(self.reactor)
         self.attach(self.factory)
@@ -95,6 +130,10 @@ class ForwardedPortTests(ForwardingCase):
 
 
 class FailedListenTests(TunnelTestCase):
+    def test_endpoints_need_a_node(self):
+        self.assertRaises(TypeError, TunnelServerEndpoint, MemoryReactorClock(), "web", allow=[])
+        self.assertRaises(TypeError, TunnelClientEndpoint, MemoryReactorClock(), self.ann.id, "web")
+
     def test_name_is_free_again_if_the_factory_fails_to_start(self):
         broken = Factory()
         broken.startFactory = lambda: 1 / 0

@@ -78,7 +78,7 @@ class CloseTests(TunnelTestCase):
         client.transport.write(DATA)
         self.network.advance(1)
         self.network.kill(self.bob)
-        self.network.advance(1)
+        self.network.advance(15)
         self.assertEqual((server.end, self.table(self.ann).unread), (ConnectionLost, 0))
         self.assertIn("link between the peers was lost", server.text)
 
@@ -107,7 +107,7 @@ class CloseTests(TunnelTestCase):
             if len(data) > MAX_WINDOW:
                 server.transport.loseConnection()
             self.network.kill(self.bob)
-            self.network.advance(1)
+            self.network.advance(15)
             if len(data) < MAX_WINDOW:
                 server.transport.loseConnection()
                 self.network.advance(0.1)
@@ -247,6 +247,34 @@ class ProducerTests(TunnelTestCase):
         producer.producerState = "paused"
         self.network.advance(2)
         self.assertEqual(producer.producerState, "producing")
+
+    def test_close_stops_a_pull_producer_whose_reader_has_gone(self):
+        client, server = self.pair()
+        client.transport.pauseProducing()
+        server.transport.loseConnection()
+        self.network.advance(1)
+        client.transport.registerProducer(producer := StringTransport(), False)
+        client.transport.write(b"x")
+        client.transport.loseConnection()
+        self.network.advance(1)
+        self.assertEqual((producer.producerState, client.end), ("stopped", ConnectionLost))
+
+    def test_members_that_tcp_has_beyond_its_interfaces_work(self):
+        client, server = self.pair()
+        server.transport.stopReading()
+        client.transport.registerProducer(producer := StringTransport(), True)
+        client.transport.bufferSize = 2
+        for data, state in (b"ab", "producing"), (b"cde", "paused"):
+            client.transport.write(data)
+            self.assertEqual(producer.producerState, state)
+        self.network.advance(1)
+        self.assertEqual((producer.producerState, server.data), ("producing", b""))
+        self.assertEqual(client.transport.logPrefix(), f"Recorder,test,{self.ann.id[:8]}")
+        self.assertEqual(str(self.assertRaises(TypeError, client.transport.writeSequence, ["a"])), "Data must be bytes")
+        client.transport.stopConsuming()
+        server.transport.startReading()
+        self.network.advance(1)
+        self.assertEqual((server.data, server.end), (b"abcde", ConnectionDone))
 
     def test_close_waits_for_a_pull_producer(self):
         client, server = self.pair()

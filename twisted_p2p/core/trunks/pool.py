@@ -80,10 +80,15 @@ class TrunkPool:
             self._dial(peer)
 
     def is_for_tunnel(self, peer: str) -> bool:
-        """Return whether a tunnel connection waits for a trunk to a peer, or has used one that is still open."""
+        """Return whether a tunnel connection waits for a trunk to a peer, or has used one that is still open.
+
+        That justifies a doubtful hole punch. An interrupted connection takes the first path instead, and moves later.
+        """
+        if self._is_interrupted(peer):
+            return False
         names = [name for name, _ in self._waiting.get(peer, (0.0, []))[1]]
         has_used = any(trunk.has_had_tunnel for trunk in self.trunks.get(peer, ()))
-        return has_used or self._is_interrupted(peer) or any(name.startswith(TUNNEL_PREFIX) for name in names)
+        return has_used or any(name.startswith(TUNNEL_PREFIX) for name in names)
 
     def _is_interrupted(self, peer: str) -> bool:
         return self.resumption is not None and peer in self.resumption.interruptions

@@ -1,0 +1,68 @@
+"""Names in a tunnel's access rules follow the member list."""
+
+from twisted.internet.protocol import Factory
+from twisted.logger import capturedLogs, formatEvent
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.nodes.tunnels.case import TunnelTestCase
+from twisted_p2p import PeerAway, TunnelRefused
+from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.tunnels import access
+from twisted_p2p.testing import MemoryNetwork
+
+
+class NameTests(SynchronousTestCase):
+    def setUp(self):
+        self.network = MemoryNetwork()
+        self.founder = self.network.node()
+        self.shell = self.founder.shell
+
+    def admit(self, name, **options):
+        node = self.network.node(join=[])
+        self.network.result(node.join_network(self.founder.invite(name=name, **options)))
+        self.network.advance(2)
+        return node.id
+
+    def test_name_means_the_member_that_has_it_now(self):
+        allow = access.make_allow(self.shell, [" Laptop", "", "A" * 64], False)
+        old = self.admit("laptop")
+        self.assertEqual([*map(allow, (old, "a" * 64, "b" * 64, self.founder.id))], [True, True, False, False])
+        self.founder.expel("laptop")
+        self.assertRaises(PeerAway, access.find_server, self.shell, "laptop")
+        new = self.admit("laptop")
+        self.assertEqual((allow(old), allow(new), access.find_server(self.shell, "laptop")), (False, True, new))
+
+    def test_name_of_several_members_admits_all_but_selects_none(self):
+        ids = [self.admit("fleet", multi_use=True) for _ in range(2)]
+        self.assertTrue(all(map(access.make_allow(self.shell, ["fleet"], False), ids)))
+        self.assertRaises(TunnelRefused, access.find_server, self.shell, "fleet")
+
+    def test_allow_all_admits_peers_only_once_the_network_is_closed(self):
+        allow = access.make_allow(self.shell, [], True)
+        self.assertFalse(allow("a" * 64))
+        self.assertTrue(allow(self.admit("laptop")))
+
+
+class ServerTests(TunnelTestCase):
+    def test_refused_peer_is_logged_once_and_only_for_an_existing_tunnel(self):
+        with capturedLogs() as events:
+            for name in "test", "test", "none":
+                self.assertRaises(TunnelRefused, self.network.result, self.endpoint(name, self.cat).connect(Factory()))
+        refusals = [line for line in map(formatEvent, events) if "Refused" in line]
+        self.assertEqual(refusals, [f"Refused the peer {self.cat.id}, which the tunnel test does not allow."])
+
+    def test_connection_resumes_after_its_port_has_stopped_listening(self):
+        client, server = self.pair()
+        self.port.stopListening()
+        internals_of(self.bob).trunks.pool.trunk_to(self.ann.id).close()
+        client.transport.write(b"moved")
+        self.network.advance(3)
+        self.assertEqual((server.data, server.end), (b"moved", None))
+
+    def test_core_knows_which_trunks_have_connections(self):
+        client, transfers = self.connect(), self.ann.shell.core.transfers
+        [link] = transfers._trunks
+        self.assertTrue(transfers.has_connections(self.bob.id, link))
+        client.transport.abortConnection()
+        self.network.advance(1)
+        self.assertFalse(transfers.has_connections(self.bob.id, link))

@@ -1,0 +1,68 @@
+"""The tunnels and forwarded ports of a configuration file."""
+
+from twisted.logger import capturedLogs, formatEvent
+
+from tests.run.test_config_file import ConfigFileCase
+from twisted_p2p import CannotListen
+from twisted_p2p.run.declared_tunnels import LIST_DELAY, open_declared_tunnels
+from twisted_p2p.run.tunnel_tables import ForwardEntry, ServeEntry
+from twisted_p2p.testing import MemoryNetwork
+
+SERVE = '[serve.ssh]\nport = 22\nallow = ["laptop"]\n'
+FORWARD = '[[forward]]\npeer = "home"\nname = "ssh"\nlisten = 2222\n'
+SERVE_ALL = "[serve.ssh]\nport = 22\nallow-all = true\n"
+
+
+class TunnelTableTests(ConfigFileCase):
+    def test_tables_become_entries(self):
+        options = self.read(f'{SERVE}{FORWARD}[serve.web]\nport = "printer:80"\nallow = "{"A" * 64}"')
+        expected = [
+            ServeEntry("[serve.ssh]", "ssh", 22, ["laptop"], False),
+            ServeEntry("[serve.web]", "web", "printer:80", ["a" * 64], False),
+            ForwardEntry("[[forward]] number 1", "home", "ssh", 2222),
+        ]
+        self.assertEqual((options.tunnels, options.warnings), (expected, []))
+
+    def test_error_names_the_wrong_entry(self):
+        for text, expected in {
+            "serve = 22": "such as [serve.ssh]",
+            "[serve]\nport = 22": "such as [serve.ssh]",
+            "[forward]\nlisten = 22": "double brackets",
+            "forward = [22]": "double brackets",
+            "[[forwards]]": "Did you mean forward?",
+            SERVE.replace("ssh", "SSH"): "[serve.SSH]: A tunnel name has",
+            SERVE.replace("22", "0"): "[serve.ssh]: port: 0 is not",
+            SERVE.replace("22", "true"): "[serve.ssh]: port: True is not",
+            SERVE.replace("22", "[22]"): "[serve.ssh]: port must be",
+            SERVE.replace("port = 22", ""): "[serve.ssh]: The key port is missing",
+            SERVE.replace('"laptop"', ""): "[serve.ssh]: Give either",
+            SERVE.replace('"laptop"', "1"): "[serve.ssh]: allow takes",
+            SERVE.replace("laptop", "a" * 65): "[serve.ssh]: allow takes",
+            SERVE + "allow-all = true": "[serve.ssh]: Give either",
+            SERVE_ALL.replace("true", '"false"'): "[serve.ssh]: allow-all must be",
+            SERVE + "lan = true": "above the first table",
+            FORWARD + FORWARD.replace("listen", "port"): "[[forward]] number 2: Unknown key port",
+            FORWARD.replace("home", ""): "number 1: peer takes",
+            FORWARD.replace('"ssh"', "22"): "number 1: name must be",
+            FORWARD.replace("2222", "0"): "number 1: listen: 0 is not",
+        }.items():
+            self.assertIn(expected, self.error(text))
+
+    def test_allow_all_prevents_the_start_only_in_an_open_network(self):
+        network = MemoryNetwork()
+        founder, newcomer = network.node(), network.node(start=False)
+        error = self.assertRaises(CannotListen, open_declared_tunnels, founder, self.read(SERVE_ALL))
+        self.assertIn(f"{self.file}: [serve.ssh]: Any peer can join", str(error))
+        invitation = founder.invite(name="home")
+        open_declared_tunnels(founder, self.read(SERVE_ALL))
+        open_declared_tunnels(newcomer, self.read(SERVE_ALL, "--join", invitation, "--data-dir", self.mktemp()))
+
+    def test_unknown_name_and_the_web_ui_cause_warnings(self):
+        network = MemoryNetwork()
+        (node := network.node()).invite(name="phone")
+        with capturedLogs() as events:
+            open_declared_tunnels(node, self.read("web = 22\n" + SERVE.replace('"]', '", "phone"]')))
+            network.advance(LIST_DELAY + 1)
+        text = "\n".join(map(formatEvent, events))
+        self.assertIn("until a member has that name: laptop.", text)
+        self.assertIn("[serve.ssh]: That port is this peer's web UI", text)
