@@ -36,8 +36,11 @@ class NatStatusReporter:
     ) -> None:
         self._node, self._report = node, report
         self._settings = node.settings  # read now: an application may assign its own `settings` to the node later
-        self._map_port = map_port or self._settings.map_port
         self._keeper = MappingKeeper(reactor, node.shell, self._settings, find, towards) if map_port else None
+
+    @property
+    def _map_port(self) -> bool:
+        return self._keeper is not None or self._settings.map_port
 
     def on_change(self, changed: Changed) -> None:
         """Handle the node's `on_change` callback."""

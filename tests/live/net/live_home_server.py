@@ -126,6 +126,7 @@ def test_invitation_works_from_another_home_and_from_the_lan(homes: Homes, proto
     homes.boot_router(protocol)
     host = homes.create(HOST)
     friend, neighbour = homes.join(STRANGER), homes.join(NEIGHBOUR)
+    assert "refused" not in friend.output  # by the private address
     friend.say("hello")
     neighbour.wait_output("hello")
     for output in host.output, homes.ask(HOST, "status"), homes.ask(HOST, "doctor"):
