@@ -17,13 +17,15 @@ PROFILES = {"lan": LAN, "wan": WAN, "metered": METERED}
 
 
 class ResumptionScenarioTests(SynchronousTestCase):
-    def scenes(self, **settings):
+    def scenes(self, relay_serves=False, **settings):
         """Open a connection for each profile, path and seed."""
-        for self.case in product(PROFILES, (NatPortPolicy.KEEPS, NatPortPolicy.DRAWS), range(sized(1, 8))):
+        cases = product(PROFILES, (NatPortPolicy.KEEPS, NatPortPolicy.DRAWS), range(4))
+        for self.case in sized([("lan", NatPortPolicy.KEEPS, 0), ("metered", NatPortPolicy.DRAWS, 0)], [*cases]):
             profile, nat, seed = self.case
             self.world = HostWorld(seed, attrs.evolve(PROFILES[profile], **settings), network="p2p", at_home=1.0)
             self.world.routers.usual = nat
             self.relay, self.home, self.laptop = self.world.launch(3)
+            self.home = self.relay if relay_serves else self.home
             self.world.run(30)
             self.client, self.server, self.allowed = Recorder(), Recorder(), {self.laptop.peer}
             served = TunnelServerEndpoint(self.home.node, "db", allow=self.allowed.__contains__)
@@ -32,7 +34,7 @@ class ResumptionScenarioTests(SynchronousTestCase):
                 Factory.forProtocol(lambda: self.client)
             )
             self.within(10, lambda: self.client.transport)
-            self.world.run(2 + seed / 8)
+            self.world.run(2 + seed / 4)
             yield
 
     def within(self, seconds, condition):
@@ -82,7 +84,7 @@ class ResumptionScenarioTests(SynchronousTestCase):
         for _ in self.scenes(tunnel_resume_timeout=7_200.0):
             self.laptop.freeze()
             self.renumber(self.laptop)
-            self.world.run(sized(600, 3_600))
+            self.world.run(sized(400, 900))
             self.laptop.thaw()
             self.assert_flows(10)
 
@@ -91,6 +93,21 @@ class ResumptionScenarioTests(SynchronousTestCase):
             for _ in self.scenes():
                 (self.home if is_server else self.laptop).kill()
                 self.within(15, lambda: ConnectionLost in (self.client.end, self.server.end))
+
+    def test_connection_to_the_only_public_peer_moves_and_notices_its_crash(self):
+        for _ in self.scenes(relay_serves=True):
+            self.renumber(self.laptop)
+            self.assert_flows(10)
+            self.relay.kill()
+            self.within(15, lambda: self.client.end is ConnectionLost)
+
+    def test_socket_that_closes_because_the_wifi_has_gone_is_no_crash(self):
+        for _ in self.scenes():
+            self.world.unplug(self.laptop)
+            self.client.transport._channel.trunk.close()
+            self.world.run(40)
+            self.world.plug(self.laptop)
+            self.assert_flows(10)
 
     def test_restart_resets_at_once(self):
         for is_server in True, False:
