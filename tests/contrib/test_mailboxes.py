@@ -46,6 +46,12 @@ class MailboxTests(SynchronousTestCase):
         self.mailboxes.put_group("room", b"group")
         self.assertEqual([self.mailboxes.put(each, b"") for each in "ab"], [True, False])
 
+    def test_members_share_the_entry_of_a_message(self) -> None:
+        for channel in "a", "b":
+            self.mailboxes.add("room", channel)
+        self.mailboxes.put_group("room", b"group")
+        self.assertIs(self.mailboxes._queues["a"][0], self.mailboxes._queues["b"][0])
+
     def test_channel_is_freed_when_its_last_message_is_taken(self) -> None:
         self.mailboxes.put("a", b"only")
         self.assertEqual((self.take("a"), self.mailboxes._queues), (b"only", {}))

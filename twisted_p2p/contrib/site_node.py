@@ -18,6 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from twisted_p2p import Gap, History, JoinError, Message, Network, NotRunning
+from twisted_p2p.contrib.anchoring import choose_anchors, link_to_anchor
 from twisted_p2p.contrib.peer_options import PeerOptions
 from twisted_p2p.core.queries import neighbour_ids
 from twisted_p2p.net.service import PeerService
@@ -76,6 +77,8 @@ class SiteNode:
             if not options.seeds:  # a genesis has logged the cause, and keeps trying
                 network.stop()
                 raise
+        if options.advertise is None:  # otherwise the members' addresses do not show which are on this host
+            self.run(self._anchor).result()
         self._queued_cursor = -1  # the callback thread may still have messages from the join
         run.intercept = self._handle_inline
 
@@ -112,6 +115,11 @@ class SiteNode:
                 self._notify(message.topic, message.value)
 
     # --- in the reactor thread
+
+    async def _anchor(self) -> None:
+        shell = cast(PeerService, self.node.shell)
+        if neighbour_ids(shell.core):  # otherwise the join has already waited for all other processes
+            await link_to_anchor(shell, choose_anchors(shell.discovery.find_local_ages()))
 
     def broadcast(self, messages: list[tuple[str, bytes]], size: int) -> Deferred[Any]:
         """Broadcast topics and payloads of `size` bytes. The Deferred fires once the node has accepted them."""

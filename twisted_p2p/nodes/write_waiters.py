@@ -39,6 +39,8 @@ class WriteWaiters:
         self._waiters: deque[_Waiter] = deque()
         self._published = 0
         """The number of batches that have left the outbox."""
+        self._flood_until = 0
+        """The value of `_published` up to which batches are awaited, and so take all links."""
         self._blocked_since: float | None = None
         self._timer: IDelayedCall | None = None
 
@@ -46,7 +48,10 @@ class WriteWaiters:
         """Wait for the published batches, and for the `queued` ones that are still in the outbox."""
         waiter = _Waiter(self._published + queued, None if queued else own_position(self._shell.core))
         self._waiters.append(waiter)
-        if not queued:
+        if queued:
+            self._flood_until = waiter.batches
+            self._shell.core.flood_own(True)
+        else:
             self._check_in(0)
         return waiter.written
 
@@ -59,6 +64,9 @@ class WriteWaiters:
     def on_published(self, batches: int, failure: Failure | None) -> None:
         """Record that batches have left the outbox. With a `failure`, the log has rejected them."""
         self._published += batches
+        if self._flood_until and self._published >= self._flood_until:
+            self._flood_until = 0
+            self._shell.core.flood_own(False)
         for waiter in [each for each in self._waiters if each.position is None]:
             if failure is not None:
                 self._waiters.remove(waiter)

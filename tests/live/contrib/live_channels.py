@@ -99,7 +99,9 @@ async def test_named_channel_gives_each_message_to_one_reader_that_is_still_read
 
 @in_loop
 async def test_full_channel_refuses_a_send_but_not_a_group_send(process_options, caplog):
-    layer = ChannelLayer(capacity=1, channel_capacity={"big*": 2}, **process_options())
+    layer = ChannelLayer(
+        capacity="1", channel_capacity={"big*": "2"}, expiry="600", group_expiry="", **process_options()
+    )
     channel, other = await member(layer, "room"), ChannelLayer(**process_options())
     await layer.send(channel, {"n": 1})
     with pytest.raises(layer.ChannelFull):
@@ -127,12 +129,13 @@ def test_key_and_name_come_from_the_secret_key_and_do_not_reveal_it(process_opti
     found = []
     for secret in "a" * 50, "b" * 50:
         with override_settings(SECRET_KEY=secret):
-            async_to_sync(ChannelLayer(hosts=[("127.0.0.1", 6379)]).new_channel)()
-        found.append(Network.running()[-1])
+            layer = ChannelLayer(hosts=[("127.0.0.1", 6379)])
+        async_to_sync(layer.new_channel)()
+        found.append(peer := Network.running()[-1])
+        assert (peer.peers, peer.address[0]) == ([], "127.0.0.1")
+        for hidden in secret, layer._options.key:
+            assert not any(hidden[start : start + 6] in peer.network for start in range(len(hidden) - 5))
     assert found[0].network != found[1].network
-    assert [(peer.peers, peer.address[0], "aaaaaaaa" in peer.network) for peer in found] == [
-        ([], "127.0.0.1", False)
-    ] * 2
     with Network(network=found[0].network) as keyless, pytest.raises(Exception, match="key"):
         keyless.join_network(*found[0].address, timeout=1)
 
@@ -144,6 +147,9 @@ def test_key_and_name_come_from_the_secret_key_and_do_not_reveal_it(process_opti
         {"hosts": ["redis://redis.example"]},
         {"seeds": [("10.0.0.1", 6379)]},
         {"seeds": ["10.0.0.1:5051-5066"]},
+        {"capacity": "many"},
+        {"channel_capacity": "100"},
+        {"prefix": None},
         {"key": ""},
         {"key": "short"},
         {"symmetric_encryption_keys": []},

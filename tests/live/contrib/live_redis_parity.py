@@ -117,6 +117,16 @@ def test_forked_jobs_that_close_arrive_in_order(peers, api, redis):
 
 
 @nightly
+def test_pool_workers_that_start_together_do_not_send_only_to_each_other(peers, redis):
+    site = Site(peers, "channels", redis)
+    listener = site.listen()
+    pool = "with multiprocessing.get_context('fork').Pool(5) as pool: pool.map(send, range(first, first + 50))"
+    setup = "import multiprocessing\nfrom twisted_p2p import Network\nadapter()"
+    site.run(f"{setup}\nfor first in range(0, 300, 50):\n {pool}")
+    assert sorted(received(listener, 300)) == [*range(300)]
+
+
+@nightly
 def test_exit_handler_can_send_and_close(peers, redis):
     site = Site(peers, "socketio", redis)
     listener = site.listen()

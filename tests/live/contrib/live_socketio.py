@@ -6,7 +6,6 @@ import asyncio
 import logging
 import math
 import queue
-import sys
 import tempfile
 
 import pytest
@@ -75,8 +74,6 @@ def test_client_is_accepted_only_after_the_peer_has_joined(process_options, is_a
 
 
 def test_start_needs_no_writable_folder(process_options, tmp_path, monkeypatch):
-    if sys.platform != "linux":
-        pytest.skip("only Linux has files in memory")
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
     before = Network.running()
     PeerManager(write_only=True, **process_options()).emit("news", 0)

@@ -27,12 +27,13 @@ def measure_progress(push: EagerPush, position: int) -> WriteProgress:
     """Return the state of our bundles below `position`. Links that get them from another peer are ignored."""
     own, complete, is_pending, has_offers = push.own, list[int](), False, False
     position = min(position, push.positions.of(own))  # a new stream may have started
+    is_flooded = push.sender.last_flooded == (own, push.positions.of(own) - 1)
     for link_id, flow in push.flows.items():
         if not flow.live:
             continue
         offered = flow.offered[own].start if own in flow.offered else position
         if min(offered, flow.cursor.get(own, position)) >= position:
-            if flow.eager or flow.followed.get(own) or flow.served.get(own, 0) >= position:
+            if flow.eager or is_flooded or flow.served.get(own, 0) >= position:
                 complete.append(link_id)
         elif _awaits_request(flow, own):
             is_pending = has_offers = True
