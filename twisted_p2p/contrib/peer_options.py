@@ -39,7 +39,7 @@ def read_number(name: str, value: object, default: float) -> float:
 
 
 def _read_seeds(seeds: object) -> tuple[str, ...]:
-    entries = [*seeds] if isinstance(seeds, Iterable) and not isinstance(seeds, str) else [seeds or ""]
+    entries: list[Any] = [*seeds] if isinstance(seeds, Iterable) and not isinstance(seeds, str) else [seeds or ""]
     if all(isinstance(each, str) for each in entries):
         addresses = tuple(" ".join(entries).replace(",", " ").split())
         if all(":" in each for each in addresses):
