@@ -56,7 +56,7 @@ class LoneGenesisTests(SynchronousTestCase):
     """The clock of a genesis jumps ahead by an hour before it meets its first neighbour, which has no history."""
 
     def received_by_genesis(self, delay: float, initial_error: float) -> int:
-        """Start the genesis `delay` seconds after a sender, and count its bundles: one precedes its start, two follow."""
+        """Count what a late genesis delivers of a bundle from `delay` seconds before its start, and two later ones."""
         world = World(1)
         sender = world.genesis()
         holder = world.newcomer()
