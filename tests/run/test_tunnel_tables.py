@@ -44,7 +44,7 @@ class TunnelTableTests(ConfigFileCase):
             FORWARD + FORWARD.replace("listen", "port"): "[[forward]] number 2: Unknown key port",
             FORWARD.replace("home", ""): "number 1: peer takes",
             FORWARD.replace('"ssh"', "22"): "number 1: name must be",
-            FORWARD.replace("2222", "0"): "number 1: listen: 0 is not",
+            FORWARD.replace("2222", "-1"): "number 1: listen: -1 is not",
         }.items():
             self.assertIn(expected, self.error(text))
 

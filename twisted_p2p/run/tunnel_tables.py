@@ -93,7 +93,7 @@ def _read_address(table: dict[str, Any], key: str) -> int | str:
     if not isinstance(value := table[key], int | str):
         raise ValueError(f'{key} must be a port number, or "HOST:PORT".')
     with _located(key):
-        read_local_address(value)
+        read_local_address(value, least_port=0 if key == "listen" else 1)
     return value
 
 

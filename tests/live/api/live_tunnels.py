@@ -354,7 +354,7 @@ def test_plaintext_peer_has_no_tunnels():
 
 
 @pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
-def test_web_ui_lists_the_connections_and_shows_a_nickname_as_text(ann, bob, pair, tmp_path):
+def test_web_ui_lists_the_connections_by_id_and_not_by_nickname(ann, bob, pair, tmp_path):
     bob.set_about({"nick": "<u>bob</u>"})
     pair()[0].sendall(bytes(2_500))
     ann.serve_tunnel("ssh", 22, allow=[])
@@ -362,6 +362,6 @@ def test_web_ui_lists_the_connections_and_shows_a_nickname_as_text(ann, bob, pai
         page = browser.open(ann.open_page())
         page.wait("!document.getElementById('tab-tunnels').hidden")
         page.run("document.getElementById('tab-tunnels').click()")
-        rows = "pairfrom <u>bob</u>direct12.5 kB0 bytes" + "sshservedidle00 bytes0 bytes"
+        rows = f"pairfrom {bob.id[:8]}direct12.5 kB0 bytes" + "sshservedidle00 bytes0 bytes"
         page.wait(f"document.querySelector('#tunnels tbody').textContent === {rows!r}")
         assert page.logged_errors == []

@@ -240,3 +240,14 @@ def test_ssh_of_the_guide_crosses_two_nats_with_an_older_relay(peers, path, outa
         ssh.end_input()
         assert (ssh.wait_end(), ssh.stdout.endswith(PAGE + "\n")) == (7, True), ssh.stderr
         assert f"Connected with {home.id[:8]}, {path}." in ssh.stderr
+
+
+def test_twistd_opens_the_tunnels_of_its_file_and_names_an_entry_whose_port_is_in_use(peers, web):
+    home = Machine(peers, "home", "--genesis", "--port", "0")
+    text = f'[[forward]]\npeer = "{home.id}"\nname = "web"\nlisten = {(local := free_port())}\n'
+    (peers.folder / "peer.toml").write_text(text, encoding="utf-8")
+    laptop = Machine(peers, "laptop", "--port", "0", "--config", "peer.toml", join=home.peer)
+    home.p2p(f"serve web {web} --allow {laptop.id}").wait_output("Serving")
+    assert get(local) == PAGE
+    second = peers.process(*P2P, "run", "--genesis", "--port", "0", "--config", "peer.toml")
+    assert (second.wait_end(), "peer.toml: [[forward]] number 1: " in second.stderr) == (1, True), second.output

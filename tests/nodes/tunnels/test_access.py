@@ -5,7 +5,8 @@ from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.tunnels.case import TunnelTestCase
-from twisted_p2p import PeerAway, TunnelRefused
+from twisted_p2p import AskError, PeerAway, TunnelRefused
+from twisted_p2p.core.direct.piece_links import MAX_BUSY_TRUNKS_PER_PEER
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.tunnels import access
 from twisted_p2p.testing import MemoryNetwork
@@ -66,3 +67,11 @@ class ServerTests(TunnelTestCase):
         client.transport.abortConnection()
         self.network.advance(1)
         self.assertFalse(transfers.has_connections(self.bob.id, link))
+
+    def test_request_trunks_with_connections_are_never_evicted_but_limited(self):
+        trunks = internals_of(self.ann).trunks._request_trunks
+        for number in range(MAX_BUSY_TRUNKS_PER_PEER):
+            trunks._accept(self.bob.id, number)
+            trunks.wires[self.bob.id, number, False].trunk.tunnel_count = 1
+        self.assertRaises(AskError, trunks._accept, self.bob.id, 99)
+        self.assertEqual(len(trunks.wires), MAX_BUSY_TRUNKS_PER_PEER)
