@@ -7,8 +7,9 @@ import os
 import shlex
 import shutil
 import socket
+import threading
 from argparse import Namespace
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -20,7 +21,7 @@ from tests.cli.test_closed_output import ClosedPipe
 from tests.nodes.folders.test_sharing import LARGE, FolderCase
 from tests.nodes.folders.trees import read_tree, write_tree
 from tests.systems import posix_only
-from twisted_p2p import FileAbsent, FileError, FolderIncomplete, Node
+from twisted_p2p import FileAbsent, FileError, FolderIncomplete, JoinError, NoAnswer, Node
 from twisted_p2p.cli import one_off, temporary_peer
 from twisted_p2p.cli.client import RequestRejected
 from twisted_p2p.cli.entrypoint import make_parser
@@ -182,6 +183,48 @@ class ExitCodeTests(OneOffCase):
         self.assertEqual((self.fetch_with_verdict(None), "could not be notified" in self.err.getvalue()), (0, True))
         self.assertRaisesRegex(RequestRejected, "already outdated", self.fetch_with_verdict, one_off.OUTDATED)
 
+    def failed_fetch(self, error: Exception, receiver: Any = None, **steps: Any) -> str:
+        """Return the message of a fetch whose download raises `error`."""
+        line = Invitation([("127.0.0.1", 1)], one_off.NETWORK, bytes(32)).line()
+        options, network = make_parser().parse_args(["fetch", line]), nullcontext(receiver or mock.Mock())
+        with mock.patch.multiple(one_off, Network=lambda **_: network, _download=mock.Mock(side_effect=error), **steps):
+            return str(self.assertRaises(RequestRejected, one_off.fetch, self.screen, options))
+
+    def test_only_an_absent_or_changed_file_is_reported_as_outdated(self) -> None:
+        def incomplete(path: str, reason: str) -> Exception:
+            return FolderIncomplete.of(SimpleNamespace(path="copy", failed={path: reason}))
+
+        for error in FileAbsent("gone"), incomplete("a", one_off.CHANGED):
+            self.assertIn("has changed or vanished", self.failed_fetch(error))
+        for error in FileError("the disk is full"), incomplete(one_off.CHANGED, "the disk is full"):
+            self.assertEqual(self.failed_fetch(error), str(error))
+
+    def test_failure_that_cannot_be_reported_waits_to_learn_whether_the_sender_has_left(self) -> None:
+        receiver = mock.Mock(**{"ask_any.side_effect": NoAnswer()})
+        for leaves, expected in (True, "^The sender has stopped"), (False, "^Stalled. If the sender has stopped"):
+            has_left = threading.Event()
+            has_left.wait = lambda _, event=has_left, leaves=leaves: leaves and event.set()
+            text = self.failed_fetch(NoAnswer("Stalled."), receiver, _stop_with_sender=mock.Mock(return_value=has_left))
+            self.assertRegex(text, expected)
+
+    def test_unreachable_sender_costs_only_the_join_timeout(self) -> None:
+        receiver = mock.Mock(**{"join_network.side_effect": JoinError(), "ask_any.side_effect": NoAnswer()})
+        self.assertIn("Cannot reach the sender. 127.0.0.1:1 did not", self.failed_fetch(FileError(), receiver))
+        self.assertIsNone(one_off._report_outcome(receiver, ""))
+        for call in receiver.join_network, receiver.ask_any:
+            self.assertEqual(call.call_args.kwargs["timeout"], temporary_peer.JOIN_TIMEOUT)
+
+    def test_sender_fails_and_names_the_file_that_has_changed(self) -> None:
+        def change_and_confirm(*_: Any) -> str:
+            write_tree(self.source, {"a.txt": b"first, grown"})
+            one_off._report_outcome(sender, "")
+            return "p2p:a"
+
+        sender = BlockingPeer(self.network, self.ann)
+        options = make_parser().parse_args(["share", "--once", str(self.source)])
+        with mock.patch.multiple(temporary_peer, start_server=lambda *_: sender, invite=change_and_confirm):
+            self.assertRaisesRegex(RequestRejected, r"a\.txt has changed", one_off.share, self.screen, options)
+
     def test_sender_fails_if_its_invitation_cannot_be_printed(self) -> None:
         screen, sender = Screen.of(ClosedPipe(), self.err, None, {}), BlockingPeer(self.network, self.ann)
         options = make_parser().parse_args(["share", "--once", str(self.source)])
@@ -220,6 +263,22 @@ class ResumptionTests(OneOffCase):
         self.offer()
         self.assertRaisesRegex(FileError, "is in the way", self.download)
         self.assertEqual(read_tree(self.inbox), before)
+
+    @posix_only("links and owners")
+    def test_partial_folder_must_be_no_link_and_belong_to_the_user(self) -> None:
+        self.offer()
+        (self.inbox / "other/.p2p-sync").mkdir(parents=True)
+        (part := self.inbox / "project.p2p.part").symlink_to("other")
+        self.assertRaisesRegex(FileError, "is in the way", self.download)
+        part.unlink()
+        (self.inbox / "other").rename(part)
+        with mock.patch.multiple(one_off, disk=mock.Mock(), new_file_owner=mock.Mock()):
+            self.assertRaisesRegex(FileError, "is in the way", self.download)
+
+    def test_folder_that_appears_during_the_download_is_not_replaced(self) -> None:
+        self.offer()
+        self.receiver.broadcast = lambda *_, **__: (self.inbox / "project").mkdir(exist_ok=True)
+        self.assertRaisesRegex(FileError, "already exists", self.download)
 
     def test_advice_for_an_existing_file_works(self) -> None:
         write_tree(self.inbox, {"a.txt": b"mine", "project": b"mine"})
