@@ -244,7 +244,7 @@ class OneHopTests(RoutesCase):
 class UplinkTests(RoutesCase):
     def test_bulk_and_large_messages_leave_the_route_without_a_stall_at_either_switch(self) -> None:
         for count, size in ((100, 1_000), (1, 65_536)):
-            self.start()
+            self.start(seed=2)  # The exact hops and counts depend on the overlay.
             sender = self.leaf()
             self.assertEqual(hops_to_last(self.world, [sender]), [1])
             self.world.run(1)
