@@ -254,8 +254,10 @@ class SharedLimitTests(ResumptionCase):
             self.assertEqual(refused, [False, False, True] * 2)
             patch.restore()
 
-    def test_outcomes_of_ended_connections_are_bounded(self):
+    def test_outcomes_of_ended_connections_are_bounded_and_expire(self):
         self.patch(tunnel_table, "MAX_ENDINGS", 2)
         for _ in range(4):
             self.open()[0].abort()
-        self.assertEqual(len(self.pair.client.tunnels._endings), 2)
+        for seconds, count in (129, 2), (2, 0):
+            self.pair.wait(seconds)
+            self.assertEqual(len(self.pair.client.tunnels.endings), count)

@@ -177,7 +177,8 @@ class TrunkPool:
             self.fail_waiting(peer)
 
     def _schedule_check(self) -> None:
-        if self._timer is None and (self.trunks or self._waiting or self.tunnels.resumable) and not self._is_stopped:
+        has_work = self.trunks or self._waiting or self.tunnels.resumable or self.tunnels.endings
+        if self._timer is None and has_work and not self._is_stopped:
             self._timer = self.clock.callLater(_CHECK_INTERVAL, self._check)
 
     def _check(self) -> None:

@@ -73,6 +73,7 @@ class ResumptionMonitor:
     def check(self) -> None:
         """Move, reset or redial as necessary. Call this about once a second."""
         now = self._pool.clock.seconds()
+        self._pool.tunnels.expire_endings(now - self._timeout - RECONNECT_TIME)
         by_peer = {peer: list[TunnelChannel]() for peer in (*self._pool.trunks, *self.interruptions)}
         for channel in self._pool.tunnels.resumable.values():
             by_peer.setdefault(channel.trunk.peer, []).append(channel)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable
+from itertools import takewhile
 
 from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.trunks.trunk import MAX_TUNNEL_CHANNELS, POSITION, FrameType, Position, Reset, Trunk
@@ -43,7 +44,8 @@ class TunnelTable:
         self.totals = Counter[tuple[str, str]]()
         self._counts = Counter[tuple[str, str]]()
         """The connections by peer and name, where "" stands for all."""
-        self._endings: dict[_Key, Position] = {}
+        self.endings: dict[_Key, tuple[float, Position]] = {}
+        """When and how the recent connections have ended, oldest first."""
 
     # --- limits
 
@@ -104,7 +106,12 @@ class TunnelTable:
         if channel.id:
             key = channel.trunk.peer, channel.is_inbound, channel.id
             del self.resumable[key]
-            put_bounded(self._endings, key, channel.ending, MAX_ENDINGS)
+            put_bounded(self.endings, key, (channel.trunk.owner.clock.seconds(), channel.ending), MAX_ENDINGS)
+
+    def expire_endings(self, before: float) -> None:
+        """Forget the connections that have ended before this time."""
+        for key in [*takewhile(lambda each: self.endings[each][0] < before, self.endings)]:
+            del self.endings[key]
 
     def on_position(self, trunk: Trunk, kind: int, number: int, payload: bytes) -> bool:
         """See `TunnelOwner`. The key contains the authenticated peer, so no other peer finds the connection."""
@@ -122,5 +129,5 @@ class TunnelTable:
                 return False
         if channel is None or channel.is_closed:
             unknown = Position(position.id, not position.is_client, detail=Reset.EXPIRED)
-            trunk.send_position(FrameType.ENDED, 0, self._endings.get(key, unknown))
+            trunk.send_position(FrameType.ENDED, 0, self.endings[key][1] if key in self.endings else unknown)
         return True
