@@ -48,6 +48,47 @@ class DoubtTests(SynchronousTestCase):
         self.first.send(page(7, 7))
         self.assertEqual((self.start(), second.take_kind(wire.GiveNodesInNetwork)), ((7, None), []))
 
+    def report_nothing(self, line, age):
+        """Reply as a neighbour that started `age` seconds ago, and knows no stream."""
+        link = self.stage.core.links.by_id[line.number]
+        link.date = link.record.incarnation + int(1_000 * age)
+        line.send(wire.NodesInNetwork([], [], [], starts=[]))
+
+    def test_second_neighbour_is_asked_only_if_the_first_has_just_started(self):
+        for age, start in (LAN.handshake_timeout - 1, (7, None)), (LAN.handshake_timeout, None):
+            self.setUp()
+            second = self.neighbour(BOB)
+            self.report_nothing(self.first, age)
+            second.send(page(7, 7))
+            self.assertEqual((self.start(), self.stage.core.has_company), (start, True))
+
+    def test_only_neighbour_suffices_although_it_has_just_started(self):
+        self.report_nothing(self.first, 0)
+        self.assertTrue(self.stage.core.has_company)
+
+    def test_silent_neighbour_after_a_new_one_is_given_up(self):
+        self.neighbour(BOB)
+        self.report_nothing(self.first, 0)
+        self.stage.pass_time(LAN.handshake_timeout + 0.1)
+        self.assertTrue(self.stage.core.has_company)
+
+    def test_succession_of_new_neighbours_does_not_prolong_the_transfer_for_ever(self):
+        line = self.first
+        for number in range(0x50, 0x58):
+            self.assertFalse(self.stage.core.has_company)
+            following = self.neighbour(Puppet(number))
+            self.report_nothing(line, 0)
+            line.close()
+            line = following
+        self.assertTrue(self.stage.core.has_company)
+
+    def test_doubt_that_the_second_neighbour_raises_is_awaited_too(self):
+        second = self.neighbour(BOB)
+        self.report_nothing(self.first, 0)
+        second.send(page(1, 9))
+        self.neighbour(DAVE).send(page(7, 7))
+        self.assertEqual(self.start(), (7, None))
+
     def test_later_neighbour_resolves_a_doubt_at_once(self):
         self.first.send(page(1, 9))
         self.stage.pass_time(LAN.handshake_timeout - 1)

@@ -16,7 +16,7 @@ class Host:
 
     def __init__(self, world, number, history=None, config=None, **options):
         self.world, self.seen, self.options = world, [], {"genesis": True, "join": SEEDS} | options
-        self.peer = world.add(address=SEEDS[number], config=config)
+        self.peer = world.add(address=(f"10.1.{number}.1", 5050), config=config)
         self.peer.history = history
 
     def start(self):
@@ -181,3 +181,34 @@ class LoneBroadcastTests(SynchronousTestCase):
             host = Host(self.world, number).start()
             self.assertTrue(self.world.run_until(lambda host=host: host.seen, 0.5))
             host.peer.kill()
+
+
+class FleetTests(SynchronousTestCase):
+    """Several hosts that want one message of history start at once, beside a network that has two."""
+
+    def start_fleet(self, seed, numbers, join):
+        self.world = World(seed)
+        first, _ = (Host(self.world, number).join() for number in (0, 1))
+        first.send("old", "last")
+        self.world.run(62)
+        hosts = []
+        for number in numbers:
+            hosts.append(Host(self.world, number, History(count=1), join=join).start())
+            self.world.run(0.003 if len(join) == 1 else 0)
+        return hosts
+
+    def test_each_gets_exactly_its_history_although_the_seed_replaces_its_neighbours(self):
+        for seed in range(2):
+            hosts = self.start_fleet(seed, range(2, 10), SEEDS[:1])
+            self.world.run(8)
+            self.assertEqual([host.seen for host in hosts], [["~last"]] * 8)
+
+    def test_hosts_that_meet_each_other_first_complete_their_joins_only_with_the_history(self):
+        for seed in range(2):
+            hosts = self.start_fleet(seed, (2, 3), SEEDS)
+            joins = [host.node.join_network() for host in hosts]
+            self.world.run(LAN.refill_interval / 2)
+            self.assertEqual([each.called for each in joins], [False, False])
+            self.world.run(LAN.refill_interval)
+            self.assertEqual([each.called for each in joins], [True, True])
+            self.assertEqual([host.seen for host in hosts], [["~last"]] * 2)
