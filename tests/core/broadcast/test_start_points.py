@@ -172,3 +172,41 @@ class EvidenceTests(SynchronousTestCase):
         self.stage.core.log.expire(self.stage.core.turn.now)
         self.stage.core.log.dropped_until = 0.0
         self.assertEqual([locate(self.stage, 30), locate(self.stage, 10)], [(1, 3), (3, 3)])
+
+
+class SharedLookupTests(SynchronousTestCase):
+    """One lookup of the newest bundle has exhausted the rate limit."""
+
+    def setUp(self):
+        self.stage = Stage(attrs.evolve(LAN, histories_burst=1))
+        self.line = self.stage.befriend(ALICE)
+        self.line.send_lines(CAROL.bundle(1), CAROL.bundle(2))
+        self.stage.pass_time(20)
+        self.request(self.line)
+
+    def request(self, line, count=1, uptime=None, age=None):
+        line.send(wire.GiveNodesInNetwork("", wire.History(age, count), uptime))
+        return [sorted(each.history) for each in line.take_kind(wire.NodesInNetwork) if each.streams is not None]
+
+    def test_genesis_gets_that_result_and_what_has_arrived_since(self):
+        self.stage.pass_time(0.5)
+        self.line.send_lines(BOB.bundle(1))
+        self.assertEqual(self.request(self.stage.meet(DAVE)), [sorted([(*BOB.stream, 1), (*STREAM, 2)])])
+
+    def test_other_history_and_plain_joiner_wait(self):
+        self.assertEqual(self.request(self.stage.meet(DAVE), count=2), [])
+        self.assertEqual(self.request(self.stage.meet(BOB, baseline=False)), [])
+
+    def test_old_result_is_not_shared(self):
+        self.stage.pass_time(LAN.histories_interval + 0.1)
+        self.assertEqual(self.request(self.line, uptime=100.0), [[]])
+        self.assertEqual(self.request(self.stage.meet(DAVE)), [])
+
+    def test_sharing_has_the_rate_limit_of_short_lookups(self):
+        for _ in range(40):
+            self.request(self.line, age=1.0)
+        self.assertEqual(self.request(self.stage.meet(DAVE)), [])
+
+    def test_each_link_gets_the_result_once(self):
+        line = self.stage.meet(DAVE)
+        self.assertEqual([len(self.request(each)) for each in (line, line, self.line)], [1, 0, 0])

@@ -200,7 +200,7 @@ class FleetTests(SynchronousTestCase):
     def test_each_gets_exactly_its_history_although_the_seed_replaces_its_neighbours(self):
         for seed in range(2):
             hosts = self.start_fleet(seed, range(2, 10), SEEDS[:1])
-            self.world.run(8)
+            self.world.run(2)
             self.assertEqual([host.seen for host in hosts], [["~last"]] * 8)
 
     def test_hosts_that_meet_each_other_first_complete_their_joins_only_with_the_history(self):

@@ -67,6 +67,8 @@ class BaselineServer:
 
     _histories: dict[int, tuple[float, dict[Stream, int]]] = attrs.field(factory=dict)
     """For each link whose peer requested history: the time of the lookup, and the first seq of each stream."""
+    _latest: tuple[History, float, dict[Stream, int], set[int]] | None = None
+    """The latest expensive lookup of a user's history: the request, its time, its result, and the links served."""
     _lookups: TokenBuckets = attrs.field(init=False)
     """The rate limit on history lookups, shared by all peers. A lookup is expensive to serve and free to request."""
     _short_lookups: TokenBuckets = attrs.field(
@@ -95,7 +97,8 @@ class BaselineServer:
             frame = replace(frame, history=History(age=self.turn.now - link.since + frame.uptime))
         if frame.history is None or link.id in self._histories:
             self._postponed.pop(link, None)
-            self._serve_page(link, frame)
+            earlier = None if frame.history is None else self._histories.pop(link.id)
+            self._serve_page(link, frame, {} if earlier is None else self._updated(*earlier))
         else:
             self._postponed[link] = self.turn.now, frame
             if self._postponed_timer is None or self._is_short(frame):
@@ -109,12 +112,30 @@ class BaselineServer:
     def _serve_if_allowed(self, link: Link) -> None:
         """Respond to a postponed request if its rate limit has a token."""
         now, (arrived_at, frame) = self.turn.now, self._postponed[link]
-        if (self._short_lookups if self._is_short(frame) else self._lookups).try_take("", now):
-            del self._postponed[link]
-            history = frame.history
-            if history is not None and history.age is not None:
-                history = History(history.age + (now - arrived_at), history.count)
-            self._serve_page(link, replace(frame, history=history))
+        wanted, is_short = frame.history or History(), self._is_short(frame)
+        if (self._short_lookups if is_short else self._lookups).try_take("", now):
+            age = None if wanted.age is None else wanted.age + (now - arrived_at)
+            begins = self.push.log.history(now, age, wanted.count)
+            if frame.uptime is None and not is_short:
+                self._latest = wanted, now, begins, {link.id}
+            frame = replace(frame, history=History(age, wanted.count))
+        elif (shared := self._share_latest(link, frame)) is not None:
+            begins = shared
+        else:
+            return
+        del self._postponed[link]
+        self._serve_page(link, frame, begins)
+
+    def _share_latest(self, link: Link, frame: GiveNodesInNetwork) -> dict[Stream, int] | None:
+        """Return the result of an equal, recent lookup for a genesis, because a whole fleet asks one seed at once."""
+        if self._latest is None or not link.baseline:
+            return None
+        now, (wanted, moment, begins, served) = self.turn.now, self._latest
+        is_usable = frame.history == wanted and now - moment <= self.turn.config.histories_interval
+        if not is_usable or link.id in served or not self._short_lookups.try_take("", now):
+            return None
+        served.add(link.id)
+        return self._updated(moment, begins)
 
     def _watch_postponed(self) -> None:
         if self._postponed and self._postponed_timer is None:
@@ -127,8 +148,12 @@ class BaselineServer:
                 self._serve_if_allowed(link)
         self._watch_postponed()
 
-    def _serve_page(self, link: Link, frame: GiveNodesInNetwork) -> None:
-        """Send a page of the directory and of our positions, ordered by peer id."""
+    def _serve_page(self, link: Link, frame: GiveNodesInNetwork, begins: dict[Stream, int]) -> None:
+        """Send a page of the directory and of our positions, ordered by peer id.
+
+        Args:
+            begins: The first seq of each stream within the requested history.
+        """
         peers, streams = list[str](), list[Position]()
         following: str | None = None
         for peer, positions in self._by_peer(frame.after):
@@ -147,7 +172,8 @@ class BaselineServer:
         start, real = link.since - (frame.uptime or 0.0), {each[:2]: each[2] for each in streams}
         self.lone.record_own()
         page = replace(page, streams=offered, next=following, lone=self.lone.report(real, start))
-        begins = self._history(link, frame, following is None)
+        if frame.history is not None and following is not None:
+            self._histories[link.id] = self.turn.now, begins
         if frame.uptime is None:
             page = self._add_history(page, link, frame.history, real, begins)
         else:
@@ -194,23 +220,9 @@ class BaselineServer:
         history = [(*stream, max(begins[stream], old.get(stream, 1))) for stream in positions if stream in begins]
         return replace(page, history=history, ends=ends)
 
-    def _history(self, link: Link, frame: GiveNodesInNetwork, is_last: bool) -> dict[Stream, int]:
-        """Return the first seq of each stream within the requested history.
-
-        The first page looks up all streams. Later pages add the bundles that have arrived since, because the positions
-        in those pages are past them.
-        """
-        if frame.history is None:
-            return {}
-        now, log = self.turn.now, self.push.log
-        moment, begins = self._histories.pop(link.id, (None, {}))
-        if moment is None:
-            begins = log.history(now, frame.history.age, frame.history.count)
-        else:
-            begins = {**log.history(now, now - moment, None), **begins}
-        if not is_last:
-            self._histories[link.id] = now, begins
-        return begins
+    def _updated(self, moment: float, begins: dict[Stream, int]) -> dict[Stream, int]:
+        """Add the bundles that have arrived since a lookup at `moment`, because our positions are past them now."""
+        return {**self.push.log.history(self.turn.now, self.turn.now - moment, None), **begins}
 
     def _by_peer(self, after: str) -> Iterator[tuple[str, list[Position]]]:
         """Yield each peer after `after` that has a record or streams here, in id order, with its stream positions."""
