@@ -7,13 +7,14 @@ import json
 import sys
 from contextlib import ExitStack
 from types import SimpleNamespace
+from unittest import mock, skipIf
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.net.test_portmap import NONCE, OWN, ROUTER, Wire, pcp
+from tests.net.test_portmap import NONCE, OWN, ROUTER, Wire, pcp, pmp
 from twisted_p2p.net.portmap import LIFETIME, MAX_RENEWAL_INTERVAL, PortMapper, PortMapping, PortMappingError
 from twisted_p2p.net.upnp import REMOVAL_WAIT, UpnpClient, start_worker
-from twisted_p2p.net.upnp_worker import DESCRIPTION, TIMEOUT, handle
+from twisted_p2p.net.upnp_worker import DESCRIPTION, TIMEOUT, handle, main
 
 PUBLIC, URL = "11.0.0.101", f"http://{ROUTER[0]}:5000/igd"
 OTHER_PROGRAM = OWN, 80, "web server", True, 0
@@ -51,12 +52,14 @@ class UpnpTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.gateway, self.wire, self.results, self.killed = FakeGateway(), Wire(lambda _: None), [], []
         self.responder, self.location, self.exit_code = ROUTER[0], URL, 0
+        self.searches = []
         reactor = SimpleNamespace(seconds=self.wire.seconds, callLater=self.wire.callLater, listenUDP=self.listen)
         client = UpnpClient(reactor, ROUTER[0], OWN, 5050, self.start_worker)
         self.mapper = PortMapper(self.wire, ROUTER, OWN, 5050, lambda _: None, NONCE, 0, client, self.results.append)
 
     def listen(self, port, protocol, interface):
         def respond(search, address):
+            self.searches.append(search)
             protocol.datagramReceived(f"Location: {self.location}\r\n".encode() + search, (self.responder, 1900))
 
         protocol.transport = SimpleNamespace(write=respond, stopListening=lambda: None)
@@ -158,3 +161,75 @@ class UpnpTests(SynchronousTestCase):
         self.assertIn("pip install miniupnpc", error.advice)
         self.patch(sys, "executable", "")
         self.assertIn("frozen", str(self.assertRaises(PortMappingError, start_worker, {})))
+
+    def test_frozen_program_does_not_start_itself(self) -> None:
+        with mock.patch.object(sys, "frozen", True, create=True), mock.patch("subprocess.Popen"):
+            self.assertIn("frozen", str(self.assertRaises(PortMappingError, start_worker, {})))
+
+    def test_failure_to_start_the_worker_is_named(self) -> None:
+        with mock.patch("importlib.util.find_spec"), mock.patch("subprocess.Popen", side_effect=OSError(1, "denied")):
+            self.assertIn("cannot start (denied)", str(self.assertRaises(PortMappingError, start_worker, {})))
+
+    def test_answered_search_is_not_repeated(self) -> None:
+        self.map()
+        self.assertEqual(len(self.searches), len(set(self.searches)))
+
+    def test_upnp_is_not_tried_behind_a_second_nat(self) -> None:
+        """Its error, such as the missing extra, would hide the cause."""
+        self.wire.router = lambda sent: pcp(sent, result=8) if sent[0] else pmp(sent, host="100.64.0.7")
+        self.assertIn("behind another router", str(self.map()))
+        self.assertEqual(self.searches, [])
+
+    def test_lease_that_is_an_invalid_argument_becomes_permanent(self) -> None:
+        self.gateway.lease_error = "Invalid Args"
+        self.map()
+        self.assertEqual(self.gateway.table, {5050: (OWN, 5050, DESCRIPTION, True, 0)})
+
+    def test_own_entry_is_replaced_only_if_its_renewal_conflicts(self) -> None:
+        def add_unless_present(port, *arguments):
+            if port in self.gateway.table:
+                raise RuntimeError(self.refusal)
+            FakeGateway.addportmapping(self.gateway, port, *arguments)
+
+        for self.refusal, lease in ("ConflictInMappingEntry", LIFETIME), ("Action Failed", 7):
+            self.setUp()
+            self.gateway.addportmapping = add_unless_present
+            self.gateway.table[5050] = OWN, 5050, DESCRIPTION, True, 7
+            self.map()
+            self.assertEqual(self.gateway.table, {5050: (OWN, 5050, DESCRIPTION, True, lease)})
+
+    def test_conflict_with_an_unlisted_entry_deletes_nothing(self) -> None:
+        self.gateway.lease_error, self.gateway.deleteportmapping = "ConflictInMappingEntry", mock.Mock()
+        self.assertIn("ConflictInMappingEntry", str(self.map()))
+        self.gateway.deleteportmapping.assert_not_called()
+
+
+class WorkerTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.gateway = FakeGateway()
+        self.request = {"location": URL, "router": ROUTER[0], "own": OWN, "port": 1, "ports": [1, 2], "lifetime": 9}
+
+    def test_no_further_port_is_tried_after_an_unanswered_request(self) -> None:
+        self.gateway.lease_error = "Miniupnpc HTTP error"
+        self.assertRaises(RuntimeError, handle, self.gateway, self.request)
+
+    def test_long_table_is_read_only_in_part(self) -> None:
+        self.gateway.getgenericportmapping = mock.Mock(side_effect=[(80, "TCP")] * 1_000 + [None])
+        self.assertEqual(handle(self.gateway, self.request)["port"], 1)
+        self.assertEqual(self.gateway.getgenericportmapping.call_count, 64)
+
+    @skipIf(sys.platform == "win32", "Windows has no resource limits")
+    def test_time_and_memory_are_limited_before_the_library_runs(self) -> None:
+        def create_client():
+            watchdog.assert_called_once_with(10, exit=True)
+            resource.setrlimit.assert_called_once_with(resource.RLIMIT_DATA, (256 * 2**20,) * 2)
+            return self.gateway
+
+        resource, output = mock.Mock(), io.StringIO()
+        with (
+            mock.patch("faulthandler.dump_traceback_later") as watchdog,
+            mock.patch.dict(sys.modules, resource=resource, miniupnpc=SimpleNamespace(UPnP=create_client)),
+            mock.patch.multiple(sys, argv=["", json.dumps(self.request)], stdout=output),
+        ):
+            main()
+        self.assertEqual(json.loads(output.getvalue()), {"host": PUBLIC, "port": 1})

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from twisted.internet.defer import succeed
+from twisted.internet.error import CannotListenError
 from twisted.internet.testing import EventLoggingObserver
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import OWN, PUBLIC, ROUTER, Wire, pcp
-from tests.run.test_nat_status import FakeNatNode
+from tests.run.test_nat_status import HIDDEN, FakeNatNode
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.portmap import MAX_RENEWAL_DELAY
 from twisted_p2p.nodes.port_mapping import CHECK_INTERVAL, OPEN_NETWORK_WARNING, ROUTER_LOOKUP_INTERVAL, MappingKeeper
@@ -75,13 +76,15 @@ class MappingKeeperTests(SynchronousTestCase):
         self.assertEqual(self.keeper.invitation_addresses([(OWN, 5050)]), [(OWN, 5050)])
         self.assertIn("when_port_mapped", formatEvent(self.events[-1]))
 
-    def test_only_a_mapped_open_network_gets_one_warning(self) -> None:
+    def test_only_an_exposed_open_network_gets_one_warning(self) -> None:
         for keys, has_list, situation, expected in (
             ((), False, {}, 1),
             ((b"key",), False, {}, 0),
             ((), True, {}, 0),
             ((), False, {"allow_file": "allowed"}, 0),
             ((), False, {"router": None}, 0),
+            ((), False, {"own": PUBLIC}, 1),
+            ((), False, {"own": PUBLIC, "interface": "10.8.0.2", "host": "10.8.0.2"}, 0),
         ):
             self.create(**situation)
             self.node.core.links.access.keys, self.node.core.roster.is_enforcing = keys, has_list
@@ -102,6 +105,7 @@ class MappingKeeperTests(SynchronousTestCase):
             {"own": PUBLIC},
             {"interface": "::1", "host": "::1"},
             {"host": "2001:db8::7"},
+            {"interface": "localhost", "host": "127.0.0.1"},
             {"interface": "10.8.0.2", "host": "10.8.0.2"},
         ):
             self.start(**situation)
@@ -128,3 +132,39 @@ class MappingKeeperTests(SynchronousTestCase):
         self.wire.pass_time(CHECK_INTERVAL + 1)
         self.assertEqual(self.node.opened, [(PUBLIC, 5050), None, (PUBLIC, 5050)])
         self.assertEqual(self.wire.requests[-1][20:24], bytes([192, 168, 7, 3]))
+
+    def test_unreachable_ipv6_peer_maps_a_port_if_it_also_listens_on_ipv4(self) -> None:
+        for interface, state in ("::", "mapped"), ("2001:db8::7", "unneeded"):
+            self.start(interface=interface, host="2001:db8::7", advertise="[2001:db8::7]")
+            self.keeper.on_change(HIDDEN)
+            self.wire.pass_time(CHECK_INTERVAL + 1)
+            self.assertEqual(self.keeper.report.state, state)
+
+    def test_mapping_is_kept_while_there_is_no_route(self) -> None:
+        self.start()
+        self.own = ""
+        self.wire.pass_time(2 * CHECK_INTERVAL)
+        self.assertEqual(self.node.opened, [(PUBLIC, 5050)])
+
+    def test_peer_that_listens_on_a_host_name_maps_its_address(self) -> None:
+        self.start(interface="desktop.example", host="home.example")
+        self.assertEqual(self.node.opened, [("home.example", 5050)])
+
+    def test_failure_ends_the_wait_and_gives_the_remedy(self) -> None:
+        self.create()
+        self.public = "100.64.0.7"
+        self.wire.pass_time(0.2)
+        self.assertIsNone(self.successResultOf(self.keeper.when_settled()))
+        self.assertIn("carrier-grade", self.keeper.advice)
+
+    def test_lack_of_a_socket_is_reported_and_retried(self) -> None:
+        def refuse(port, protocol):
+            raise CannotListenError("", port, OSError("Too many open files"))
+
+        self.create()
+        patch = self.patch(self.wire, "listenUDP", refuse)
+        self.wire.pass_time(0.2)
+        self.assertIn("Too many open files", self.keeper.report.text)
+        patch.restore()
+        self.wire.pass_time(ROUTER_LOOKUP_INTERVAL + CHECK_INTERVAL)
+        self.assertEqual(self.keeper.report.state, "mapped")

@@ -75,11 +75,17 @@ def invite(peer: ControlClient, screen: Screen, options: Namespace) -> int:
             f"{_GROUP_INVITATION_SCOPES.get(kind, 'Keep this invitation secret.')} On a peer of this network, run "
             f"p2p group join {peer.group} --invitation - and paste the invitation."
             if peer.group
-            else invitation_notice(answer["addresses"], kind)
+            else invitation_notice(answer["addresses"], kind, _read_mapping_failure(peer))
         )
     if creates_list or (peer.group and options.name is not None):
         _report_members(peer, screen, creates_list)
     return EXIT_SUCCESS
+
+
+def _read_mapping_failure(peer: ControlClient) -> str:
+    """Return the cause and the remedy if the peer's `--map-port` has failed, or else ""."""
+    mapping = peer.request("GET", "/api/status").get("port_mapping")
+    return f"{mapping['text']} {mapping['do']}" if mapping and mapping["state"] == "failed" else ""
 
 
 def _report_members(peer: ControlClient, screen: Screen, is_new: bool) -> None:

@@ -48,8 +48,16 @@ def start_server(stack: contextlib.ExitStack, options: Namespace) -> Network:
         # Piece links go to the advertised address, and more receivers have IPv4.
         host, advertise = "::", None if own_addresses() else ipv6[0]
     address = {"lan": True, "port": options.port or 0, "advertise": advertise, "map_port": options.map_port}
+    if options.map_port and hasattr(signal, "SIGHUP") and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+        stack.callback(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, _on_hangup))
     key = secrets.token_hex(32)
     return stack.enter_context(Network(host, genesis=True, network=NETWORK, network_key=key, **address))
+
+
+def _on_hangup(number: int, frame: object) -> None:
+    """Stop as after Ctrl-C when the terminal closes, so that the port mapping is removed."""
+    signal.signal(number, signal.SIG_IGN)  # Both the shell and the kernel may send it.
+    raise KeyboardInterrupt
 
 
 def invite(server: Network, screen: Screen, options: Namespace) -> str:

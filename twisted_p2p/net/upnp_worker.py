@@ -22,6 +22,9 @@ TIMEOUT = 10.0
 _MAX_MEMORY = 256 * 2**20
 _MAX_LISTED = 64
 """How many entries of the router's table are read. Each takes one request."""
+_CONFLICT = "ConflictInMappingEntry"
+_LEASE_ERRORS = "OnlyPermanentLeasesSupported", "Invalid Args"
+"""How routers refuse a limited lease: with error 725 of IGD 1, or in some models with the general error 402."""
 
 
 def is_url_of(url: str, host: str) -> bool:
@@ -46,12 +49,16 @@ class MappingTable:
         host = ipaddress.IPv4Address(self._client.externalipaddress() or 0)
         if not host.is_global:
             return {"host": str(host)}
-        refusal = "ConflictInMappingEntry"
+        refusal = _CONFLICT
         for port in ports:
             # A router reports a conflict only between hosts. It would overwrite the entry of a program on this host.
             entry = self._look_up(port)
             if entry in (None, self._own_entry):
                 refusal = self._request(port, lifetime)
+                if entry is not None and refusal == _CONFLICT:
+                    # Some routers refuse to overwrite an entry even for its owner, so the lease would run out.
+                    self.remove([port])
+                    refusal = self._request(port, lifetime)
                 # The library takes any response without an error code for success.
                 entry = self._look_up(port)
                 if entry is None and not refusal:
@@ -72,7 +79,7 @@ class MappingTable:
         try:
             self._client.addportmapping(port, "TCP", *self._target, DESCRIPTION, "", lifetime)
         except Exception as error:  # the library has no exception types, and gives only the name of the code
-            if lifetime and str(error) == "OnlyPermanentLeasesSupported":
+            if lifetime and str(error) in _LEASE_ERRORS:
                 return self._request(port, 0)
             if str(error).startswith("Miniupnpc"):
                 raise  # The router has not responded, and may have added the mapping.

@@ -23,7 +23,7 @@ from twisted_p2p.net.own_address import source_address
 from twisted_p2p.net.portmap import NONCE_BYTES, PORT, Address, PortMapper, PortMapping, PortMappingError, find_router
 from twisted_p2p.net.upnp import UpnpClient
 from twisted_p2p.nodes.waiters import Waiters
-from twisted_p2p.settings import ALL_INTERFACES, Settings
+from twisted_p2p.settings import ALL_INTERFACES, Settings, is_local
 
 CHECK_INTERVAL = 5.0
 """Seconds between checks for a new local or public address."""
@@ -70,7 +70,7 @@ class MappingKeeper:
         self._timer: IDelayedCall | None = None
         self._route, self._next_lookup, self._observed_host = ("", ""), -inf, ""
         self._waiters = Waiters()
-        self._is_stopped = self._has_warned = False
+        self._is_stopped = self._has_warned = self._was_unreachable = False
 
     def start(self) -> None:
         """Request the mapping in the next reactor turn, unless the keeper has been started or stopped."""
@@ -92,8 +92,10 @@ class MappingKeeper:
 
     def on_change(self, changed: Changed) -> None:
         """Renew if the peer has become unreachable: the router may have restarted without an announcement."""
-        if changed.kind is Kind.HIDDEN and self._mapper is not None:
-            self._mapper.renew_soon()
+        if changed.kind is Kind.HIDDEN:
+            self._was_unreachable, self._next_lookup = True, -inf
+            if self._mapper is not None:
+                self._mapper.renew_soon()
 
     def invitation_addresses(self, addresses: Sequence[Address]) -> Sequence[Address]:
         """Add the public address, and the private one, because few routers forward connections from their own LAN."""
@@ -115,7 +117,14 @@ class MappingKeeper:
     def _is_exposed(self) -> bool:
         core = self._shell.core
         is_closed = network_keys(core) or roster_of(core).is_enforcing or self._settings.allow_file
-        return self.report.address is not None and not is_closed
+        own = self._route[1]
+        is_reachable = self.report.address is not None or (is_public(own) and self._listens_on(own))
+        return is_reachable and not is_closed
+
+    def _listens_on(self, own: str) -> bool:
+        """Return whether the peer listens on the address `own`. A host name is assumed to resolve to it."""
+        interface = self._settings.interface
+        return interface in (own, ALL_INTERFACES, "::") or not (is_address(interface) or is_local(interface))
 
     def _warn_if_exposed(self) -> None:
         if not self._has_warned and self._is_exposed:
@@ -150,9 +159,9 @@ class MappingKeeper:
             self._fail("no router was found", "Check this machine's IPv4 connection.")
         elif is_public(own):
             self._publish(MappingReport("unneeded", f"No port mapping is needed: the address {own} is public."))
-        elif ":" in self._shell.address[0]:
+        elif ":" in self._shell.address[0] and not (self._was_unreachable and self._listens_on(own)):
             self._publish(MappingReport("unneeded", "No port is mapped, because this peer advertises an IPv6 address."))
-        elif self._settings.interface not in (own, "", ALL_INTERFACES, "::") and self._shell.address[0] != own:
+        elif not self._listens_on(own):
             self._fail(f"this peer does not listen on {own}", "Restart it with --lan, and without --interface.")
         else:
             self._start_mapper(router, own)

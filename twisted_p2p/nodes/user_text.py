@@ -247,8 +247,12 @@ _INVITATION_SCOPES = {
 }
 
 
-def invitation_notice(addresses: Sequence[str], kind: str = "open") -> str:
-    """Return the notice about who can use an invitation of this kind, with these HOST:PORT addresses."""
+def invitation_notice(addresses: Sequence[str], kind: str = "open", mapping_failure: str = "") -> str:
+    """Return the notice about who can use an invitation of this kind, with these HOST:PORT addresses.
+
+    Args:
+        mapping_failure: The cause and the remedy if `--map-port` has failed.
+    """
     from twisted_p2p.core.ip_ranges import is_address, is_public  # imported lazily: `p2p` must start quickly
 
     where = ""
@@ -258,8 +262,9 @@ def invitation_notice(addresses: Sequence[str], kind: str = "open") -> str:
         where += " Without IPv4, use --interface and an IPv6 address instead."
     elif all(not is_public(host) if is_address(host) else host.endswith(".local") for host in hosts):
         where = " It works only on your local network, because no member is reachable from the Internet."
-        where += " Start this peer with --map-port, and check the result with p2p status."
-    return _INVITATION_SCOPES.get(kind, "Keep this invitation secret.") + where
+        if not mapping_failure:
+            where += " Start this peer with --map-port, and check the result with p2p status."
+    return _INVITATION_SCOPES.get(kind, "Keep this invitation secret.") + f"{where} {mapping_failure}".rstrip()
 
 
 LOOPBACK_WARNING = (

@@ -56,7 +56,11 @@ class Homes:
         settings = f"ext_ifname=eth0 listening_ip=lan secure_mode=yes ipv6_disable=yes {PROTOCOLS[protocol]}".split()
         file = self.peers.folder / f"router{home}.conf"
         file.write_text("\n".join([*settings, "uuid=00000000-0000-4000-8000-000000000001", rule, ""]), encoding="ascii")
-        daemon = self.peers.process(*self.lab.on_router(home), "miniupnpd", "-d", "-f", file, "-P", f"{file}.pid")
+        command = ["miniupnpd", "-d"]
+        if rule:
+            # With -d, MiniUPnPd logs each of 65,535 denied ports before it responds to PCP. Without, it detaches.
+            command = ["unshare", "-pf", "--kill-child", "sh", "-c", '"$0" "$@" && exec sleep infinity', "miniupnpd"]
+        daemon = self.peers.process(*self.lab.on_router(home), *command, "-f", file, "-P", f"{file}.pid")
         daemon.wait_for(lambda: re.search(":(1900|5351) ", self.on_router("ss -lun", home)), "the router's socket")
         return daemon
 
@@ -126,7 +130,7 @@ def test_invitation_works_from_another_home_and_from_the_lan(homes: Homes, proto
     homes.boot_router(protocol)
     host = homes.create(HOST)
     friend, neighbour = homes.join(STRANGER), homes.join(NEIGHBOUR)
-    assert "refused" not in friend.output  # by the private address
+    assert "refused" not in friend.output + neighbour.output  # by the address that is meant for the other
     friend.say("hello")
     neighbour.wait_output("hello")
     for output in host.output, homes.ask(HOST, "status"), homes.ask(HOST, "doctor"):
@@ -226,11 +230,9 @@ def test_faulty_router_costs_only_an_error(homes: Homes, fault: str) -> None:
 
 
 @nightly
-@pytest.mark.parametrize(
-    ("protocol", "cause"), [("UPnP", "refuse"), ("UPnP", "carrier-grade"), ("PCP", "carrier-grade")]
-)
+@pytest.mark.parametrize("protocol", ["UPnP", "PCP"])
+@pytest.mark.parametrize("cause", ["refuse", "carrier-grade"])
 def test_console_status_and_doctor_give_the_cause(homes: Homes, protocol: str, cause: str) -> None:
-    """A refusal by PCP has only a unit test: MiniUPnPd in the foreground first logs each of the 65,535 ports."""
     if cause != "refuse":
         homes.on_router("ip -4 address flush dev eth0; ip address add 100.64.0.7/24 dev eth0")
     homes.boot_router(protocol, rule="deny 0-65535 0.0.0.0/0 0-65535" if cause == "refuse" else "")
@@ -256,3 +258,39 @@ def test_network_survives_a_reboot_with_a_new_address(homes: Homes, remedy: str,
     host.wait_output(f"forwards {MOVED}:5050", 120)
     host.say("from the new address")
     stranger.wait_output("from the new address", 180)
+
+
+@nightly
+def test_nat_pmp_maps_and_removes_a_port(homes: Homes) -> None:
+    homes.boot_router("PCP")
+    drop_pcp = "chain input { type filter hook input priority 0; udp dport 5351 @th,64,8 2 drop; }"
+    homes.on_router(f"echo 'table inet filter {{ {drop_pcp}; }}' | nft -f -")
+    assert "(NAT-PMP)" in homes.send_file(STRANGER).stderr
+    homes.wait_mappings(0)
+
+
+@nightly
+@pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
+def test_signal_removes_the_mapping_of_a_one_off_command(homes: Homes, name: str) -> None:
+    homes.boot_router("PCP")
+    invitation_of(sender := homes.p2p(HOST, "share", "--once", homes.hosts_file, "--map-port"))
+    homes.wait_mappings(1)
+    assert sender.stop(signal.Signals[name]) == 130
+    homes.wait_mappings(0)
+
+
+@nightly
+def test_member_whose_ipv6_address_is_unreachable_maps_a_port(homes: Homes) -> None:
+    for home in 0, 1:
+        homes.boot_router("PCP", home)
+    homes.create(HOST)
+    friend = homes.join(FRIEND, "--map-port", "--interface", "::", "--advertise", "[2001:db8::7]")
+    friend.wait_output(f"can connect to this peer at {NETWORK}.102", 120)
+
+
+@nightly
+def test_newcomer_is_told_if_the_public_address_keeps_failing(homes: Homes) -> None:
+    homes.boot_router("PCP")
+    host, line = homes.create(HOST), homes.ask(HOST, "invite").strip()
+    host.stop()
+    homes.p2p(FRIEND, "run", "--join", line).wait_output(PUBLIC, 120)
