@@ -1,11 +1,15 @@
 """`--map-port` in the commands: which ones take it, and how they report its result."""
 
+import signal
+from contextlib import ExitStack
 from types import SimpleNamespace
+from unittest import mock, skipUnless
 
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.cli.test_member_commands import MemberCommandCase
+from twisted_p2p.cli import temporary_peer
 from twisted_p2p.cli.entrypoint import make_parser
 from twisted_p2p.cli.file_commands import is_one_off
 from twisted_p2p.cli.stdio import CommandLineError
@@ -21,6 +25,23 @@ class MapPortTests(SynchronousTestCase):
             self.assertTrue(check(make_parser().parse_args([*words, mode])))
             error = self.assertRaises(CommandLineError, check, make_parser().parse_args(words))
             self.assertEqual(str(error), f"--map-port requires {mode}")
+
+    @skipUnless(hasattr(signal, "SIGHUP"), "needs SIGHUP")
+    def test_first_hangup_interrupts_a_mapping_command_except_under_nohup(self) -> None:
+        self.addCleanup(signal.signal, signal.SIGHUP, signal.getsignal(signal.SIGHUP))
+        self.patch(temporary_peer, "Network", mock.MagicMock())
+        for words, before, after in (
+            (["--map-port"], signal.SIG_DFL, signal.SIG_IGN),
+            (["--map-port"], signal.SIG_IGN, signal.SIG_IGN),
+            ([], signal.SIG_DFL, signal.SIG_DFL),
+        ):
+            signal.signal(signal.SIGHUP, before)
+            with ExitStack() as stack:
+                temporary_peer.start_server(stack, make_parser().parse_args(["share", "--once", "a", *words]))
+                if after != before:
+                    self.assertRaises(KeyboardInterrupt, signal.getsignal(signal.SIGHUP), signal.SIGHUP, None)
+                self.assertEqual(signal.getsignal(signal.SIGHUP), after)
+            self.assertEqual(signal.getsignal(signal.SIGHUP), before)
 
 
 class ReportTests(MemberCommandCase):

@@ -9,9 +9,13 @@ from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import OWN, PUBLIC, ROUTER, Wire, pcp
+from tests.nodes.test_node import NodeCase
 from tests.run.test_nat_status import HIDDEN, FakeNatNode
+from twisted_p2p.core.actions import Changed, Kind, Reason
+from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.portmap import MAX_RENEWAL_DELAY
+from twisted_p2p.nodes.bootstrap import Contacts
 from twisted_p2p.nodes.port_mapping import CHECK_INTERVAL, OPEN_NETWORK_WARNING, ROUTER_LOOKUP_INTERVAL, MappingKeeper
 from twisted_p2p.settings import Settings
 
@@ -168,3 +172,28 @@ class MappingKeeperTests(SynchronousTestCase):
         patch.restore()
         self.wire.pass_time(ROUTER_LOOKUP_INTERVAL + CHECK_INTERVAL)
         self.assertEqual(self.keeper.report.state, "mapped")
+
+
+class NodeTests(NodeCase):
+    def test_wait_needs_no_mapping_but_a_node_that_has_not_stopped(self) -> None:
+        (node := self.node()).startService()
+        self.assertIsNone(self.successResultOf(node.when_port_mapped()))
+        node.stopService()
+        self.assertRaises(NotRunning, node.when_port_mapped)
+
+    def test_newcomer_is_warned_only_if_the_public_address_fails_again(self) -> None:
+        addresses = [(PUBLIC, 5050), (OWN, 5050)]
+        (node := self.node()).startService()
+        node.shell.core.screening.add_invitation(Invitation(addresses))
+        for host, failures, is_muted, is_logged in (
+            (PUBLIC, 1, False, False),
+            (PUBLIC, 2, False, True),
+            (PUBLIC, 2, True, False),
+            (OWN, 2, False, False),
+        ):
+            contacts = Contacts(node.shell, addresses)
+            contacts.is_muted = is_muted
+            events = EventLoggingObserver.createWithCleanup(self, globalLogPublisher)
+            for _ in range(failures):
+                contacts.on_change(Changed(Kind.RETRY, "", host, 5050, reason=Reason.UNREACHABLE.value))
+            self.assertEqual(any(host in formatEvent(each) for each in events), is_logged, (host, failures))
