@@ -3,8 +3,9 @@
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.run.test_config_file import ConfigFileCase
-from twisted_p2p import CannotListen
-from twisted_p2p.run.declared_tunnels import LIST_DELAY, open_declared_tunnels
+from twisted_p2p import AccessError, CannotListen
+from twisted_p2p.core.invitation import Invitation
+from twisted_p2p.run.declared_tunnels import LIST_DELAY, check_unchanged, open_declared_tunnels
 from twisted_p2p.run.tunnel_tables import ForwardEntry, ServeEntry
 from twisted_p2p.testing import MemoryNetwork
 
@@ -28,6 +29,8 @@ class TunnelTableTests(ConfigFileCase):
             "serve = 22": "such as [serve.ssh]",
             "[serve]\nport = 22": "such as [serve.ssh]",
             "[forward]\nlisten = 22": "double brackets",
+            "forward = 22": "double brackets",
+            FORWARD.replace("home", Invitation([("127.0.0.1", 1)]).line()): "number 1: peer takes",
             "forward = [22]": "double brackets",
             "[[forwards]]": "Did you mean forward?",
             SERVE.replace("ssh", "SSH"): "[serve.SSH]: A tunnel name has",
@@ -53,6 +56,7 @@ class TunnelTableTests(ConfigFileCase):
         founder, newcomer = network.node(), network.node(start=False)
         error = self.assertRaises(CannotListen, open_declared_tunnels, founder, self.read(SERVE_ALL))
         self.assertIn(f"{self.file}: [serve.ssh]: Any peer can join", str(error))
+        open_declared_tunnels(founder, self.read(SERVE.replace("ssh", "named")))
         invitation = founder.invite(name="home")
         open_declared_tunnels(founder, self.read(SERVE_ALL))
         open_declared_tunnels(newcomer, self.read(SERVE_ALL, "--join", invitation, "--data-dir", self.mktemp()))
@@ -66,3 +70,14 @@ class TunnelTableTests(ConfigFileCase):
         text = "\n".join(map(formatEvent, events))
         self.assertIn("until a member has that name: laptop.", text)
         self.assertIn("[serve.ssh]: That port is this peer's web UI", text)
+
+    def test_reload_fails_if_the_entries_have_changed_or_are_invalid(self):
+        options = self.read(SERVE)
+        for text in SERVE.replace("laptop", "phone"), SERVE.replace('"laptop"', ""), "":
+            self.file.write_bytes(text.encode())
+            self.assertIn("Restart the peer", str(self.assertRaises(AccessError, check_unchanged, options)))
+        self.file.write_bytes(f"# a comment\n{SERVE}".encode())
+        check_unchanged(options)
+        self.file.unlink()
+        self.file.mkdir()
+        check_unchanged(options)

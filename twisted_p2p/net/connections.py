@@ -308,6 +308,10 @@ class ConnectionManager:
         """Add the last dial error to a change that reports an unreachable address."""
         return self._dial_errors.add_dial_error(changed)
 
+    def has_no_route(self, address: tuple[str, int]) -> bool:
+        """Return whether the last failed dial to this address has found no route on this machine."""
+        return self._dial_errors.has_no_route(address)
+
     def was_refused(self, address: tuple[str, int]) -> bool:
         """Return whether the last failed dial to this address was refused: the host is up, but no peer listens."""
         return self._dial_errors.was_refused(address)

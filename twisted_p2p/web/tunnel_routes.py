@@ -101,7 +101,8 @@ def serve(overview: NodeOverview, body: ServeBody, request: Request) -> Any:
     allow = access.make_allow(node.shell, body.allow, body.allow_all)
     tunnel = ServedTunnel(internals_of(node).tunnel_manager(), body.name, body.target, allow)
     is_page = is_local(host) and port == urlsplit(overview.page()).port
-    warning = f"{access.WEB_UI_WARNING * is_page} {access.missing_names_warning(node.shell, body.allow)}".strip()
+    of_list = access.unenforced_list_warning(node.shell) or access.missing_names_warning(node.shell, body.allow)
+    warning = f"{access.WEB_UI_WARNING * is_page} {of_list}".strip()
     return _stream(overview, request, tunnel, peer=node.peer, allow=ids, warning=warning)
 
 

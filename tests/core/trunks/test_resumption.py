@@ -104,10 +104,32 @@ class MoveTests(ResumptionCase):
     def test_idle_connection_returns_to_the_rare_keepalives_without_a_dial(self):
         self.start(keepalive=100)
         self.pair.wait(150)
-        self.assertLess(self.line.trunks[0].heard_at, 61)
+        self.assertEqual(self.line.trunks[0].heard_at, 9 + 100)
         self.client.write(b"key")
         self.pair.wait(300)
         self.assertEqual([each.dials for each in self.pair.surroundings], [[], []])
+
+    def test_heartbeat_of_a_program_causes_few_keepalives_on_a_metered_line(self):
+        for keepalive, expected in (10, 59), (100, 9):
+            self.start(keepalive=keepalive)
+            self.pair.wait(70)
+            self.client.write(b"heartbeat")
+            self.pair.wait(59)
+            self.assertEqual([each.heard_at - 70 for each in self.line.trunks], [expected] * 2)
+            self.assertEqual([each.dials for each in self.pair.surroundings], [[], []])
+
+    def test_slow_metered_line_and_late_reader_cause_no_dial(self):
+        for is_paused in False, True:
+            self.start(keepalive=100)
+            self.server.set_paused(is_paused)
+            self.client.write(bytes(4 * MIN_WINDOW))
+            while self.line.carry(0, 2**30 if is_paused else 8_000) and self.client.unacknowledged >= MIN_WINDOW // 4:
+                self.line.carry(1)
+                self.pair.clock.advance(1)
+            self.pair.wait(20)
+            self.server.set_paused(False)
+            self.pair.wait(20)
+            self.assertEqual([each.dials for each in self.pair.surroundings], [[], []])
 
     def test_open_on_a_dead_trunk_is_repeated_on_the_next(self):
         self.client.abort()
@@ -141,6 +163,15 @@ class ResetTests(ResumptionCase):
             self.pair.wait(2)
             self.assert_resets(Reset.EXPIRED, Reset.EXPIRED)
             self.assertLess(len(self.pair.surroundings[0].dials), 170)
+
+    def test_resumption_does_not_shorten_the_silence_timeout_of_a_trunk(self):
+        for timeout, keepalive in (120, 100), (5, 4):
+            self.start(timeout, keepalive=keepalive)
+            self.line.is_down = True
+            self.pair.wait(keepalive + 120)
+            self.assert_resets(None, None)
+            self.pair.wait(1)
+            self.assert_resets(Reset.EXPIRED, Reset.EXPIRED)
 
     def test_only_the_close_of_a_working_trunk_counts_as_a_crash(self):
         for silence, link, reset in (0, 1, Reset.TRUNK_LOST), (9, 1, None), (0, 0, None):

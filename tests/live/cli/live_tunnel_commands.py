@@ -251,3 +251,6 @@ def test_twistd_opens_the_tunnels_of_its_file_and_names_an_entry_whose_port_is_i
     assert get(local) == PAGE
     second = peers.process(*P2P, "run", "--genesis", "--port", "0", "--config", "peer.toml")
     assert (second.wait_end(), "peer.toml: [[forward]] number 1: " in second.stderr) == (1, True), second.output
+    (peers.folder / "peer.toml").write_text("", encoding="utf-8")
+    reload = laptop.p2p("reload")
+    assert (reload.wait_end(), "Restart the peer" in reload.stderr) == (1, True), reload.output

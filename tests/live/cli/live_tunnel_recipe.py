@@ -7,6 +7,7 @@ import shlex
 import shutil
 import signal
 import subprocess
+import sys
 from itertools import permutations
 
 import pytest
@@ -18,6 +19,30 @@ from tests.live.processes import wait_until
 from tests.live.roaming import RoamingNetwork
 
 ORDERS = [*permutations(("laptop", "home", "relay"))]
+SERVER = """
+import time
+from twisted_p2p import Network
+with Network("0.0.0.0", port=5050, genesis=True) as peer:
+    peer.serve_tunnel("echo", lambda sock, _: sock.sendall(sock.recv(4)), allow=lambda _: True)
+    print("serving", flush=True)
+    time.sleep(600)
+"""
+LOSES_WIFI = """
+import subprocess, sys, time
+from twisted_p2p import Network
+from twisted_p2p.threaded.network import thread_of
+with Network("0.0.0.0") as peer:
+    peer.join_network(sys.argv[1], 5050)
+    sock = peer.open_tunnel(next(each for each in peer.peers if each.id != peer.id), "echo")
+    route = subprocess.check_output(["ip", "route", "show", "default"], text=True).split()
+    subprocess.check_call(["ip", "route", "del", "default"])
+    links = thread_of(peer).node.shell.connections.links
+    thread_of(peer).call_sync(lambda _: [each.transport.abortConnection() for each in [*links.values()]])
+    time.sleep(20)
+    subprocess.check_call(["ip", "route", "add", *route])
+    sock.sendall(b"back")
+    print(sock.recv(4))
+"""
 
 
 @pytest.fixture
@@ -88,3 +113,10 @@ def test_login_and_rsync_survive_each_change_of_the_network(peers, lab, ssh):
         assert (rsync.wait_end(), copy.read_bytes() == source.read_bytes()) == (0, True), rsync.output
     network.running["home"].stop(signal.SIGKILL)
     assert login.wait_end() == 255
+
+
+@pytest.mark.nightly
+def test_sockets_that_close_with_the_wifi_are_no_crash_of_the_only_other_peer(peers, lab):
+    peers.process(*lab.public[0].command, sys.executable, "-c", SERVER).wait_output("serving")
+    laptop = peers.process(*lab.lans[1][0].command, sys.executable, "-c", LOSES_WIFI, lab.public[0].address)
+    assert (laptop.wait_end(), "back" in laptop.stdout) == (0, True), laptop.output

@@ -4,8 +4,8 @@ from twisted.internet.protocol import Factory
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.tunnels.case import TunnelTestCase
-from twisted_p2p import AskError, PeerAway, TunnelRefused
+from tests.nodes.tunnels.case import Recorder, TunnelTestCase
+from twisted_p2p import AskError, PeerAway, TunnelClientEndpoint, TunnelRefused, TunnelServerEndpoint
 from twisted_p2p.core.direct.piece_links import MAX_BUSY_TRUNKS_PER_PEER
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.tunnels import access
@@ -42,6 +42,21 @@ class NameTests(SynchronousTestCase):
         allow = access.make_allow(self.shell, [], True)
         self.assertFalse(allow("a" * 64))
         self.assertTrue(allow(self.admit("laptop")))
+
+    def test_network_key_closes_the_network(self):
+        self.patch(access.queries, "network_keys", lambda core: [b"key"])
+        self.assertTrue(access.make_allow(self.shell, [], True)("a" * 64))
+
+    def test_server_warns_once_a_minute_if_it_does_not_enforce_the_list(self):
+        by_address, laptop = self.network.node(), self.network.node()
+        self.network.advance(5)
+        self.admit("phone")
+        for server, warnings in (by_address, 1), (self.founder, 0):
+            TunnelServerEndpoint(server, "ssh", allow=[laptop.id]).listen(factory := Factory.forProtocol(Recorder))
+            with capturedLogs() as events:
+                for _ in range(2):
+                    self.network.result(TunnelClientEndpoint(laptop, server.id, "ssh").connect(factory))
+            self.assertEqual(sum("still admit expelled" in formatEvent(each) for each in events), warnings)
 
 
 class ServerTests(TunnelTestCase):

@@ -120,7 +120,9 @@ class ResumptionMonitor:
         reason = self._surroundings.reason_to_reset(channel.trunk.peer, channel.remote_run)
         if reason is None and self._has_crashed(channel, now):
             reason = Reset.TRUNK_LOST
-        if reason is None and now - channel.waiting_since > self._timeout + RECONNECT_TIME:
+        is_overdue = now - channel.waiting_since > self._timeout + RECONNECT_TIME
+        # A silent trunk has its own timeout, which may be longer.
+        if reason is None and is_overdue and channel.state is not ConnectionState.ATTACHED:
             reason = Reset.EXPIRED
         if reason is not None:
             channel.give_up(reason)

@@ -35,6 +35,8 @@ BUSY_PERIOD, BUSY_KEEPALIVE_INTERVAL, STALL_TIME = 30.0, 0.5, 3.5
 """For this period after the traffic of a resumable connection, a trunk counts as stalled after a short silence, so that
 another is dialled. Keepalives are frequent for twice the period, because the ends see that traffic at different times.
 """
+METERED_KEEPALIVE_INTERVAL, METERED_BUSY_PERIOD = 60.0, 5.0
+"""Ends that agree on such rare keepalives pay by volume. A program's own heartbeat must not keep their trunk busy."""
 CONTROL_BURST, CONTROL_INTERVAL = 4_000, 0.005
 """The rate limit on frames other than DATA and CREDIT: the burst size, and the seconds between further frames."""
 KEEPALIVE_INTERVAL, SILENCE_TIMEOUT, CONGESTION_TIMEOUT = 4.0, 20.0, 120.0
@@ -326,6 +328,7 @@ class Trunk:
     broken_at: float | None = None
     link = remote_tag = _sent_tag = 0
     _busy_since = _busy_at = -inf
+    _busy_period = BUSY_PERIOD
 
     def __init__(self, owner: TrunkOwner, wire: Wire, peer: str, is_ours: bool, is_relayed: bool = False) -> None:
         self.owner, self.wire, self.peer, self.is_ours, self.is_relayed = owner, wire, peer, is_ours, is_relayed
@@ -385,7 +388,7 @@ class Trunk:
     def mark_busy(self) -> None:
         """Note that the frame which was just sent or received belongs to a tunnel connection."""
         now = max(self._sent_at, self.heard_at)
-        if now - self._busy_at > BUSY_PERIOD and self.heard_at >= self._busy_at:
+        if now - self._busy_at > self._busy_period and self.heard_at >= self._busy_at:
             self._busy_since = now
         self._busy_at = now
 
@@ -393,7 +396,7 @@ class Trunk:
     def is_responsive(self) -> bool:
         """Whether the trunk is open, and the remote end's keepalive is not overdue."""
         due = self.heard_at + self._keepalive + KEEPALIVE_INTERVAL
-        if self.heard_at < self._busy_at + BUSY_PERIOD and self.can_resume:
+        if self.heard_at < self._busy_at + self._busy_period and self.can_resume:
             due = min(due, max(self.heard_at, self._busy_since) + STALL_TIME)
         return not self.is_closed and self.owner.clock.seconds() < due
 
@@ -471,7 +474,8 @@ class Trunk:
             self._fail_open(number, OpenFailure.TIMEOUT)
 
     def _ping_interval(self, now: float) -> float:
-        return BUSY_KEEPALIVE_INTERVAL if self.can_resume and now < self._busy_at + 2 * BUSY_PERIOD else self._keepalive
+        is_busy = self.can_resume and now < self._busy_at + 2 * self._busy_period
+        return BUSY_KEEPALIVE_INTERVAL if is_busy else self._keepalive
 
     def _fail_open(self, number: int, failure: OpenFailure) -> None:
         if (opening := self._opening.pop(number, None)) is not None:
@@ -543,6 +547,7 @@ class Trunk:
             return self.has_had_tunnel if channel is None else channel.on_fin(bool(value))
         if kind == FrameType.PING:
             self._keepalive = max(KEEPALIVE_INTERVAL, min(value, self.owner.keepalive))
+            self._busy_period = METERED_BUSY_PERIOD if self._keepalive >= METERED_KEEPALIVE_INTERVAL else BUSY_PERIOD
             self.remote_tag = number
         elif kind == FrameType.ACCEPT and number in self._opening:
             callback, _, opened = self._opening.pop(number)

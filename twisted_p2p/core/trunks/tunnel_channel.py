@@ -226,6 +226,7 @@ class TunnelChannel(Channel):
 
     def on_credit(self, size: int) -> None:
         """See `Channel`."""
+        self.trunk.mark_busy()  # On a slow line, the data arrives long after it was sent.
         self._apply_credit(size)
         self.resume_writing()
         self._end_if_done()
@@ -279,6 +280,7 @@ class TunnelChannel(Channel):
         if consumed and not self.is_closed:
             self._granted += consumed
             self.trunk.send(FrameType.CREDIT, self.number, consumed)
+            self.trunk.mark_busy()
 
     def set_paused(self, is_paused: bool) -> None:
         """Pause or resume reading. Resuming calls the handler at once."""

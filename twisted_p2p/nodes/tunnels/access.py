@@ -51,6 +51,14 @@ def missing_names_warning(shell: IPeerShell, words: Iterable[str]) -> str:
     return missing and f"Not in p2p members, and ignored until a member has that name: {missing}."
 
 
+def unenforced_list_warning(shell: IPeerShell) -> str:
+    """Return a warning if an expulsion would not end a peer's access, or "". Only the founder's key can prove one."""
+    return queries.holder_of_missing_list(shell.core) and (
+        "This peer does not enforce the network's member list, so its tunnels know no names, and still admit expelled "
+        "peers. Start it once with --join - and the line from a plain p2p invite."
+    )
+
+
 def make_allow(shell: IPeerShell, words: list[str], allows_all: bool) -> Callable[[str], bool]:
     """Return the function that decides on a peer."""
     if allows_all:  # A peer that is still joining has no member list yet.

@@ -17,6 +17,7 @@ from twisted_p2p.core.trunks.tunnel_table import TunnelTable
 from twisted_p2p.errors import AskError, CannotListen, NoAnswer, P2PError, PeerAway, PeerLost, TunnelRefused
 from twisted_p2p.net.log_limits import BoundedLog, RateLimitedLog
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.tunnels.access import unenforced_list_warning
 from twisted_p2p.nodes.tunnels.arguments import NAME
 from twisted_p2p.nodes.tunnels.sockets import FEW_CONNECTIONS, LocalSockets
 from twisted_p2p.nodes.tunnels.splice import Splice
@@ -135,7 +136,9 @@ class TunnelManager:
                 self._refusal_log.emit(self.clock.seconds(), text, (peer, name), peer=peer, name=name)
             return None
         text = "The peer {peer} connects to the tunnel {name}."
-        self._accept_log.emit(self.clock.seconds(), text, (peer, name), peer=peer, name=name)
+        is_logged = self._accept_log.emit(self.clock.seconds(), text, (peer, name), peer=peer, name=name)
+        if is_logged and (warning := unenforced_list_warning(self._shell)):
+            self.log.warn("{warning}", warning=warning)
         allow, accept = self._served[name]
 
         def accept_channel(channel: TunnelChannel) -> None:
