@@ -7,7 +7,7 @@ from twisted.python.failure import Failure
 
 from tests.nodes.tunnels.case import Recorder, TunnelTestCase
 from tests.nodes.tunnels.test_splice import BufferedSocket
-from twisted_p2p import BadAddress, TunnelClientEndpoint, TunnelRefused, TunnelServerEndpoint
+from twisted_p2p import BadAddress, CannotListen, TunnelClientEndpoint, TunnelRefused, TunnelServerEndpoint
 from twisted_p2p.net.listen_address import count_sockets
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.tunnels.access import find_server
@@ -93,6 +93,18 @@ class ForwardedPortTests(ForwardingCase):
         self.forward.close()
         self.assertEqual((sock.end, self.forward._opening), ("reset", set()))
         self.assert_released()
+
+    def test_port_is_forwarded_only_once(self):
+        self.bob.serve_tunnel("web", 8000, allow=[])
+        self.assertRaises(CannotListen, self.bob.forward_tunnel, self.ann.id, "web", "127.0.0.1:8000")
+        self.assertEqual(self.bob.forward_tunnel(self.ann.id, "web", "127.0.0.1:8001").port, 8001)
+
+    def test_only_an_unexpected_error_is_logged_with_its_traceback(self):
+        self.attach(self.factory)
+        [task] = self.forward._opening
+        self.network.result(task)
+        self.forward.find_server = lambda: 1 / 0
+        self.assertEqual((self.attach(self.factory).end, len(self.flushLoggedErrors(ZeroDivisionError))), ("reset", 1))
 
     def test_client_beyond_the_limit_on_sockets_is_reset(self):
         self.sockets.limit, self.forward.on_event = 1, (events := []).append

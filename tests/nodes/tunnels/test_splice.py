@@ -74,6 +74,18 @@ class SpliceTests(ChannelCase):
         splice.resumeProducing()
         self.assertEqual((self.socket.has_sent_fin, self.socket.resets_on_close), (True, False))
 
+    def test_socket_that_is_lost_before_or_after_the_join_resets_the_connection(self):
+        (splice := self.splice()).connectionLost()
+        self.assertEqual(self.sent(), [RESET])
+        self.receive(FrameType.OPEN, 1, data=b":db")
+        splice.join(self.accepted[-1])
+        self.assertEqual(self.sent(), [RESET])
+
+    def test_input_for_a_closed_tunnel_resets_the_connection(self):
+        self.splice().is_draining = True
+        self.receive(FrameType.DATA, 1, data=b"late")
+        self.assertEqual((self.socket.value(), self.socket.end), (b"", "reset"))
+
     def test_exchange_ends_cleanly_once_the_remote_end_has_read_everything(self):
         splice = self.splice()
         splice.dataReceived(b"request")

@@ -1,6 +1,7 @@
 """A tunnel connection behaves like TCP, and Twisted's protocols run on it."""
 
 from io import BytesIO
+from unittest.mock import Mock
 
 from twisted.internet import interfaces
 from twisted.internet.endpoints import connectProtocol
@@ -333,3 +334,36 @@ class TwistedProtocolTests(TunnelTestCase):
         client.transport.loseConnection()
         self.assert_released()
         self.assertEqual((self.servers[0].data == DATA, self.servers[0].end), (True, ConnectionDone))
+
+
+class ClosingProducerTests(TunnelTestCase):
+    def setUp(self):
+        super().setUp()
+        self.client, self.server = self.pair()
+        self.transport, self.producer = self.client.transport, Mock()
+
+    def test_pull_producer_delays_the_close_and_is_not_resumed_by_an_empty_write(self):
+        self.transport.registerProducer(self.producer, False)
+        self.transport.write(b"")
+        self.assertRaises(TypeError, self.transport.write, "")
+        self.transport.loseConnection()
+        self.network.advance(1)
+        self.assertEqual((self.server.end, self.producer.resumeProducing.call_count), (None, 1))
+
+    def test_pull_producer_is_not_resumed_after_an_abort(self):
+        self.transport.registerProducer(self.producer, False)
+        self.transport.write(b"x")
+        self.transport.abortConnection()
+        self.network.advance(1)
+        self.producer.resumeProducing.assert_called_once()
+
+    def test_push_producer_is_paused_by_a_write_after_an_abort(self):
+        self.transport.registerProducer(self.producer, True)
+        self.transport.abortConnection()
+        self.transport.write(b"x")
+        self.producer.pauseProducing.assert_called_once()
+
+    def test_close_stops_the_input_at_once(self):
+        self.transport.loseConnection()
+        self.transport._channel.receive(b"late")
+        self.assertEqual(self.client.data, b"")
