@@ -36,8 +36,8 @@ with Network("0.0.0.0") as peer:
     sock = peer.open_tunnel(next(each for each in peer.peers if each.id != peer.id), "echo")
     route = subprocess.check_output(["ip", "route", "show", "default"], text=True).split()
     subprocess.check_call(["ip", "route", "del", "default"])
-    links = thread_of(peer).node.shell.connections.links
-    thread_of(peer).call_sync(lambda _: [each.transport.abortConnection() for each in [*links.values()]])
+    opened = thread_of(peer).node.shell.connections.links
+    thread_of(peer).call_sync(lambda _: [each.transport.abortConnection() for each in [*opened.values()]])
     time.sleep(20)
     subprocess.check_call(["ip", "route", "add", *route])
     sock.sendall(b"back")
