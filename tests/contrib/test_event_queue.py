@@ -26,3 +26,8 @@ class EventQueueTests(SynchronousTestCase):
         events = EventQueue(1)
         events.put(b"large")
         self.assertEqual(len(events), 1)
+
+    def test_get_waits_for_an_event_and_returns_text_even_for_a_pickle(self) -> None:
+        events = EventQueue()
+        events._changed.wait = lambda timeout: events.put(b"\x80\x04N.")
+        self.assertEqual(events.get(), "\ufffd\x04N.")

@@ -31,6 +31,21 @@ class PeerOptionTests(SynchronousTestCase):
         self.assertRaises(ValueError, PeerOptions.read, key=KEY, key_file="key")
         self.assertRaises(ValueError, PeerOptions.read, KEY, seeds="a:1,b:2")
 
+    def test_error_names_what_is_wrong_with_the_key(self) -> None:
+        for options, text in (
+            ({"key": KEY, "key_file": "key", "network": "site"}, "mutually exclusive"),
+            ({"key": 10**20}, "key is required"),
+            ({"key": ""}, "key is required"),
+            ({"key_file": "key"}, "requires network"),
+        ):
+            self.assertIn(text, str(self.assertRaises(ValueError, PeerOptions.read, **options)))
+        self.assertEqual(PeerOptions.read(key=KEY), PeerOptions.read(KEY))
+        self.assertIsNone(PeerOptions.read(key="", key_file="key", network="site").key)
+
+    def test_seed_must_be_text_with_a_port(self) -> None:
+        for seeds in "a", [("a", 1)]:
+            self.assertIn("range of ports", str(self.assertRaises(TypeError, PeerOptions.read, KEY, seeds=seeds)))
+
     def test_short_secret_is_accepted_only_on_the_default_interface(self) -> None:
         self.assertFalse(PeerOptions.read("dev").is_exposed)
         for option in {"seeds": "a:1"}, {"interface": "192.0.2.1"}, {"key": "dev"}:

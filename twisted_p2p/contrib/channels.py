@@ -28,7 +28,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from twisted_p2p import AskError, MessageTooBig, NoAnswer, NoHandler, PeerAway, PeerLost
 from twisted_p2p.contrib.mailboxes import Mailboxes, MailboxLimits
-from twisted_p2p.contrib.peer_options import PeerOptions, read_number
+from twisted_p2p.contrib.peer_options import PeerOptions, read_number, strip_text
 from twisted_p2p.contrib.process_peer import ProcessPeer, peer_for, warn
 from twisted_p2p.contrib.redis_hosts import name_databases
 
@@ -98,7 +98,7 @@ def _read_options(options: dict[str, Any]) -> PeerOptions:
         raise TypeError(
             "Remove symmetric_encryption_keys. This layer encrypts all links, and writes no message to disk."
         )
-    is_complete = options.get("key") or (options.get("key_file") and options.get("network"))
+    is_complete = options.get("key") or (strip_text(options.get("key_file")) and strip_text(options.get("network")))
     secret = None if is_complete else settings.SECRET_KEY
     checked = PeerOptions.read(secret, **options)
     if checked.key and checked.is_exposed and str(options.get("key") or secret).startswith("django-insecure-"):

@@ -21,14 +21,14 @@ def derive(secret: str | bytes, purpose: str) -> str:
     return hmac.new(key, f"twisted_p2p.contrib {purpose}".encode(), "sha256").hexdigest()
 
 
-def _strip(value: Any) -> Any:
+def strip_text(value: Any) -> Any:
     """Strip text. Blank text, as from an empty environment variable, becomes None."""
     return (value.strip() or None) if isinstance(value, str) else value
 
 
 def read_number(name: str, value: object, default: float) -> float:
     """Return a number that is not negative, or `default` for None and blank text. Raises ValueError."""
-    given = _strip(value)
+    given = strip_text(value)
     try:
         number = float(default if given is None else given)
     except (TypeError, ValueError):
@@ -81,7 +81,7 @@ class PeerOptions:
         names = attrs.fields_dict(cls)
         if unknown := sorted(options.keys() - names.keys()):
             raise TypeError(f"Unknown option {unknown[0]!r}. The options of the peer are: {', '.join(names)}.")
-        given = {name: _strip(options.get(name)) for name in names}
+        given = {name: strip_text(options.get(name)) for name in names}
         key, key_file, seeds = options.get("key"), given["key_file"], _read_seeds(given["seeds"])
         if key and key_file is not None:
             raise ValueError("key and key_file are mutually exclusive. Give only one.")

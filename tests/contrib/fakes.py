@@ -1,0 +1,117 @@
+"""Runs the adapters without a network. `tests/live/contrib` runs them on real peers."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from concurrent.futures import Future
+from types import SimpleNamespace
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p import NoHandler
+from twisted_p2p.contrib import process_peer, site_node
+
+KEY = "the key of the test site"
+
+
+def in_loop(test: Any) -> Any:
+    """Run a coroutine test in a new event loop."""
+
+    @functools.wraps(test)
+    def run(self: SynchronousTestCase) -> None:
+        asyncio.run(test(self))
+
+    return run
+
+
+async def settled(call: Any) -> asyncio.Future:
+    """Return the task of a call, which is done unless it waits for an event."""
+    task = asyncio.ensure_future(call)
+    for _ in range(20):
+        await asyncio.sleep(0)
+    return task
+
+
+class InlineExecutor:
+    """Stands for a `ThreadPoolExecutor`. While `held` is a list, it collects the calls instead of running them."""
+
+    held: list | None = None
+
+    def submit(self, function: Any) -> Future:
+        future = Future()
+
+        def run() -> None:
+            try:
+                future.set_result(function())
+            except Exception as error:  # noqa: BLE001  # as in a thread pool
+                future.set_exception(error)
+
+        if self.held is None:
+            run()
+        else:
+            self.held.append(run)
+        return future
+
+
+class FakeSite:
+    """Stands for a `SiteNode`, its `Network` and its `Node`."""
+
+    id = "a" * 64
+
+    def __init__(self) -> None:
+        self.network = self.node = self
+        self.accept = self.when_written = lambda: succeed(None)
+        self.reply: str | Exception = NoHandler()
+        self.sent, self.timeouts, self.handlers = [], [], []
+        self.is_stopped = False
+
+    def run(self, function: Any) -> Future:
+        future = Future()
+        running = Deferred.fromCoroutine(function())
+        running.addCallbacks(future.set_result, lambda failure: future.set_exception(failure.value))
+        return future
+
+    def broadcast(self, messages: list, size: int) -> Deferred:
+        self.sent += messages
+        return self.accept()
+
+    def ask_any(self, payload: bytes, topic: str, timeout: float, **_: object) -> str:
+        self.timeouts.append(timeout)
+        if isinstance(self.reply, Exception):
+            raise self.reply
+        return self.reply
+
+    def on_direct(self, handler: Any, topic: str) -> None:
+        self.handlers.append(handler)
+
+    def remove_callback(self, handler: Any) -> None:
+        self.handlers.remove(handler)
+
+    def stop(self) -> None:
+        self.is_stopped = True
+
+    def expect_local_delivery(self) -> None:
+        """This site logs no warnings."""
+
+    async def confirm(self, *_: object, **__: object) -> None:
+        """There is no other process to wait for."""
+
+
+class AdapterTestCase(SynchronousTestCase):
+    """The adapters find their peer in module state, as their frameworks require, so this replaces that state."""
+
+    def setUp(self) -> None:
+        self.site, self.start_errors, self.warnings = FakeSite(), [], []
+        self.patch(site_node, "SiteNode", self.start_site)
+        self.patch(process_peer, "ThreadPoolExecutor", lambda *_: InlineExecutor())
+        self.patch(process_peer, "_peers", {})
+        self.patch(process_peer, "_last_warnings", {})
+        self.patch(process_peer, "log", SimpleNamespace(warning=lambda text, *each: self.warnings.append(text % each)))
+
+    def start_site(self, *_: object) -> FakeSite:
+        if self.start_errors:
+            raise self.start_errors.pop()
+        return self.site

@@ -1,0 +1,131 @@
+"""Tests for what the channel layer refuses."""
+
+from importlib.util import find_spec
+from types import SimpleNamespace
+from unittest import skipUnless
+
+from tests.contrib.fakes import KEY, AdapterTestCase, InlineExecutor, in_loop, settled
+from twisted_p2p import WORKERS, AskError, NoAnswer
+
+if find_spec("channels"):
+    from channels.exceptions import ChannelFull, MessageTooLarge
+    from django.core.exceptions import ImproperlyConfigured
+
+    from twisted_p2p.contrib import channels
+
+
+@skipUnless(find_spec("channels"), "channels is not installed; it is part of the dev extra.")
+class ChannelLayerTests(AdapterTestCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.now, self.requests, self.settings = 0.0, InlineExecutor(), SimpleNamespace()
+        self.patch(channels, "settings", self.settings)
+        self.patch(channels, "time", SimpleNamespace(monotonic=lambda: self.now))
+        self.patch(channels, "ThreadPoolExecutor", lambda *_: self.requests)
+        self.layer = channels.ChannelLayer(key=KEY, capacity=1, expiry=600)
+        self.request = SimpleNamespace(value=channels._encode(["send", "jobs", "", channels._encode({})]))
+
+    async def assert_fails(self, kind: type, call: object) -> Exception:
+        return self.assertRaises(kind, (await settled(call)).result)
+
+    def test_secret_key_is_read_only_for_a_missing_key_or_name(self) -> None:
+        self.assertEqual(channels.ChannelLayer(key_file="key", network="site")._options.network, "site")
+        self.settings.SECRET_KEY = KEY
+        self.assertEqual(channels.ChannelLayer(key_file="key")._options.network, self.layer._options.network)
+        self.assertEqual(channels.ChannelLayer(network="site")._options.key, self.layer._options.key)
+
+    def test_blank_key_file_or_name_is_derived_from_the_secret_key(self) -> None:
+        self.settings.SECRET_KEY, derived = KEY, self.layer._options
+        self.assertEqual(channels.ChannelLayer(key_file="\r", network="\r")._options, derived)
+        self.assertEqual(channels.ChannelLayer(key_file="key", network=" ")._options.network, derived.network)
+
+    def test_error_names_the_invalid_option(self) -> None:
+        for options, text in (
+            ({"symmetric_encryption_keys": []}, "Remove symmetric_encryption_keys"),
+            ({"channel_capacity": "100"}, "channel_capacity must be a dict"),
+            ({"prefix": None}, "prefix must be a string"),
+        ):
+            self.assertIn(text, str(self.assertRaises(ImproperlyConfigured, channels.ChannelLayer, key=KEY, **options)))
+
+    def test_capacities_may_be_text(self) -> None:
+        layer = channels.ChannelLayer(key=KEY, capacity="5", channel_capacity={"jobs*": "7"})
+        self.assertEqual([layer.get_capacity("other"), layer.get_capacity("jobs.a")], [5, 7])
+
+    @in_loop
+    async def test_invalid_name_is_refused_by_each_method(self) -> None:
+        layer = self.layer
+        for method, *arguments in (
+            (layer.send, "a b", {}),
+            (layer.receive, "a b"),
+            (layer.group_send, "a b", {}),
+            (layer.group_add, "a b", "jobs"),
+            (layer.group_add, "room", "a b"),
+            (layer.group_discard, "a b", "jobs"),
+            (layer.group_discard, "room", "a b"),
+        ):
+            await self.assert_fails(TypeError, method(*arguments))
+
+    @in_loop
+    async def test_invalid_message_is_refused_even_for_a_local_channel(self) -> None:
+        channel = await self.layer.new_channel()
+        await self.assert_fails(TypeError, self.layer.send(channel, []))
+        await self.assert_fails(TypeError, self.layer.send(channel, {"value": object()}))
+        await self.assert_fails(MessageTooLarge, self.layer.send(channel, {"value": bytes(WORKERS.message_max)}))
+
+    @in_loop
+    async def test_full_local_channel_refuses_a_send(self) -> None:
+        channel = await self.layer.new_channel()
+        await self.layer.send(channel, {"n": 1})
+        await self.assert_fails(ChannelFull, self.layer.send(channel, {"n": 2}))
+        self.assertEqual(await self.layer.receive(channel), {"n": 1})
+
+    @in_loop
+    async def test_channel_of_another_process_cannot_be_read(self) -> None:
+        await self.assert_fails(ValueError, self.layer.receive("specific.other!channel"))
+
+    @in_loop
+    async def test_message_stays_in_the_process_only_if_no_other_reads_its_channel(self) -> None:
+        await self.layer.send("unread", {})
+        self.site.reply = "b" * 64
+        await self.layer.send("jobs", {})
+        self.assertEqual((await settled(self.layer.receive("unread"))).result(), {})
+        self.assertFalse((await settled(self.layer.receive("jobs"))).done())
+
+    @in_loop
+    async def test_queued_sends_share_one_timeout(self) -> None:
+        self.site.reply, self.requests.held = NoAnswer(), []
+        sends = [await settled(self.layer.send("jobs", {})) for _ in range(3)]
+        for run in self.requests.held:
+            run()
+        for send in sends:
+            await self.assert_fails(ChannelFull, send)
+        self.assertEqual(self.site.timeouts, [2.0])
+
+    @in_loop
+    async def test_reader_accepts_messages_while_it_waits_and_until_the_expiry_afterwards(self) -> None:
+        reading = await settled(self.layer.receive("jobs"))
+        [accept] = self.site.handlers
+        self.now += 601
+        accept(self.request)
+        self.assertEqual(await reading, {})
+        self.now += 599
+        self.assertEqual(accept(self.request), self.site.id)
+        self.assertIn("full", str(self.assertRaises(AskError, accept, self.request)))
+        self.now += 2
+        for _ in range(2):  # the second request was already queued when the handler was removed
+            self.assertIn("stopped reading", str(self.assertRaises(AskError, accept, self.request)))
+            self.assertEqual(self.site.handlers, [])
+
+    @in_loop
+    async def test_cancelled_receive_ends_and_takes_no_message(self) -> None:
+        channel = await self.layer.new_channel()
+        reading = await settled(self.layer.receive(channel))
+        reading.cancel()
+        await self.layer.send(channel, {})
+        self.assertTrue((await settled(reading)).cancelled())
+        self.assertEqual(await self.layer.receive(channel), {})
+
+    def test_malformed_command_is_ignored_with_one_warning(self) -> None:
+        for payload in b"", b"\xc1", channels._encode([1]), b"\x91\xa1\xff":
+            self.layer._exchange().on_payload(payload)
+        self.assertEqual(["malformed" in each for each in self.warnings], [True])
