@@ -3,7 +3,8 @@
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.contrib.anchoring import ANCHOR_TIMEOUT, choose_anchors, link_to_anchor
+from twisted_p2p import WORKERS, History, Node
+from twisted_p2p.contrib.anchoring import ANCHOR_TIMEOUT, anchor_join, choose_anchors, link_to_anchor
 from twisted_p2p.core.queries import synced_neighbours
 from twisted_p2p.testing import MemoryNetwork
 
@@ -38,3 +39,47 @@ class AnchoringTests(SynchronousTestCase):
         self.assertNoResult(linked)
         network.advance(0.2)
         self.successResultOf(linked)
+
+
+class AnchoredJoinTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.network, self.events = MemoryNetwork(config=WORKERS), []
+        self.web, _ = self.network.node(), self.network.node()
+        self.network.settle()
+
+    def start_pair(self, anchor: tuple[str, int]) -> list[Node]:
+        """Start two workers that find each other first."""
+        pair = [self.network.node(genesis=True, history=History(age=0, count=0)) for _ in range(2)]
+        for node in pair:
+            node.on_message(lambda message: self.events.append(message.value))
+            node.on_gap(self.events.append)
+        self.joins = [Deferred.fromCoroutine(anchor_join(node.shell, [anchor], lambda: False)) for node in pair]
+        pair[0].shell.join([pair[1].address], genesis=True)
+        return pair
+
+    def test_workers_that_meet_each_other_first_get_no_old_message_and_no_gap(self) -> None:
+        for value, seconds in ("expired", 150), ("old", 10):
+            self.web.broadcast(value)
+            self.network.advance(seconds)
+        pair = self.start_pair(self.web.address)
+        self.network.advance(0.3)
+        for node in pair:  # Without a network key, a dial by address alone admits no stranger.
+            node.shell.run(lambda core, now: core.meet_member(self.web.address, self.web.id, now))
+        self.network.advance(ANCHOR_TIMEOUT / 2)
+        for join in self.joins:
+            self.successResultOf(join)
+        self.web.broadcast("new")
+        for seconds in 1, 30:
+            self.network.advance(seconds)
+            self.assertEqual(self.events, ["new"] * 2)
+
+    def test_stalled_anchor_delays_the_workers_only_until_the_timeout(self) -> None:
+        self.network.freeze(self.web)
+        first, second = self.start_pair(self.web.address)
+        self.network.advance(ANCHOR_TIMEOUT)
+        self.assertEqual(synced_neighbours(first.shell.core), set())
+        self.network.advance(0.5)
+        self.assertEqual(synced_neighbours(first.shell.core), {second.id})
+
+    def test_join_that_has_found_no_peer_waits_no_further(self) -> None:
+        self.successResultOf(anchor_join(self.network.node(genesis=True).shell, [self.web.address], lambda: True))

@@ -68,6 +68,8 @@ class RedisHostTests(SynchronousTestCase):
             "": ["redis://localhost", "redis://:pw@127.0.0.1:6379/0", ("::1", "6379"), {"host": "LOCALHOST"}],
             "tcp:6379/1": [
                 " redis://[::1]/1/\n",
+                "valkey://localhost/1",
+                "redis:///1",
                 "rediss://localhost/2?db=1",
                 {"address": ("localhost", 6379), "db": "1"},
                 {"address": "redis://localhost", "db": 1},

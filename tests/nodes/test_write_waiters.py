@@ -2,12 +2,16 @@
 
 import os
 
+from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import WORKERS, LogError, Node, NotRunning
+from twisted_p2p.core.broadcast.own_writes import WriteProgress
+from twisted_p2p.core.queries import own_position, write_progress
+from twisted_p2p.nodes import write_waiters
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.outbox import SEND_WINDOW
-from twisted_p2p.nodes.write_waiters import FIRST_COPY_TIMEOUT
+from twisted_p2p.nodes.write_waiters import FIRST_COPY_TIMEOUT, WriteWaiters
 from twisted_p2p.testing import MemoryNetwork
 
 LATENCY = 0.05
@@ -116,3 +120,45 @@ class WhenWrittenTests(SynchronousTestCase):
         self.sender.stopService()
         self.failureResultOf(blocked, NotRunning)
         self.assertRaises(NotRunning, self.sender.when_written)
+
+    def test_link_counts_as_idle_only_for_a_waiting_call_and_once_it_is_flushed(self) -> None:
+        waiters = WriteWaiters(self.sender.shell)
+        self.assertFalse(waiters.has_idle_link)
+        waiters.add(queued=1)
+        self.assertTrue(waiters.has_idle_link)
+        self.sender.shell.flush_link = lambda link: False
+        self.assertFalse(waiters.has_idle_link)
+
+    def test_call_for_a_queued_batch_ends_only_after_the_window_has_been_full_for_the_timeout(self) -> None:
+        waiters = WriteWaiters(self.sender.shell)
+        written = waiters.add(queued=1)
+        for is_window_full in False, False, True, True:
+            self.assertNoResult(written)
+            waiters.check(is_window_full)
+            self.network.advance(2 * FIRST_COPY_TIMEOUT)
+        self.successResultOf(written)
+
+    def test_call_outlasts_the_timeout_while_an_uncongested_link_takes_more(self) -> None:
+        self.patch(write_waiters, "write_progress", lambda *_: WriteProgress([], is_pending=True, has_offers=False))
+        written = self.sender.when_written()
+        self.network.advance(2 * FIRST_COPY_TIMEOUT)
+        self.assertNoResult(written)
+
+    def test_stop_completes_a_call_whose_messages_are_written(self) -> None:
+        waiters = WriteWaiters(self.sender.shell)
+        written = waiters.add(queued=0)
+        waiters.close(Failure(NotRunning()))
+        self.successResultOf(written)
+
+    def test_link_that_is_behind_is_pending_only_if_it_is_live_and_has_a_send_scheduled(self) -> None:
+        self.send(0)
+        core = self.sender.shell.core
+        own, flow = core.eager_push.own, next(iter(core.eager_push.flows.values()))
+        flow.cursor[own] = 1
+        for flow.live, flow.owed, flow.due_offers, is_pending in (
+            (True, [], [], False),
+            (True, [own], [], True),
+            (True, [], [own], True),
+            (False, [own], [own], False),
+        ):
+            self.assertEqual(write_progress(core, own_position(core)).is_pending, is_pending)

@@ -1,16 +1,16 @@
 """Links a new process directly to an established one on its host, before its first message.
 
 Discovery joins any one peer. The workers of a process pool start together, so they may join only each other, and their
-messages would end with them.
+messages would end with them. They would also take the site's streams for new ones, and fetch them from the beginning.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from twisted.internet.task import deferLater
 
-from twisted_p2p.core.queries import members_at, synced_neighbours
+from twisted_p2p.core.queries import members_at, neighbour_ids, synced_neighbours
 from twisted_p2p.core.shell_interface import IPeerShell
 
 Address = tuple[str, int]
@@ -26,6 +26,21 @@ def choose_anchors(ages: dict[Address, float]) -> list[Address]:
     """Return the established processes: those that are at least half as old as the oldest."""
     least = min(ESTABLISHED_AGE, max(ages.values(), default=0.0) / 2)
     return [address for address, age in ages.items() if age >= least]
+
+
+async def anchor_join(shell: IPeerShell, anchors: Sequence[Address], has_ended: Callable[[], bool]) -> None:
+    """Run beside a join, and make it take the stream positions from an anchor.
+
+    Args:
+        has_ended: Returns whether the join has ended. One that found no neighbour has waited for the anchors already.
+    """
+    advertised = [(shell.address[0], port) for _, port in anchors]
+    shell.run(lambda core, now: core.require_witness([*anchors, *advertised], now))
+    while not (neighbour_ids(shell.core) or has_ended()):
+        await deferLater(shell.clock, _POLL_INTERVAL)
+    if neighbour_ids(shell.core):
+        await link_to_anchor(shell, anchors)
+    shell.run(lambda core, now: core.require_witness([], now))
 
 
 async def link_to_anchor(shell: IPeerShell, anchors: Sequence[Address]) -> None:

@@ -9,6 +9,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 _DEFAULT_PORT = 6379
 _LOCAL_HOSTS = "localhost", "127.0.0.1", "::1"
+_SCHEMES = "redis", "rediss", "unix"
+"""The schemes that need no host name. With one, any scheme is accepted, such as Valkey's."""
 _NOT_LOCAL = (
     "hosts names a Redis server that is not on this machine, and this channel layer does not use it. Remove it. If the "
     'site runs on several machines, list them: "seeds": ["10.0.0.1:5051-5066", "10.0.0.2:5051-5066"]. If another site '
@@ -38,7 +40,7 @@ def _read_entry(entry: object) -> dict[str, Any]:
         return {**entry, **(_read_entry(entry["address"]) if entry.get("address") else {})}
     if isinstance(entry, list | tuple):
         return dict(zip(("host", "port"), entry, strict=False))
-    if not isinstance(entry, str) or (url := urlsplit(entry.strip())).scheme not in ("redis", "rediss", "unix"):
+    if not isinstance(entry, str) or not ((url := urlsplit(entry.strip())).hostname or url.scheme in _SCHEMES):
         raise TypeError
     path, query = unquote(url.path), dict(parse_qsl(url.query))
     if url.scheme == "unix":

@@ -18,7 +18,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
 from twisted_p2p import Gap, History, JoinError, Message, Network, NotRunning
-from twisted_p2p.contrib.anchoring import choose_anchors, link_to_anchor
+from twisted_p2p.contrib.anchoring import anchor_join, choose_anchors
 from twisted_p2p.contrib.peer_options import PeerOptions
 from twisted_p2p.core.queries import neighbour_ids
 from twisted_p2p.net.service import PeerService
@@ -68,6 +68,9 @@ class SiteNode:
         network.start()
         run = thread_of(network)
         self._thread, self.node = run.thread, run.node
+        self._has_join_ended = False
+        # With `advertise`, the members' addresses do not show which are on this host.
+        anchoring = self.run(self._anchor) if options.advertise is None else None
         network.on_messages(self._on_queued)  # earlier ones are held until the join
         if options.key is not None and not options.port:  # No peer with this key listens on the default port.
             internals_of(self.node).contacts.search.skip_default_address()
@@ -77,8 +80,9 @@ class SiteNode:
             if not options.seeds:  # a genesis has logged the cause, and keeps trying
                 network.stop()
                 raise
-        if options.advertise is None:  # otherwise the members' addresses do not show which are on this host
-            self.run(self._anchor).result()
+        self._has_join_ended = True
+        if anchoring is not None:
+            anchoring.result()
         self._queued_cursor = -1  # the callback thread may still have messages from the join
         run.intercept = self._handle_inline
 
@@ -118,8 +122,7 @@ class SiteNode:
 
     async def _anchor(self) -> None:
         shell = cast(PeerService, self.node.shell)
-        if neighbour_ids(shell.core):  # otherwise the join has already waited for all other processes
-            await link_to_anchor(shell, choose_anchors(shell.discovery.find_local_ages()))
+        await anchor_join(shell, choose_anchors(shell.discovery.find_local_ages()), lambda: self._has_join_ended)
 
     def broadcast(self, messages: list[tuple[str, bytes]], size: int) -> Deferred[Any]:
         """Broadcast topics and payloads of `size` bytes. The Deferred fires once the node has accepted them."""
