@@ -1,5 +1,7 @@
 """The tunnels and forwarded ports of a configuration file."""
 
+from unittest.mock import patch
+
 from twisted.logger import capturedLogs, formatEvent
 
 from tests.run.test_config_file import ConfigFileCase
@@ -76,6 +78,8 @@ class TunnelTableTests(ConfigFileCase):
         for text in SERVE.replace("laptop", "phone"), SERVE.replace('"laptop"', ""), "":
             self.file.write_bytes(text.encode())
             self.assertIn("Restart the peer", str(self.assertRaises(AccessError, check_unchanged, options)))
+        with patch("os.access", return_value=False):  # as after twistd has dropped its privileges
+            check_unchanged(options)
         self.file.write_bytes(f"# a comment\n{SERVE}".encode())
         check_unchanged(options)
         self.file.unlink()

@@ -118,6 +118,11 @@ class MoveTests(ResumptionCase):
             self.assertEqual([each.heard_at - 70 for each in self.line.trunks], [expected] * 2)
             self.assertEqual([each.dials for each in self.pair.surroundings], [[], []])
 
+    def test_older_end_gets_no_additional_keepalives(self):
+        self.start(old_side=1, keepalive=100)
+        self.pair.wait(9)
+        self.assertEqual(self.line.trunks[1].heard_at, 0)
+
     def test_slow_metered_line_and_late_reader_cause_no_dial(self):
         for is_paused in False, True:
             self.start(keepalive=100)

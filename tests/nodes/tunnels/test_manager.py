@@ -1,14 +1,19 @@
 """Why a connection fails to open, which dials it causes, and what a stop waits for."""
 
+import errno
 from unittest.mock import AsyncMock, Mock
 
 from twisted.internet.defer import Deferred
+from twisted.internet.error import ConnectError
 from twisted.internet.protocol import Factory
+from twisted.python.failure import Failure
 
 from tests.nodes.tunnels.case import TunnelTestCase
 from twisted_p2p import AskError, LogError, NotRunning, P2PError, PeerAway, TunnelRefused
 from twisted_p2p.core import queries
 from twisted_p2p.core.trunks.trunk import OpenFailure, Reset
+from twisted_p2p.net.dial_errors import DialErrorHistory
+from twisted_p2p.net.service import PeerService
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.trunks import DIAL_BACK_TOPIC
 from twisted_p2p.nodes.tunnels.arguments import read_name
@@ -96,6 +101,15 @@ class DialTests(ManagerCase):
         self.patch(queries, "should_dial_us", lambda *_: True)
         self.never_respond_to(DIAL_BACK_TOPIC)
         self.assertIsNone(self.connect().end)
+
+    def test_missing_route_explains_only_the_close_of_a_direct_trunk(self):
+        history, core = DialErrorHistory(), self.bob.shell.core
+        self.patch(queries, "has_stayed_online", lambda *_: True)
+        self.patch(self.trunks, "_shell", Mock(PeerService, core=core, clock=self.manager.clock, connections=history))
+        host, port = queries.dial_address_of(core, self.ann.id)
+        for number, expected in (errno.ENETUNREACH, [False, True]), (errno.ECONNREFUSED, [True, True]):
+            history.record_failure(Failure(ConnectError(number)), Mock(host=host, port=port))
+            self.assertEqual([self.trunks.has_stayed_online(self.ann.id, 0, each) for each in (False, True)], expected)
 
     def test_failed_log_fails_the_dial_at_once(self):
         patch = self.patch(self.trunks._shell, "run", Mock(side_effect=LogError()))

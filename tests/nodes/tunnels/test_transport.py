@@ -367,3 +367,12 @@ class ClosingProducerTests(TunnelTestCase):
         self.transport.loseConnection()
         self.transport._channel.receive(b"late")
         self.assertEqual(self.client.data, b"")
+
+    def test_write_and_half_close_after_the_end_have_no_effect(self):
+        self.server.transport.abortConnection()
+        self.network.advance(1)
+        self.transport._channel = channel = Mock(is_congested=False)
+        self.transport.write(b"late")
+        self.transport.loseWriteConnection()
+        self.network.advance(1)
+        self.assertEqual((channel.write.called, channel.send_fin.called), (False, False))
