@@ -53,7 +53,7 @@ def check_unchanged(options: Options) -> None:
 
 def _warn(label: str, warning: str) -> None:
     if warning:
-        _log.warn("{label}: {warning}", label=label, warning=warning)
+        _log.warn("{label}: {advice}", label=label, advice=warning)
 
 
 def _check_names(node: Node, options: Options) -> None:

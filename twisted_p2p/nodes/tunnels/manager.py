@@ -138,7 +138,7 @@ class TunnelManager:
         text = "The peer {peer} connects to the tunnel {name}."
         is_logged = self._accept_log.emit(self.clock.seconds(), text, (peer, name), peer=peer, name=name)
         if is_logged and (warning := unenforced_list_warning(self._shell)):
-            self.log.warn("{warning}", warning=warning)
+            self.log.warn("{advice}", advice=warning)
         allow, accept = self._served[name]
 
         def accept_channel(channel: TunnelChannel) -> None:
