@@ -3,7 +3,8 @@
 Some plans have peers behind NAT, whose messages are relayed, and some use a group beside the main network. No call may
 hang. No message may be repeated, reordered, or lost without a report, and none may pass one that a link has lost.
 
-In every third plan, handlers are slow but never send. Confirmations may then run ahead only as far as a stall allows.
+In every third plan, handlers are slow but never send. Confirmations may then run ahead only as far as a stall allows,
+or by what the sender has kept of an earlier stall's allowance.
 """
 
 from __future__ import annotations
@@ -71,6 +72,8 @@ class Program:
         self.nodes = [node, node.group("g")] if run.has_group else [node]
         self.ahead, self.started_at = Counter(), defaultdict(lambda began=run.world.now: began)
         """By node and sender: the confirmed messages that have not started, and when one last did."""
+        self.kept = Counter()
+        """Likewise: the most that an earlier stall has allowed, up to 16 and the message that waits for a slot."""
         for each in self.nodes:
             each.directs.confirm = partial(self.confirm, each, each.directs.confirm)
             each.directs.submit = partial(self.submit, each.directs.submit)
@@ -107,7 +110,7 @@ class Program:
         if self.run.job_seconds and not error:
             self.ahead[node, sender] += 1
             ahead, stall = self.ahead[node, sender], self.run.world.now - self.started_at[node, sender]
-            if ahead > 2 + (stall // 12 and (stall / 12) ** 2):
+            if ahead > max(allowance_after(stall), self.kept[node, sender]):
                 self.run.too_early.append(f"{ahead} messages are confirmed ahead after a stall of {stall:.1f} s")
 
     async def call(self, deferred):
@@ -137,6 +140,8 @@ class Program:
 
     async def handle(self, node, message):
         self.ahead[node, message.origin] -= 1
+        stall = self.run.world.now - self.started_at[node, message.origin]
+        self.kept[node, message.origin] = max(self.kept[node, message.origin], min(allowance_after(stall), 16 + 1))
         self.started_at[node, message.origin] = self.run.world.now
         number, depth, action, *_ = message.value
         self.run.sent[number].handlers.append(self)
@@ -263,6 +268,11 @@ class Run:
                 was_pending = (n > sent.number and self.sent[n].sent_at < sent.ended_at for n in order)
                 if is_lost and not may_be_refused and any(was_pending):
                     yield f"hole at message {sent.number}: {sent.error!r}"
+
+
+def allowance_after(stall):
+    """Return how many messages may be confirmed ahead after a stall of these seconds."""
+    return 2 + (stall // 12 and (stall / 12) ** 2)
 
 
 def generate_plan(seed):
