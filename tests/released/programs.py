@@ -26,7 +26,10 @@ ROOT = HERE.parents[1]
 PACKAGE = "twisted_p2p", "twisted"
 FAKE_NODE = "tests/fakenode.py"
 """It imitates the internals of `Node`, so it must match the package."""
-REMOVED_NAMES = {"1.8.0": {"twisted_p2p/threaded/thread_callbacks.py": "awaited_by"}}
+REMOVED_NAMES = {
+    "1.8.0": {"twisted_p2p/threaded/thread_callbacks.py": ["awaited_by"]},
+    "1.9.0": {"twisted_p2p/run/nat_status.py": ["CHECK_INTERVAL", "ROUTER_LOOKUP_INTERVAL"]},
+}
 """Internal names that a release's test modules import. They are supplied as None, so that only their users fail."""
 PUBLIC_TESTS = (
     "tests/live/manual",
@@ -133,9 +136,9 @@ def main(arguments: Sequence[str]) -> int:
         metadata = configparser.ConfigParser()
         metadata.read(old / "setup.cfg", encoding="utf-8")
         version = metadata["metadata"]["version"]
-        for path, name in REMOVED_NAMES.get(version, {}).items():
+        for path, names in REMOVED_NAMES.get(version, {}).items():
             with (new / path).open("a", encoding="utf-8") as module:
-                module.write(f"globals().setdefault({name!r})\n")
+                module.writelines(f"globals().setdefault({name!r})\n" for name in names)
         excuses = read_excuses((HERE / "excused.txt").read_text(encoding="utf-8"), version)
         tests = options.tests or public_tests(old)
         failed = failures(new, [*pytest_options, *tests])
