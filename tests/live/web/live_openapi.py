@@ -43,7 +43,7 @@ ADDRESS_FIELDS = {"target", "address"}
 """The fields that make the peer connect or listen. `confine` replaces them with a port of the loopback network."""
 OTHER_FIELDS = {
     *("topic", "file", "timeout", "overwrite", "name", "exclude", "watch", "dry_run", "folder", "delete"),
-    *("newer_than", "only", "max_delete", "adopt", "list_only", "days", "multi_use"),
+    *("newer_than", "only", "max_delete", "adopt", "list_only", "check_names", "days", "multi_use"),
     *("private", "ephemeral", "invitation", "accept", "rate", "allow", "allow_all", "peer"),
 }
 """The other fields of the owner's routes. A new field must be classified before it gets generated input."""
