@@ -79,9 +79,9 @@ class FalsePositiveTests(SynchronousTestCase):
         """A fifth of the peers pause repeatedly. `false_positives` repeats this with 128 members."""
         members = sized(25, 40)
         pauses = PauseSchedule("stopped", members, members // 5, 16.384, 0.001, lasting=60)
-        seeds = range(4, 7)
+        seeds = range(4, 11)  # Even without local health, a third of the seeds have no false positive.
         self.assertGreater(sum(failure_detection.pause(seed, pauses, health=False).peers for seed in seeds), 3)
-        self.assertEqual([failure_detection.pause(seed, pauses).false for seed in seeds], [0, 0, 0])
+        self.assertEqual([failure_detection.pause(seed, pauses).false for seed in seeds], [0] * len(seeds))
 
     def test_ten_percent_packet_loss_causes_no_false_positives(self) -> None:
         """This runs for a minute or two; `losses` runs for ten, and with more loss."""
