@@ -13,7 +13,7 @@ from tests.sim.hops import HOP, Delays, count_hops, duplicates_per_delivery, for
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.broadcast.routes import REFRESH_BUNDLES, REFRESH_INTERVAL
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.wire import BUNDLE_PREFIX, ROUTED_MAX
+from twisted_p2p.core.wire import BUNDLE_PREFIX
 from twisted_p2p.sim.core_checks import eager_neighbours, tree_connected
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
@@ -243,8 +243,9 @@ class OneHopTests(RoutesCase):
 
 class UplinkTests(RoutesCase):
     def test_bulk_and_large_messages_leave_the_route_without_a_stall_at_either_switch(self) -> None:
-        for count, size in ((100, 1_000), (1, 65_536)):
-            self.start(seed=2)  # The exact hops and counts depend on the overlay.
+        """The seed draws the first round trips, which decide whether a large message is pulled or takes the tree."""
+        for seed, count, size, is_pulled in ((2, 100, 1_000, False), (0, 1, 65_536, False), (2, 1, 65_536, True)):
+            self.start(seed=seed)
             sender = self.leaf()
             self.assertEqual(hops_to_last(self.world, [sender]), [1])
             self.world.run(1)
@@ -255,12 +256,12 @@ class UplinkTests(RoutesCase):
                 broadcast_from([sender], count, "x" * size)
                 broadcast_from([sender])
                 # A holder that declines a request for a large message costs a further round trip or two.
-                self.world.run((4.5 if size < ROUTED_MAX else 8.5) * HOP)
+                self.world.run((8.5 if is_pulled else 4.5) * HOP)
                 self.assertEqual(
                     {peer.core.positions.of(sender.stream) for peer in self.members}, {len(sender.sent) + 1}
                 )
                 self.world.run(2)
-            if size < ROUTED_MAX:
+            if not is_pulled:
                 self.assertLess(sender.traffic.bytes_out - before, 2 * 3 * count * (size + 400))
             else:
                 # Each receiver's range repeats the small message that was pushed.
