@@ -38,6 +38,11 @@ class OpenTests(ManagerCase):
     def fail_opens(self, failure):
         self.trunks.pool.open = lambda peer, name, callback: callback(failure)
 
+    def test_stopped_node_neither_serves_nor_forwards(self):
+        self.network.result(self.bob.stopService())
+        self.assertRaises(NotRunning, self.bob.serve_tunnel, "ssh", 22, allow=[self.ann.id])
+        self.assertRaises(NotRunning, self.bob.forward_tunnel, self.ann.id, "test")
+
     def test_denial_and_limit_are_refusals(self):
         for failure, text in (OpenFailure.DENIED, "offers no tunnel"), (OpenFailure.BUSY, "Close some"):
             self.fail_opens(failure)

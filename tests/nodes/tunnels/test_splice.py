@@ -3,6 +3,7 @@
 import errno
 import socket
 
+from twisted.internet.abstract import FileDescriptor
 from twisted.internet.error import ConnectionLost
 from twisted.internet.testing import StringTransport
 
@@ -18,6 +19,7 @@ class BufferedSocket(StringTransport):
     """A transport and its socket. Like IOCP's, it has no `writeSomeData`; like macOS, it refuses late options."""
 
     dataBuffer, _tempDataLen = b"", 0
+    SEND_LIMIT = FileDescriptor.SEND_LIMIT
     resets_on_close = has_sent_fin = False
     end = None
 
@@ -73,6 +75,14 @@ class SpliceTests(ChannelCase):
         self.assertEqual((self.socket.value(), self.socket.resets_on_close), (b"onetwo", True))
         splice.resumeProducing()
         self.assertEqual((self.socket.has_sent_fin, self.socket.resets_on_close), (True, False))
+
+    def test_queued_delivery_fits_into_one_system_call(self):
+        splice = self.splice()
+        self.receive(FrameType.DATA, 1, data=b"pauses the connection")
+        self.receive(FrameType.DATA, 1, data=bytes(2**20))
+        self.socket.clear()
+        splice.resumeProducing()
+        self.assertTrue(FileDescriptor.SEND_LIMIT < len(self.socket.value()) <= self.socket.SEND_LIMIT)
 
     def test_socket_that_is_lost_before_or_after_the_join_resets_the_connection(self):
         (splice := self.splice()).connectionLost()
