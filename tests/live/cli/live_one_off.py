@@ -11,7 +11,7 @@ import sys
 import attrs
 import pytest
 
-from tests.live.natlab import PORT, NatLab, available
+from tests.live.natlab import PORT
 from tests.nodes.folders.trees import read_tree, write_tree
 from twisted_p2p.core.invitation import read_invitation
 
@@ -27,14 +27,6 @@ def await_copy(*arguments, wait=one_off._await_copy):
 one_off._await_copy = await_copy
 sys.exit(entrypoint.main(sys.argv[2:]))
 """
-
-
-@pytest.fixture
-def lab():
-    if why_not := available():
-        pytest.skip(why_not)
-    with NatLab(public=1, machines=[1, 1]) as made:
-        yield made
 
 
 @pytest.fixture

@@ -14,7 +14,6 @@ import pytest
 
 from tests.live.gateways import SSHServer
 from tests.live.manual.live_recipes import shown
-from tests.live.natlab import NatLab, available
 from tests.live.processes import wait_until
 from tests.live.roaming import RoamingNetwork
 
@@ -43,14 +42,6 @@ with Network("0.0.0.0") as peer:
     sock.sendall(b"back")
     print(sock.recv(4))
 """
-
-
-@pytest.fixture
-def lab():
-    if why_not := available():
-        pytest.skip(why_not)
-    with NatLab(public=1, machines=[1, 1]) as made:
-        yield made
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Three homes and no public host, with MiniUPnPd as the router. Every peer runs in a namespace of the lab."""
+"""Three LANs and no public host, with MiniUPnPd as the router. Every peer runs in a namespace of the lab."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NETWORK = "11.0.0"
 """MiniUPnPd refuses the documentation ranges. The lab has no route to the real owner of this one."""
 PUBLIC, MOVED = f"{NETWORK}.101", f"{NETWORK}.201"
 HOST, NEIGHBOUR, FRIEND, STRANGER = (0, 0), (0, 1), (1, 0), (2, 0)
-"""Machines, as (home, number). The last is behind a symmetric NAT."""
+"""Machines, as (LAN, number). The last is behind a symmetric NAT."""
 CHAINS = """table inet filter {
     chain miniupnpd {}
     chain prerouting_miniupnpd {}
@@ -37,7 +37,7 @@ PROTOCOLS = {
 nightly = pytest.mark.nightly
 
 
-class Homes:
+class MappingLab:
     def __init__(self, lab: NatLab, peers: Peers) -> None:
         self.lab, self.peers, self.hosts_file = lab, peers, peers.folder / "hosts"
         self.set_name(PUBLIC)
@@ -47,21 +47,21 @@ class Homes:
         """Point home.example to an address, as a dynamic DNS service does."""
         self.hosts_file.write_text(f"127.0.0.1 localhost\n{address} home.example\n", encoding="ascii")
 
-    def on_router(self, script: str, home: int = 0) -> str:
-        return subprocess.check_output([*self.lab.on_router(home), "sh", "-ec", script], encoding="utf-8")
+    def on_router(self, script: str, lan: int = 0) -> str:
+        return subprocess.check_output([*self.lab.on_router(lan), "sh", "-ec", script], encoding="utf-8")
 
-    def boot_router(self, protocol: str, home: int = 0, rule: str = "") -> Process:
+    def boot_router(self, protocol: str, lan: int = 0, rule: str = "") -> Process:
         """Start MiniUPnPd without any mapping."""
-        self.on_router(f"nft add table inet filter; nft delete table inet filter; echo '{CHAINS}' | nft -f -", home)
+        self.on_router(f"nft add table inet filter; nft delete table inet filter; echo '{CHAINS}' | nft -f -", lan)
         settings = f"ext_ifname=eth0 listening_ip=lan secure_mode=yes ipv6_disable=yes {PROTOCOLS[protocol]}".split()
-        file = self.peers.folder / f"router{home}.conf"
+        file = self.peers.folder / f"router{lan}.conf"
         file.write_text("\n".join([*settings, "uuid=00000000-0000-4000-8000-000000000001", rule, ""]), encoding="ascii")
         command = ["miniupnpd", "-d"]
         if rule:
             # With -d, MiniUPnPd logs each of 65,535 denied ports before it responds to PCP. Without, it detaches.
             command = ["unshare", "-pf", "--kill-child", "sh", "-c", '"$0" "$@" && exec sleep infinity', "miniupnpd"]
-        daemon = self.peers.process(*self.lab.on_router(home), *command, "-f", file, "-P", f"{file}.pid")
-        daemon.wait_for(lambda: re.search(":(1900|5351) ", self.on_router("ss -lun", home)), "the router's socket")
+        daemon = self.peers.process(*self.lab.on_router(lan), *command, "-f", file, "-P", f"{file}.pid")
+        daemon.wait_for(lambda: re.search(":(1900|5351) ", self.on_router("ss -lun", lan)), "the router's socket")
         return daemon
 
     def wait_mappings(self, count: int) -> None:
@@ -115,72 +115,72 @@ def invitation_of(process: Process) -> str:
 
 
 @pytest.fixture
-def homes(peers: Peers) -> Iterator[Homes]:
+def lans(peers: Peers) -> Iterator[MappingLab]:
     if not (shutil.which("miniupnpd") and shutil.which("conntrack") and importlib.util.find_spec("miniupnpc")):
         pytest.skip("needs miniupnpd and conntrack (.ci/packages), and the extra upnp")
     if why_not := available():
         pytest.skip(why_not)
     with NatLab(0, [2, 1, 1], NETWORK) as lab:
-        yield Homes(lab, peers)
+        yield MappingLab(lab, peers)
         peers.destroy()
 
 
 @pytest.mark.parametrize("protocol", ["UPnP", pytest.param("PCP", marks=nightly)])
-def test_invitation_works_from_another_home_and_from_the_lan(homes: Homes, protocol: str) -> None:
-    homes.boot_router(protocol)
-    host = homes.create(HOST)
-    friend, neighbour = homes.join(STRANGER), homes.join(NEIGHBOUR)
+def test_invitation_works_from_outside_and_from_the_lan(lans: MappingLab, protocol: str) -> None:
+    lans.boot_router(protocol)
+    host = lans.create(HOST)
+    friend, neighbour = lans.join(STRANGER), lans.join(NEIGHBOUR)
     assert "refused" not in friend.output + neighbour.output  # by the address that is meant for the other
     friend.say("hello")
     neighbour.wait_output("hello")
-    for output in host.output, homes.ask(HOST, "status"), homes.ask(HOST, "doctor"):
+    for output in host.output, lans.ask(HOST, "status"), lans.ask(HOST, "doctor"):
         assert f"{PUBLIC}:5050 to this peer ({protocol})" in output
     assert host.stop() == 0
-    homes.wait_mappings(0)
+    lans.wait_mappings(0)
 
 
 @nightly
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_two_peers_behind_one_router_both_get_a_port(homes: Homes, protocol: str) -> None:
-    homes.boot_router(protocol)
-    first, second = homes.create(HOST), homes.create(NEIGHBOUR)
+def test_two_peers_behind_one_router_both_get_a_port(lans: MappingLab, protocol: str) -> None:
+    lans.boot_router(protocol)
+    first, second = lans.create(HOST), lans.create(NEIGHBOUR)
     for peer in first, second:
         peer.wait_output("Anyone on the Internet can join")
-    found = {json.loads(homes.ask(each, "status", "--json"))["port_mapping"]["address"] for each in (HOST, NEIGHBOUR)}
+    found = {json.loads(lans.ask(each, "status", "--json"))["port_mapping"]["address"] for each in (HOST, NEIGHBOUR)}
     assert len(found) == 2
     second.stop(signal.SIGINT)
-    homes.wait_mappings(1)
-    homes.join(FRIEND)
+    lans.wait_mappings(1)
+    lans.join(FRIEND)
 
 
-def test_release_1_9_fetches_and_joins_with_the_invitations(homes: Homes, tmp_path: Path) -> None:
+def test_release_1_9_fetches_and_joins_with_the_invitations(lans: MappingLab, tmp_path: Path) -> None:
     code = unpack(next(each for each in RELEASES if each.name == "1.9.0") / "code.tar.xz", tmp_path / "code")
-    homes.boot_router("PCP")
-    assert "(PCP)" in homes.send_file(STRANGER, code=code).stderr
-    homes.wait_mappings(0)
-    homes.create(HOST)
-    homes.join(STRANGER, code=code)
+    lans.boot_router("PCP")
+    assert "(PCP)" in lans.send_file(STRANGER, code=code).stderr
+    lans.wait_mappings(0)
+    lans.create(HOST)
+    lans.join(STRANGER, code=code)
 
 
 @nightly
 @pytest.mark.parametrize("options", [(), ("--advertise", "home.example")], ids=["address", "name"])
-def test_file_reaches_the_lan_and_another_home(homes: Homes, options: tuple[str, ...]) -> None:
-    homes.boot_router("PCP")
+def test_file_reaches_its_own_lan_and_another(lans: MappingLab, options: tuple[str, ...]) -> None:
+    lans.boot_router("PCP")
     for machine in NEIGHBOUR, STRANGER:
-        assert f"leads to {options[1] if options else PUBLIC}:" in homes.send_file(machine, *options).stderr
+        assert f"leads to {options[1] if options else PUBLIC}:" in lans.send_file(machine, *options).stderr
 
 
 @nightly
-def test_standalone_tunnel_serves_another_home_and_then_the_lan(homes: Homes) -> None:
-    homes.boot_router("UPnP")
-    homes.python(HOST, "-um", "http.server", "-b", "127.0.0.1", "8000").wait_output("Serving")
-    server = homes.p2p(HOST, "serve", "web", "8000", "--standalone", "--map-port")
+def test_standalone_tunnel_serves_another_lan_and_then_its_own(lans: MappingLab) -> None:
+    lans.boot_router("UPnP")
+    lans.python(HOST, "-um", "http.server", "-b", "127.0.0.1", "8000").wait_output("Serving")
+    server = lans.p2p(HOST, "serve", "web", "8000", "--standalone", "--map-port")
     for machine in STRANGER, NEIGHBOUR:
-        client = homes.p2p(machine, "connect", invitation_of(server), "web")
+        client = lans.p2p(machine, "connect", invitation_of(server), "web")
         client.say("GET / HTTP/1.0\r\n\r")
         client.wait_output("200 OK")
     server.stop()
-    homes.wait_mappings(0)
+    lans.wait_mappings(0)
 
 
 PROGRAM = """
@@ -212,19 +212,19 @@ react(with_twisted)
 
 
 @pytest.mark.parametrize("protocol", ["PCP", pytest.param("UPnP", marks=nightly)])
-def test_all_three_apis_map_a_port_and_remove_it(homes: Homes, protocol: str) -> None:
-    homes.boot_router(protocol)
-    program = homes.python(HOST, "-c", PROGRAM)
+def test_all_three_apis_map_a_port_and_remove_it(lans: MappingLab, protocol: str) -> None:
+    lans.boot_router(protocol)
+    program = lans.python(HOST, "-c", PROGRAM)
     assert (program.wait_end(), program.stdout) == (0, f"{PUBLIC} True\n" * 3), program.output
-    homes.wait_mappings(0)
+    lans.wait_mappings(0)
 
 
 @nightly
 @pytest.mark.parametrize("fault", ["slow", "silent", "nonsense", "endless"])
-def test_faulty_router_costs_only_an_error(homes: Homes, fault: str) -> None:
+def test_faulty_router_costs_only_an_error(lans: MappingLab, fault: str) -> None:
     program = Path(__file__).parents[1] / "faulty_router.py"
-    homes.peers.process(*homes.lab.on_router(0), sys.executable, program, homes.lab.inner, fault).wait_output("ready")
-    errors = homes.send_file(NEIGHBOUR).stderr
+    lans.peers.process(*lans.lab.on_router(0), sys.executable, program, lans.lab.inner, fault).wait_output("ready")
+    errors = lans.send_file(NEIGHBOUR).stderr
     assert ("does not respond" if fault == "silent" else "no valid response") in errors
     assert "Traceback" not in errors
 
@@ -232,65 +232,65 @@ def test_faulty_router_costs_only_an_error(homes: Homes, fault: str) -> None:
 @nightly
 @pytest.mark.parametrize("protocol", ["UPnP", "PCP"])
 @pytest.mark.parametrize("cause", ["refuse", "carrier-grade"])
-def test_console_status_and_doctor_give_the_cause(homes: Homes, protocol: str, cause: str) -> None:
+def test_console_status_and_doctor_give_the_cause(lans: MappingLab, protocol: str, cause: str) -> None:
     if cause != "refuse":
-        homes.on_router("ip -4 address flush dev eth0; ip address add 100.64.0.7/24 dev eth0")
-    homes.boot_router(protocol, rule="deny 0-65535 0.0.0.0/0 0-65535" if cause == "refuse" else "")
-    assert cause in homes.create(HOST).wait_output("did not open a port")
-    assert cause in homes.ask(HOST, "status")
-    (failed,) = [line for line in homes.ask(HOST, "doctor", "--json").splitlines() if not json.loads(line)["ok"]]
+        lans.on_router("ip -4 address flush dev eth0; ip address add 100.64.0.7/24 dev eth0")
+    lans.boot_router(protocol, rule="deny 0-65535 0.0.0.0/0 0-65535" if cause == "refuse" else "")
+    assert cause in lans.create(HOST).wait_output("did not open a port")
+    assert cause in lans.ask(HOST, "status")
+    (failed,) = [line for line in lans.ask(HOST, "doctor", "--json").splitlines() if not json.loads(line)["ok"]]
     assert cause in failed
 
 
 @nightly
 @pytest.mark.parametrize(("remedy", "protocol"), [("name", "UPnP"), ("member", "PCP")])
-def test_network_survives_a_reboot_with_a_new_address(homes: Homes, remedy: str, protocol: str) -> None:
-    router = homes.boot_router(protocol)
-    host = homes.create(HOST, *(["--advertise", "home.example"] if remedy == "name" else []))
+def test_network_survives_a_reboot_with_a_new_address(lans: MappingLab, remedy: str, protocol: str) -> None:
+    router = lans.boot_router(protocol)
+    host = lans.create(HOST, *(["--advertise", "home.example"] if remedy == "name" else []))
     if remedy == "member":
-        homes.boot_router(protocol, home=1)
-        homes.join(FRIEND, "--map-port").wait_output("Other peers can connect")
-    stranger = homes.join(STRANGER)
+        lans.boot_router(protocol, lan=1)
+        lans.join(FRIEND, "--map-port").wait_output("Other peers can connect")
+    stranger = lans.join(STRANGER)
     router.stop(signal.SIGKILL)
-    homes.on_router(f"ip -4 address flush dev eth0; conntrack -F 2>&1; ip address add {MOVED}/24 dev eth0")
-    homes.boot_router(protocol)
-    homes.set_name(MOVED)
+    lans.on_router(f"ip -4 address flush dev eth0; conntrack -F 2>&1; ip address add {MOVED}/24 dev eth0")
+    lans.boot_router(protocol)
+    lans.set_name(MOVED)
     host.wait_output(f"forwards {MOVED}:5050", 120)
     host.say("from the new address")
     stranger.wait_output("from the new address", 180)
 
 
 @nightly
-def test_nat_pmp_maps_and_removes_a_port(homes: Homes) -> None:
-    homes.boot_router("PCP")
+def test_nat_pmp_maps_and_removes_a_port(lans: MappingLab) -> None:
+    lans.boot_router("PCP")
     drop_pcp = "chain input { type filter hook input priority 0; udp dport 5351 @th,64,8 2 drop; }"
-    homes.on_router(f"echo 'table inet filter {{ {drop_pcp}; }}' | nft -f -")
-    assert "(NAT-PMP)" in homes.send_file(STRANGER).stderr
-    homes.wait_mappings(0)
+    lans.on_router(f"echo 'table inet filter {{ {drop_pcp}; }}' | nft -f -")
+    assert "(NAT-PMP)" in lans.send_file(STRANGER).stderr
+    lans.wait_mappings(0)
 
 
 @nightly
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM", "SIGHUP"])
-def test_signal_removes_the_mapping_of_a_one_off_command(homes: Homes, name: str) -> None:
-    homes.boot_router("PCP")
-    invitation_of(sender := homes.p2p(HOST, "share", "--once", homes.hosts_file, "--map-port"))
-    homes.wait_mappings(1)
+def test_signal_removes_the_mapping_of_a_one_off_command(lans: MappingLab, name: str) -> None:
+    lans.boot_router("PCP")
+    invitation_of(sender := lans.p2p(HOST, "share", "--once", lans.hosts_file, "--map-port"))
+    lans.wait_mappings(1)
     assert sender.stop(signal.Signals[name]) == 130
-    homes.wait_mappings(0)
+    lans.wait_mappings(0)
 
 
 @nightly
-def test_member_whose_ipv6_address_is_unreachable_maps_a_port(homes: Homes) -> None:
-    for home in 0, 1:
-        homes.boot_router("PCP", home)
-    homes.create(HOST)
-    friend = homes.join(FRIEND, "--map-port", "--interface", "::", "--advertise", "[2001:db8::7]")
+def test_member_whose_ipv6_address_is_unreachable_maps_a_port(lans: MappingLab) -> None:
+    for lan in 0, 1:
+        lans.boot_router("PCP", lan)
+    lans.create(HOST)
+    friend = lans.join(FRIEND, "--map-port", "--interface", "::", "--advertise", "[2001:db8::7]")
     friend.wait_output(f"can connect to this peer at {NETWORK}.102", 120)
 
 
 @nightly
-def test_newcomer_is_told_if_the_public_address_keeps_failing(homes: Homes) -> None:
-    homes.boot_router("PCP")
-    host, line = homes.create(HOST), homes.ask(HOST, "invite").strip()
+def test_newcomer_is_told_if_the_public_address_keeps_failing(lans: MappingLab) -> None:
+    lans.boot_router("PCP")
+    host, line = lans.create(HOST), lans.ask(HOST, "invite").strip()
     host.stop()
-    homes.p2p(FRIEND, "run", "--join", line).wait_output(PUBLIC, 120)
+    lans.p2p(FRIEND, "run", "--join", line).wait_output(PUBLIC, 120)
