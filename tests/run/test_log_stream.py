@@ -27,6 +27,7 @@ class PortNoticeTests(SynchronousTestCase):
             "LinkFactory (TLS) starting on 5050",
             "QuietSite (HttpConnectionLimiter) starting on 8080",
             "QuietSite starting on '/a b/control'",
+            "_SpliceFactory starting on 2222",
             "(TCP Port 5050 Closed)",
             "(UNIX Port /a b/control Closed)",
         )

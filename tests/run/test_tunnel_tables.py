@@ -28,6 +28,12 @@ class TunnelTableTests(ConfigFileCase):
 
     def test_error_names_the_wrong_entry(self):
         for text, expected in {
+            SERVE.replace('"laptop"', "\u201claptop\u201d"): "Replace the typographic quote",
+            SERVE.replace("port", "\xa0port"): "Replace the non-breaking space",
+            SERVE.replace("\n", "\r"): "LF or CRLF",
+            f"```toml\n{SERVE}```": "Remove the backticks",
+            "# \u201ca\u201d\xa0\r\nnetwork =\r\n": "Write text in quotes",
+            "network =": "Write text in quotes",
             "serve = 22": "such as [serve.ssh]",
             "[serve]\nport = 22": "such as [serve.ssh]",
             "[forward]\nlisten = 22": "double brackets",

@@ -16,7 +16,7 @@ from twisted_p2p.net.nonblocking_log import LogQueue
 from twisted_p2p.run.events_writer import LineWriter
 
 _PORT_NOTICE = re.compile(
-    r"(LinkFactory|QuietSite)( \(\w+\))? starting on .+|\((TCP|TLS|UDP|UNIX) Port .+ Closed\)", re.DOTALL
+    r"(LinkFactory|QuietSite|_SpliceFactory)( \(\w+\))? starting on .+|\((TCP|TLS|UDP|UNIX) Port .+ Closed\)", re.DOTALL
 )
 """Twisted logs these lines even if a factory is not `noisy`. The start-up messages give the same addresses."""
 
