@@ -38,6 +38,13 @@ class SecurityPageTests(SynchronousTestCase):
             for word in re.findall(r"`([\w-]+)`", words):
                 self.assertIn(word, TARGETS)
 
+    def test_mentioned_tests_exist(self) -> None:
+        missing = set(re.findall(r"`(test_\w+)`", self.text))
+        self.assertGreater(len(missing), 40)
+        for path in (ROOT / "tests").rglob("*.py"):
+            missing -= set(re.findall(r"def (test_\w+)", path.read_text(encoding="utf-8")))
+        self.assertEqual(missing, set())
+
     def test_hostile_member_section_lists_exactly_the_simulated_attacks(self) -> None:
         page = ATTACKS.read_text(encoding="utf-8")
         section = page.partition("\n## A hostile member\n")[2].partition("\n## ")[0]

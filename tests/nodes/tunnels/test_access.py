@@ -33,6 +33,12 @@ class NameTests(SynchronousTestCase):
         new = self.admit("laptop")
         self.assertEqual((allow(old), allow(new), access.find_server(self.shell, "laptop")), (False, True, new))
 
+    def test_founder_cannot_pass_a_rule_of_ids_by_assigning_a_name(self):
+        laptop = self.admit("laptop")
+        allow = access.make_allow(self.shell, [laptop], False)
+        namesake = self.admit(laptop)
+        self.assertEqual([*map(allow, (laptop, namesake, self.founder.id))], [True, False, False])
+
     def test_name_of_several_members_admits_all_but_selects_none(self):
         ids = [self.admit("fleet", multi_use=True) for _ in range(2)]
         self.assertTrue(all(map(access.make_allow(self.shell, ["fleet"], False), ids)))
