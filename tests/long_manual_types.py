@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[1]
 LENIENT = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-any-generics, disable-error-code=var-annotated\n"
 """Examples need no annotations. The flags are set per file, so that mypy can reuse its cache of the package."""
 UNTYPED = '# mypy: allow-untyped-decorators, allow-subclassing-any, disable-error-code="import-untyped,var-annotated"\n'
-"""pytest-twisted and PySyncObj have no type information."""
+"""pytest-twisted, PySyncObj and Channels have no type information."""
 DECLARED_TYPES = """
 from typing import Any
 
@@ -99,7 +99,7 @@ def examples() -> Iterator[tuple[str, str]]:
         text = page.read_text(encoding="utf-8")
         for found in re.finditer(r"(?ms)^```python\n(.*?)^```", text):
             line = text.count("\n", 0, found.start(1))
-            flags = UNTYPED if re.search("import pytest_twisted|from pysyncobj", found[1]) else "\n"
+            flags = UNTYPED if re.search("import pytest_twisted|from pysyncobj|from channels", found[1]) else "\n"
             yield f"{page.stem.replace('-', '_')}_md_{line}", LENIENT + flags + "\n" * (line - 2) + found[1]
 
 

@@ -51,6 +51,7 @@ COMMON = {
     "pieces_rate": "Limit the upload of files (`--upload-rate`), in bytes per second; 0 means unlimited.",
     "relay_rate": "Limit the traffic that a relay forwards (`--relay-rate`), in bytes per second.",
     "tunnel_resume_timeout": "Keep [tunnel connections](../guides/tunnels.md) while a laptop sleeps, in seconds.",
+    "confirm_growth": "End the stalls of peers that [send under a lock](requests.md#replying-with-send) sooner.",
     "max_known": "Know only a sample of the peers (`--max-known`), in a network of many thousands.",
 }
 """The settings that users change, each with the reason."""

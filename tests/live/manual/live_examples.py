@@ -257,7 +257,7 @@ def test_python_guide_first_program_exchanges_messages_and_leaves(peers: Peers) 
     genesis.wait("left")
 
 
-@pytest.mark.parametrize("guide", ["services", "validation"])
+@pytest.mark.parametrize("guide", ["alternatives", "faq", "services", "validation"])
 def test_guide_program_prints_what_its_last_comment_says(peers: Peers, guide: str) -> None:
     program = page_block(DOCS / f"guides/{guide}.md")
     process = peers.process(sys.executable, "-c", program, name=guide)

@@ -64,6 +64,20 @@ def test_examples_of_the_concepts_form_a_program_that_prints_what_its_comments_s
     assert printed.splitlines() == re.findall(r"(?m)^print.*  # (.*)$", source)
 
 
+@pytest.mark.nightly
+def test_chat_of_the_web_workers_guide_reaches_the_clients_of_both_workers(peers: Peers) -> None:
+    pytest.importorskip("channels")
+    connect = pytest.importorskip("websockets.sync.client").connect
+    (peers.folder / "chat.py").write_text(page_block(DOCS / "guides/web-workers.md"), encoding="utf-8")
+    with contextlib.ExitStack() as stack:
+        clients = []
+        for line in shown("web-workers", "chat:application").splitlines()[:2]:
+            start(peers, line, "--port", str(port := free_port())).wait_output("Uvicorn running")
+            clients.append(stack.enter_context(connect(f"ws://127.0.0.1:{port}", open_timeout=TIMEOUT, proxy=None)))
+        clients[0].send("hello")
+        assert [client.recv(TIMEOUT) for client in clients] == ["hello", "hello"]
+
+
 def test_collector_stores_each_reading_once_although_it_starts_late_and_all_programs_are_killed(peers: Peers) -> None:
     run_sensor, run_collector = shown("sensors", "sensor.py").replace("5050", str(free_port())).splitlines()
     sensors: list[tuple[str, Process]] = []
