@@ -21,16 +21,17 @@ HIDDEN = Changed(Kind.HIDDEN, "a" * 64, PUBLIC, 5050)
 
 
 class FakeNatNode:
-    """A fake node with one neighbour."""
+    """A fake node with two neighbours: a relay, and a peer behind NAT."""
 
     port = 5050
-    connections = ({"peer": "b" * 64},)
+    connections = ({"peer": "b" * 64}, {"peer": "c" * 64})
 
     def __init__(self, host: str, port: int = 5050, interface: str = "") -> None:
         self.address, self.shell = (host, port), self
         self.settings = Settings(interface=interface or host)
         self.core: Any = SimpleNamespace(reach=SimpleNamespace(observed_host=""), member_since=0.0)
         self.core.links = SimpleNamespace(access=SimpleNamespace(keys=(b"key",)))
+        self.core.overlay = SimpleNamespace(view=["b"], nat_neighbours=["c"])
         self.core.roster = SimpleNamespace(is_enforcing=False)
         self.opened: list[Any] = []
         self.mapped = self.opened.append
@@ -63,6 +64,12 @@ class NatStatusReporterTests(SynchronousTestCase):
             ],
         )
         self.assertEqual(self.wire.requests, [])
+
+    def test_neighbours_behind_nat_count_as_relays_only_without_a_dialable_one(self) -> None:
+        reporter = self.begin()
+        self.node.core.overlay = SimpleNamespace(view=[], nat_neighbours=["b", "c"])
+        reporter.on_change(HIDDEN)
+        self.assertIn("through 2 relays", self.lines[2])
 
     def test_loopback_peer_on_a_lan_is_advised_to_use_lan(self) -> None:
         lines = list[str]()

@@ -7,6 +7,7 @@ from typing import Any
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.ip_ranges import is_public, is_this_machine
+from twisted_p2p.core.queries import available_relay_count
 from twisted_p2p.net.own_address import source_address
 from twisted_p2p.net.portmap import find_router, interface_for_port_mapping
 from twisted_p2p.nodes.node import Node
@@ -50,7 +51,7 @@ class NatStatusReporter:
         if changed.kind is Kind.REACHABLE:
             self._report(f"Other peers can connect to this peer at {changed.ip_addr} port {changed.port}.")
         elif changed.kind is Kind.HIDDEN:
-            relay_count = len(self._node.connections)
+            relay_count = available_relay_count(self._node.shell.core)
             self._report(
                 f"This peer is not publicly reachable; "
                 f"it participates through {relay_count} relay{'s' * (relay_count != 1)}."
