@@ -18,7 +18,7 @@ from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.trunks import DIAL_BACK_TOPIC
 from twisted_p2p.nodes.tunnels.arguments import read_name
 from twisted_p2p.nodes.tunnels.forwarding import open_spliced
-from twisted_p2p.nodes.tunnels.manager import LIST_TOPIC, TunnelManager
+from twisted_p2p.nodes.tunnels.manager import LIST_TOPIC, STOP_TIMEOUT, TunnelManager
 
 
 class ManagerCase(TunnelTestCase):
@@ -136,3 +136,38 @@ class StopTests(ManagerCase):
         client = self.connect()
         self.assertIsNotNone(self.network.result(self.manager.stop().addCallback(lambda _: client.end)))
         self.assertIs(client.transport._channel.reset, Reset.STOPPED)
+
+
+class StopAfterCrashTests(ManagerCase):
+    def setUp(self):
+        super().setUp()
+        self.client = self.connect()
+        self.refusing = [queries.dial_address_of(self.bob.shell.core, self.ann.id)]
+        self.patch(self.bob.shell, "was_refused", self.refusing.__contains__)  # The simulator reports no refusals.
+        self.manager.log = Mock()
+
+    def assert_stop_takes(self, seconds):
+        self.client.transport.write(b"bye")
+        self.client.transport.loseConnection()
+        began = self.manager.clock.seconds()
+        self.network.result(self.manager.stop())
+        self.assertApproximates(self.manager.clock.seconds() - began, seconds, 0.5)
+        self.assertEqual((self.manager.table.channels, self.manager.log.warn.call_count), ({}, 1))
+
+    def test_stop_waits_for_only_one_redial_if_the_port_is_closed(self):
+        self.network.kill(self.ann)
+        self.assert_stop_takes(2)
+
+    def test_stop_waits_for_resumption_without_a_refusal(self):
+        self.refusing.clear()
+        self.network.kill(self.ann)
+        self.assert_stop_takes(STOP_TIMEOUT)
+
+    def test_stop_waits_for_a_silent_peer_despite_an_old_refusal(self):
+        self.network.freeze(self.ann)
+        self.assert_stop_takes(STOP_TIMEOUT)
+
+    def test_stop_waits_for_a_relayed_peer_whose_port_is_closed(self):
+        self.client.transport._channel.trunk.is_relayed = True
+        self.network.kill(self.ann)
+        self.assert_stop_takes(STOP_TIMEOUT)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from twisted.internet.defer import Deferred
@@ -31,6 +31,8 @@ LIST_TOPIC, LIST_TIMEOUT = "p2p-tunnels", 5.0
 """The request for the names of the tunnels that the caller may use."""
 STOP_TIMEOUT, _STOP_INTERVAL = 10.0, 0.05
 """The seconds for which a stop waits until the remote ends have read the written data."""
+_REDIAL_TIME = 2.0
+"""The seconds within which a closed trunk is dialled again. Until then, a recorded refusal may be an old one."""
 _LOG_INTERVAL, _NAMES_SHOWN = 60.0, 10
 RESET_TEXTS = {
     Reset.PROGRAM: "The program at one end has reset the connection, or has closed it without reading all data.",
@@ -244,18 +246,26 @@ class TunnelManager:
             joined = (each.channel for each in splices if each.channel is not None)
             return {each for each in (*channels, *joined) if not each.has_ended}
 
-        def count_unread() -> int:
-            return sum(each.is_unconfirmed for each in open_channels()) + sum(not each.channel for each in splices)
+        def count_unread(among: Iterable[TunnelChannel]) -> int:
+            return sum(each.is_unconfirmed for each in among) + sum(not each.channel for each in splices)
 
         deadline, sent = self.clock.seconds() + STOP_TIMEOUT, None
         while (channels or splices) and self.clock.seconds() < deadline:
             # Data may still be in a program's socket, so the wait ends only after an interval without any.
-            before, sent = sent, {each: each.sent for each in open_channels()}
-            if (before == sent and not count_unread()) or queries.is_leave_hurried(self._shell.core):
+            before, sent = sent, {each: each.sent for each in open_channels() if not self._is_peer_gone(each)}
+            if (before == sent and not count_unread(sent)) or queries.is_leave_hurried(self._shell.core):
                 break
             await pause(self.clock, _STOP_INTERVAL)
-        if unread := count_unread():
+        if unread := count_unread(open_channels()):
             self.log.warn("Resetting tunnel connections whose data has not been read: {n}.", n=unread)
+
+    def _is_peer_gone(self, channel: TunnelChannel) -> bool:
+        """Return whether a direct trunk has closed and the peer's port refuses connections, as after a kill."""
+        trunk = channel.trunk
+        if trunk.is_relayed or trunk.broken_at is None or self.clock.seconds() < trunk.broken_at + _REDIAL_TIME:
+            return False
+        address = queries.dial_address_of(self._shell.core, trunk.peer)
+        return address is not None and self._shell.was_refused(address)
 
     async def _stop(self) -> None:
         await self.drain(self.table.channels, self.sockets.splices)
