@@ -197,7 +197,21 @@ class SharedLookupTests(SynchronousTestCase):
         self.assertEqual(self.request(self.stage.meet(DAVE), count=2), [])
         self.assertEqual(self.request(self.stage.meet(BOB, baseline=False)), [])
 
+    def fill_log(self, entries):
+        core = self.stage.core
+        for seq in range(1, entries - core.log.last + 1):
+            core.log.append(BOB.stream, seq, b"bundle", core.turn.now)
+
+    def test_start_is_located_in_a_small_log_under_the_limit_of_short_lookups(self):
+        self.fill_log(1_000)
+        self.assertEqual(sum(len(self.request(self.line, uptime=100.0)) for _ in range(40)), 32)
+
+    def test_locating_a_start_in_a_larger_log_waits(self):
+        self.fill_log(1_001)
+        self.assertEqual(self.request(self.line, uptime=100.0), [])
+
     def test_old_result_is_not_shared(self):
+        self.fill_log(1_001)
         self.stage.pass_time(LAN.histories_interval + 0.1)
         self.assertEqual(self.request(self.line, uptime=100.0), [[]])
         self.assertEqual(self.request(self.stage.meet(DAVE)), [])

@@ -25,6 +25,8 @@ _MAX_PAGE_STREAMS = 4_000
 """The most positions that a valid page has."""
 _SHORT_LOOKUP_AGE = 10.0
 """A lookup that goes back at most this many seconds, as that of a peer that has just started does, is cheap."""
+_SMALL_LOG_ENTRIES = 1_000
+"""In a log that has never had more entries, locating any start is cheap. Hosts may have waited long for their seed."""
 _SHORT_LOOKUP_BURST, _SHORT_LOOKUP_INTERVAL = 32, 0.1
 """The separate rate limit for cheap lookups. It lets the workers of a web server start together."""
 
@@ -105,8 +107,9 @@ class BaselineServer:
                 self._serve_if_allowed(link)
             self._watch_postponed()
 
-    @staticmethod
-    def _is_short(frame: GiveNodesInNetwork) -> bool:
+    def _is_short(self, frame: GiveNodesInNetwork) -> bool:
+        if frame.uptime is not None and self.push.log.last <= _SMALL_LOG_ENTRIES:
+            return True
         return frame.history is not None and frame.history.age is not None and frame.history.age <= _SHORT_LOOKUP_AGE
 
     def _serve_if_allowed(self, link: Link) -> None:
