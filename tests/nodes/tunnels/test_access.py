@@ -33,6 +33,11 @@ class NameTests(SynchronousTestCase):
         new = self.admit("laptop")
         self.assertEqual((allow(old), allow(new), access.find_server(self.shell, "laptop")), (False, True, new))
 
+    def test_warning_explains_a_list_that_was_written_as_one_name(self):
+        self.admit("laptop, old")
+        for words, is_explained in (["laptop, phone"], True), (["laptop, old", "desk", "phone"], False):
+            self.assertEqual("comma" in access.missing_names_warning(self.shell, words), is_explained)
+
     def test_founder_cannot_pass_a_rule_of_ids_by_assigning_a_name(self):
         laptop = self.admit("laptop")
         allow = access.make_allow(self.shell, [laptop], False)

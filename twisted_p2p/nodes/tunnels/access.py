@@ -47,8 +47,12 @@ def find_server(shell: IPeerShell, word: str) -> str:
 
 def missing_names_warning(shell: IPeerShell, words: Iterable[str]) -> str:
     """Return a warning of the names that neither a member nor an open invitation has, or ""."""
-    missing = ", ".join(sanitise_text(word[:80]) for word in words if not find_ids(shell, word))
-    return missing and f"Not in p2p members, and ignored until a member has that name: {missing}."
+    if not (missing := [sanitise_text(word[:80]) for word in words if not find_ids(shell, word)]):
+        return ""
+    warning = f"Not in p2p members, and ignored until a member has that name: {', '.join(missing)}."
+    if any("," in name for name in missing):
+        return f'{warning} A comma is part of a name. List several peers as in ["laptop", "phone"].'
+    return warning
 
 
 def unenforced_list_warning(shell: IPeerShell) -> str:
