@@ -97,6 +97,47 @@ class GenesisSeedTests(WorkersCase):
         self.assertEqual([text.count(each) for each in (*SEEDS, *HOSTS)], [1] * 4, text)
 
 
+class RestartedGenesisTests(SearchCase):
+    """Its seed is a known member, which it dials as a neighbour instead of probing it."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.seed = self.node(genesis=True)
+        first_run = self.node(genesis=True, join=[self.seed.address])
+        for node in self.seed, first_run:
+            node.startService()
+        self.world.run(10)
+        peer = self.peers[first_run]
+        peer.kill()
+        peer.load()
+        self.genesis = Node(self.world, shell=lambda *_: peer, genesis=True, join=[self.seed.address])
+
+    def rejoin(self) -> None:
+        self.genesis.startService()
+        abandoned = self.genesis.join_network()
+        abandoned.cancel()
+        self.failureResultOf(abandoned)
+        self.genesis.join_network()
+
+    def test_running_seed_causes_no_warning(self) -> None:
+        self.rejoin()
+        self.world.run(20)
+        self.assertEqual((self.genesis.has_company, self.warnings), (True, []))
+
+    def test_seed_that_is_down_causes_one_warning(self) -> None:
+        self.peers[self.seed].kill()
+        self.rejoin()
+        self.world.run(20)
+        self.assertEqual(sum("continues alone" in each for each in self.warnings), 1)
+
+    def test_stopped_peer_does_not_warn(self) -> None:
+        self.rejoin()
+        self.world.run(1)
+        self.genesis.stopService()
+        self.world.run(20)
+        self.assertEqual(self.warnings, [])
+
+
 class UnlistedGenesisTests(WorkersCase):
     """A genesis whose seeds name only other peers relies on `join_network()` to wait for them."""
 

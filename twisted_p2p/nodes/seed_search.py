@@ -16,6 +16,7 @@ from twisted_p2p.core.broadcast.state_transfer import EarlierMessages, SeedJoin
 from twisted_p2p.core.links.link_state import Address
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import (
+    directory_of,
     has_seed_contact,
     is_dialling_seeds,
     is_expelled,
@@ -92,6 +93,7 @@ class SeedSearch:
         """The join that lasts as long as the node. That of a call takes its place until the call gives up."""
         self._poll_timer: Any = None
         self._round_timer: Any = None
+        self._warning_timer: Any = None
 
     def start(self) -> None:
         """Dial the seeds, and begin the periodic rounds. Called when the node has started."""
@@ -127,19 +129,30 @@ class SeedSearch:
             if (is_dialling_seeds(core) or has_seed_contact(core)) and clock.seconds() < deadline:
                 self._poll_timer = clock.callLater(POLL_INTERVAL, self._poll, deadline, pause)
                 return
-            cause = explain_seeds(core, self._seeds)
             if not pause:
-                # Logged as a warning, because by default Python hides a library's lower levels.
-                _log.warn("{said}", said=f"{cause} This peer continues alone, and keeps trying.", is_news=True)
+                self._schedule_warning()
             if not (self._may_be_first() or is_expelled(core)):
                 pause = min(2 * pause or 0.25, _MAX_PAUSE)
                 self._poll_timer = clock.callLater(pause, self._dial, pause)
                 if self._reasons(self._seeds) - {Reason.OWN_ADDRESS} <= _PERMANENT_REFUSALS:
-                    self._refused(cause)
+                    self._refused(explain_seeds(core, self._seeds))
                 return
             # Not with company, because a seed that was alone too may still be sending its baseline.
             core.set_seed_join(self._join)
         self._done()
+
+    def _schedule_warning(self) -> None:
+        """Warn, but first let a restarted peer reconnect to its stored members. The search does not wait for them."""
+        if not directory_of(self._shell.core).living:
+            self._warn_if_alone()
+        elif self._warning_timer is None or not self._warning_timer.active():
+            self._warning_timer = self._shell.clock.callLater(_patience(self._shell), self._warn_if_alone)
+
+    def _warn_if_alone(self) -> None:
+        if not self._shell.core.has_company:
+            cause = explain_seeds(self._shell.core, self._seeds)
+            # Logged as a warning, because by default Python hides a library's lower levels.
+            _log.warn("{said}", said=f"{cause} This peer continues alone, and keeps trying.", is_news=True)
 
     def _reasons(self, seeds: Iterable[Address]) -> set[Reason]:
         failures = (seed_failure(self._shell.core, seed) for seed in seeds if seed != self._shell.address)
@@ -165,9 +178,9 @@ class SeedSearch:
     def stop(self) -> None:
         """Cancel the timers."""
         self.cancel_search()
-        if self._round_timer is not None and self._round_timer.active():
-            self._round_timer.cancel()
-        self._round_timer = None
+        for timer in self._round_timer, self._warning_timer:
+            if timer is not None and timer.active():
+                timer.cancel()
 
 
 def wait_for_slow_peer(shell: IPeerShell) -> Deferred[None]:
