@@ -10,6 +10,7 @@ from twisted_p2p.web.routing_table import make_root
 
 PEER = "a" * 64
 SERVE, CONNECT = {"name": "ssh", "target": "22"}, {"name": "ssh", "peer": PEER, "address": "1"}
+from twisted_p2p.system import machine
 
 
 class TunnelRouteTests(MemberApiCase):
@@ -40,6 +41,7 @@ class TunnelRouteTests(MemberApiCase):
             self.assertIn(text, self.send("POST", "/api/tunnel-connections", CONNECT | {"peer": peer}).json["error"])
 
     def test_connection_sends_its_headers_at_once_and_times_out(self):
+        self.patch(machine, "SOCKETS_MAX", 0)  # The simulated reactor has no sockets to count.
         internals_of(self.club["ann"]).tunnel_manager()._open = lambda *_: Deferred()
         overview = self.overview("ann")
         connection = connect(make_root(overview, AdminHandlers(overview, self.fail, self.fail)))

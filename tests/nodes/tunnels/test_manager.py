@@ -19,6 +19,7 @@ from twisted_p2p.nodes.trunks import DIAL_BACK_TOPIC
 from twisted_p2p.nodes.tunnels.arguments import read_name
 from twisted_p2p.nodes.tunnels.forwarding import open_spliced
 from twisted_p2p.nodes.tunnels.manager import LIST_TOPIC, STOP_TIMEOUT, TunnelManager
+from twisted_p2p.system import machine
 
 
 class ManagerCase(TunnelTestCase):
@@ -87,6 +88,7 @@ class OpenTests(ManagerCase):
         self.assert_released()
 
     def test_connection_without_a_local_socket_is_not_opened_or_is_released(self):
+        self.patch(machine, "SOCKETS_MAX", 0)  # The simulated reactor has no sockets to count.
         for limit, error in (0, TunnelRefused), (1, KeyError):
             self.manager.sockets.limit = limit
             opening = open_spliced(self.manager, self.ann.id, "test", 30, AsyncMock(side_effect=KeyError))
