@@ -6,6 +6,7 @@ messages would end with them. They would also take the site's streams for new on
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 
 from twisted.internet.task import deferLater
@@ -15,11 +16,19 @@ from twisted_p2p.core.shell_interface import IPeerShell
 
 Address = tuple[str, int]
 
-ANCHOR_TIMEOUT = 2.0
+ANCHOR_TIMEOUT = 5.0
 """Seconds after which a process continues without such a link."""
 ESTABLISHED_AGE = 60.0
 """Seconds after which any process counts as established. A guess: by then it has links of its own."""
+POOL_LINKS = 64
+"""The extra neighbours that a process accepts, so that the workers of a pool do not displace each other."""
 _POLL_INTERVAL, _DIAL_INTERVAL = 0.01, 0.25
+_NO_ANCHOR = (
+    "No established process of this site has responded within %g s. This process continues, but its messages may be "
+    "lost if it ends before one responds."
+)
+
+_log = logging.getLogger("twisted_p2p.contrib")
 
 
 def choose_anchors(ages: dict[Address, float]) -> list[Address]:
@@ -34,6 +43,7 @@ async def anchor_join(shell: IPeerShell, anchors: Sequence[Address], has_ended: 
     Args:
         has_ended: Returns whether the join has ended. One that found no neighbour has waited for the anchors already.
     """
+    shell.core.set_extra_capacity(POOL_LINKS)
     advertised = [(shell.address[0], port) for _, port in anchors]
     shell.run(lambda core, now: core.require_witness([*anchors, *advertised], now))
     while not (neighbour_ids(shell.core) or has_ended()):
@@ -44,21 +54,23 @@ async def anchor_join(shell: IPeerShell, anchors: Sequence[Address], has_ended: 
 
 
 async def link_to_anchor(shell: IPeerShell, anchors: Sequence[Address]) -> None:
-    """Dial the anchors in turn, until one of them is a neighbour or the timeout has passed."""
-    began, dialled = shell.clock.seconds(), set[tuple[Address, str]]()
-    while anchors and (waited := shell.clock.seconds() - began) < ANCHOR_TIMEOUT:
+    """Dial the anchors in turn, until the link to one of them carries broadcasts. Warn after the timeout."""
+    began, dials = shell.clock.seconds(), 0
+    # In a restart of the site, the anchors may have ended meanwhile.
+    while anchors := [each for each in anchors if not shell.was_refused(each)]:
         # A peer on all interfaces is registered with its loopback address, but advertises the same host as this one.
-        core, host = shell.core, shell.address[0]
-        members = {each: members_at(core, each) or members_at(core, (host, each[1])) for each in anchors}
-        if synced_neighbours(core) & {peer for peers in members.values() for peer in peers}:
+        core, host, waited = shell.core, shell.address[0], shell.clock.seconds() - began
+        ids = {peer for each in anchors for peer in members_at(core, each) or members_at(core, (host, each[1]))}
+        if ids & synced_neighbours(core):
             return
-        for address in anchors[: 1 + int(waited / _DIAL_INTERVAL)]:
-            for peer in members[address] or [""]:
-                if (address, peer) not in dialled:
-                    dialled.add((address, peer))
-                    _dial(shell, address, peer)
+        if waited >= ANCHOR_TIMEOUT:
+            _log.warning(_NO_ANCHOR, ANCHOR_TIMEOUT)
+            return
+        if waited >= dials * _DIAL_INTERVAL and ids.isdisjoint(neighbour_ids(core)):
+            _dial(shell, anchors[dials % len(anchors)])
+            dials += 1
         await deferLater(shell.clock, _POLL_INTERVAL)
 
 
-def _dial(shell: IPeerShell, address: Address, peer: str) -> None:
-    shell.run(lambda core, now: core.meet_member(address, peer, now) if peer else core.meet_discovered([address], now))
+def _dial(shell: IPeerShell, address: Address) -> None:
+    shell.run(lambda core, now: core.link_to(address, now))
