@@ -17,11 +17,13 @@ class AnchoringTests(SynchronousTestCase):
         for ages, expected in ([], []), ([0.1, 5, 10], [5, 10]), ([59, 60, 9_000], [60, 9_000]):
             self.assertEqual([port for _, port in choose_anchors({("a", age): age for age in ages})], expected)
 
-    def test_wait_ends_with_a_link_to_any_anchor(self) -> None:
+    def test_next_anchor_is_dialled_after_a_pause(self) -> None:
         network = MemoryNetwork()
-        web, job = network.node(), network.node()
-        linked = Deferred.fromCoroutine(link_to_anchor(job.shell, [("192.0.2.1", 1), web.address]))
-        self.assertNoResult(linked)
+        stalled, web, job = (network.node(genesis=True) for _ in range(3))
+        network.freeze(stalled)
+        linked = Deferred.fromCoroutine(link_to_anchor(job.shell, [stalled.address, web.address]))
+        network.advance(0.2)
+        self.assertEqual(neighbour_ids(job.shell.core), [])
         network.advance(ANCHOR_TIMEOUT / 2)
         self.successResultOf(linked)
         self.assertIn(web.id, synced_neighbours(job.shell.core))
@@ -37,6 +39,7 @@ class AnchoringTests(SynchronousTestCase):
         network = MemoryNetwork()
         shell, anchor = network.node().shell, network.node(genesis=True)
         network.freeze(anchor)
+        self.patch(anchoring._log, "disabled", True)
         self.successResultOf(link_to_anchor(shell, []))
         linked = Deferred.fromCoroutine(link_to_anchor(shell, [anchor.address]))
         network.advance(ANCHOR_TIMEOUT - 0.1)

@@ -100,6 +100,10 @@ class ChannelLayerTests(AdapterTestCase):
         for send in sends:
             await self.assert_fails(ChannelFull, send)
         self.assertEqual(self.site.timeouts, [2.0])
+        later = await settled(self.layer.send("jobs", {}))
+        self.requests.held[-1]()
+        await self.assert_fails(ChannelFull, later)
+        self.assertEqual(self.site.timeouts, [2.0, 2.0])
 
     @in_loop
     async def test_reader_accepts_messages_while_it_waits_and_until_the_expiry_afterwards(self) -> None:

@@ -38,6 +38,14 @@ class ProcessPeerTests(AdapterTestCase):
                 pending.pop().callback(None)
             self.assertIsNone(sends[-1].result(0))
 
+    def test_send_waits_for_the_shared_write_and_cannot_cancel_it(self) -> None:
+        written = Deferred()
+        self.site.when_written = lambda: written
+        send = self.peer.publish("topic", b"", False)
+        self.assertEqual((send.done(), send.cancel()), (False, False))
+        written.callback(None)
+        self.assertIsNone(send.result(0))
+
     def test_failed_write_is_logged_and_raised(self) -> None:
         self.site.when_written = lambda: fail(NotRunning())
         self.assertRaises(NotRunning, self.peer.publish("topic", b"", False).result, 0)

@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 
 from tests.nodes.test_bootstrap import SearchCase
 from tests.test_testing import received_by
-from twisted_p2p import LAN, WORKERS, History, JoinError, Message, Node
+from twisted_p2p import LAN, WORKERS, History, JoinError, Message, Node, NotRunning
 from twisted_p2p.core.address_parsing import read_contacts
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.queries import neighbour_ids
@@ -117,7 +117,7 @@ class RestartedGenesisTests(SearchCase):
         abandoned = self.genesis.join_network()
         abandoned.cancel()
         self.failureResultOf(abandoned)
-        self.genesis.join_network()
+        self.joined = self.genesis.join_network()
 
     def test_running_seed_causes_no_warning(self) -> None:
         self.rejoin()
@@ -129,6 +129,8 @@ class RestartedGenesisTests(SearchCase):
         self.rejoin()
         self.world.run(20)
         self.assertEqual(sum("continues alone" in each for each in self.warnings), 1)
+        self.genesis.stopService()
+        self.failureResultOf(self.joined, NotRunning)
 
     def test_stopped_peer_does_not_warn(self) -> None:
         self.rejoin()

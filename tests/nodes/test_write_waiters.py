@@ -101,15 +101,17 @@ class WhenWrittenTests(SynchronousTestCase):
         self.sender = self.network.node(genesis=True)
         self.assertLess(self.send(0), 0.01)
 
-    def test_rejected_message_fails_the_call(self) -> None:
+    def test_rejected_message_fails_only_its_call(self) -> None:
         def reject(batches: list[bytes]) -> None:
             raise LogError
 
-        internals_of(self.sender).outbox._broadcast = reject
+        rejection = self.patch(internals_of(self.sender).outbox, "_broadcast", reject)
         calls = self.sender.broadcast(0), self.sender.when_written()
         self.network.advance(0.01)
         for call in calls:
             self.failureResultOf(call, LogError)
+        rejection.restore()
+        self.assertLess(self.send(1), 0.01)
 
     def test_stop_fails_a_blocked_call_and_later_ones(self) -> None:
         self.sender.shell.flush_link = lambda link: False

@@ -5,12 +5,12 @@ from twisted.internet.defer import Deferred
 from tests.web.client import connect
 from tests.web.test_member_routes import MemberApiCase
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.system import machine
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.routing_table import make_root
 
 PEER = "a" * 64
 SERVE, CONNECT = {"name": "ssh", "target": "22"}, {"name": "ssh", "peer": PEER, "address": "1"}
-from twisted_p2p.system import machine
 
 
 class TunnelRouteTests(MemberApiCase):

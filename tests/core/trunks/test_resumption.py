@@ -81,6 +81,16 @@ class MoveTests(ResumptionCase):
             self.pair.wait(1)
             self.assertEqual(self.server.trunk is line.trunks[1], moves)
 
+    def test_connection_falls_back_to_a_trunk_that_is_already_open(self):
+        self.start(is_relayed=True)
+        direct = self.pair.connect()
+        self.pair.carry()
+        self.assertEqual(self.client.path, "direct")
+        direct.cut()
+        self.client.write(b"hello")
+        self.pair.wait(3)
+        self.assertEqual((self.client.path, self.readers[1].data), ("relayed", b"hello"))
+
     def test_connection_on_a_request_trunk_asks_for_a_circuit(self):
         for link in 0, 1:
             self.start(is_relayed=True, link=link)
@@ -225,6 +235,15 @@ class ResetTests(ResumptionCase):
         self.client.abort()
         self.pair.carry()
         self.assert_resets(Reset.PROGRAM, Reset.PROGRAM)
+
+    def test_reset_releases_data_that_waits_to_be_sent_again(self):
+        self.server.write(bytes(3 * MIN_WINDOW))
+        self.line.cut()
+        self.pair.connect().trunks[1].on_congested()
+        self.pair.carry()
+        self.server.abort()
+        self.pair.carry()
+        self.pair.assert_released()
 
     def test_access_is_checked_again(self):
         self.server.is_allowed = lambda: False

@@ -35,6 +35,7 @@ class NameTests(SynchronousTestCase):
 
     def test_warning_explains_a_list_that_was_written_as_one_name(self):
         self.admit("laptop, old")
+        self.assertEqual(access.missing_names_warning(self.shell, ["laptop, old"]), "")
         for words, is_explained in (["laptop, phone"], True), (["laptop, old", "desk", "phone"], False):
             self.assertEqual("comma" in access.missing_names_warning(self.shell, words), is_explained)
 

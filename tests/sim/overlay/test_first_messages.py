@@ -125,6 +125,13 @@ class LateMeetingTests(SynchronousTestCase):
         self.assertEqual(self.finish(), ["early", "late"])
         self.assertNotIn("ready since", self.host.peer.log.saved.values)
 
+    def test_start_of_a_lone_genesis_is_forgotten_when_a_peer_joins_it(self):
+        world = World(1)
+        log = Host(world, 0, join=[]).start().peer.log
+        self.assertIn("ready since", log.saved.values)
+        Host(world, 1, genesis=False, join=SEEDS[:1]).join()
+        self.assertNotIn("ready since", log.saved.values)
+
     def test_messages_that_retention_has_dropped_since_the_start_are_a_gap(self):
         self.begin(NONE, attrs.evolve(LAN, retention_age=10.0, keep_unsent=0))
         self.first.send("next")
