@@ -1,4 +1,4 @@
-"""Emulates disks of a limited size for the targets of fetches."""
+"""Emulates disks of a limited size, or without hard links, for the targets of fetches."""
 
 from __future__ import annotations
 
@@ -20,7 +20,13 @@ from twisted_p2p.system import disk
 def bytes_used(folder: Path) -> int:
     """Return the size of the files below a folder, without their holes."""
     paths = (os.path.join(directory, name) for directory, _, names in os.walk(folder) for name in names)
-    return sum(min(os.path.getsize(path), disk.size_on_disk(path)) for path in paths)
+    by_inode = {os.lstat(path).st_ino: path for path in paths if not os.path.islink(path)}
+    return sum(min(os.path.getsize(path), disk.size_on_disk(path)) for path in by_inode.values())
+
+
+def without_hard_links() -> Any:
+    """Return a context in which hard links fail as they do on FAT."""
+    return patch.object(os, "link", side_effect=PermissionError(errno.EPERM, "Operation not permitted"))
 
 
 class SmallDisks:

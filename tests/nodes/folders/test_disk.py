@@ -159,6 +159,24 @@ class ScanTests(DiskCase):
         shutil.rmtree(self.root)
         self.assertRaisesRegex(FileError, "is mounted", self.scan)
 
+    def test_folder_above_the_limit_of_entries_is_refused_before_any_file_is_hashed(self) -> None:
+        write_tree(self.root, dict.fromkeys(["a", "b", "sub/c", "sub/excluded"], b"1"))
+        self.patch(manifest, "MAX_ENTRIES", 4)
+        self.assertEqual(len(self.scan("excluded").files), 3)
+        self.patch(scanning, "hash_path", lambda path: self.fail(f"{path} was hashed"))
+        self.assertRaisesRegex(FileError, "more than 4 files and directories", self.scan)
+
+    @needs_links
+    def test_file_that_becomes_a_link_between_the_listing_and_the_hashing_is_skipped(self) -> None:
+        write_tree(self.root, {"a": b"1", "b": b"2"})
+        scan = FolderScan(str(self.root), ExcludePatterns([]))
+        self.patch(scanning, "_ENTRIES_PER_STEP", 1)
+        steps = scan.run()
+        next(steps), next(steps)
+        (self.root / "b").unlink()
+        (self.root / "b").symlink_to(self.outside / "file")
+        self.assertEqual(([entry.path for entry in finish(steps).entries], [*scan.skipped]), (["a"], ["b"]))
+
     def test_read_error_fails_the_scan(self) -> None:
         write_tree(self.root, {"a": b""})
 

@@ -13,6 +13,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.nodes.folders.histories import InjectedCrash, crashing_when
 from tests.nodes.folders.trees import Tree, apply_tree, finish, manifest_for, read_files, read_tree, write_tree
 from tests.systems import posix_only, skip_fsync
 from twisted_p2p.errors import FileError
@@ -128,9 +129,10 @@ class UpdateTests(InterferenceCase):
         local = {"found": b"1", "own": b"mine"}
         write_tree(self.root, local | {"replaced": b"1"})
         apply_tree(self.root, {"found": b"1", "replaced": b"1"})
-        for tree in ({"found": b"2", "own": b"2"}, {"replaced": b"3", "z": b"2"}):
-            with self.disk_full_at(b"2"):
-                apply_tree(self.root, tree)
+        with self.disk_full_at(b"2"):
+            apply_tree(self.root, {"found": b"3", "own": b"3", "z": b"2"})
+        with crashing_when(lambda: (self.root / "replaced").read_bytes() == b"3"), self.assertRaises(InjectedCrash):
+            apply_tree(self.root, {"replaced": b"3"})
         result = apply_tree(self.root, {}, delete=True)
         self.assertEqual((read_files(self.root), result.deleted), (local, ["replaced"]))
 

@@ -9,6 +9,7 @@ import shutil
 import attrs
 
 from twisted_p2p.store.folders import staging_room
+from twisted_p2p.store.folders.deletions import Deletions
 from twisted_p2p.store.folders.file_hashing import HashedFile, Steps, join, manifest_of
 from twisted_p2p.store.folders.renames import Renames
 from twisted_p2p.store.folders.staging import StagingArea
@@ -24,6 +25,8 @@ class LocalContent:
 
     plan: UpdatePlan
     staging: StagingArea
+    deletions: Deletions
+    renames: Renames
 
     def sources(self) -> dict[str, list[TrackedFile]]:
         """Return the files that may hold missing content, by file id."""
@@ -40,12 +43,14 @@ class LocalContent:
             file for file, sources in self.sources().items() if any(self._is_deleted(each, file) for each in sources)
         ]
 
-    def stage(self, spare_bytes: float, renames: Renames | None) -> Steps[list[HashedFile]]:
+    def stage(self, spare_bytes: float, is_holding: bool) -> Steps[list[HashedFile]]:
         """Stage the missing content that an interrupted fetch has left, or that the target has under another name.
+
+        A renamed file is passed to `renames` instead, if it can keep its old name until the switch.
 
         Args:
             spare_bytes: The space that remains free after the update.
-            renames: Takes the renamed files, which then keep their old names for now. With None, they are moved.
+            is_holding: Whether the disk has room to leave all files of the target as they are.
         """
         missing = self.plan.missing
         if _EMPTY_FILE in missing:
@@ -60,13 +65,15 @@ class LocalContent:
                 if file in staged or file not in missing:
                     break
                 with contextlib.suppress(OSError):
-                    is_deleted, is_replaced, hashed = self._is_deleted(tracked, file), self._is_replaced(tracked), None
-                    if renames is not None:
-                        if is_deleted and self._may_move(file) and (yield from renames.add(file, tracked)):
-                            break
+                    is_deleted, is_replaced = self._is_deleted(tracked, file), self._is_replaced(tracked)
+                    is_renamed = (
+                        is_deleted and self._may_move(file) and (is_holding or self._waits_freely(tracked, file))
+                    )
+                    if is_renamed and (yield from self.renames.add(file, tracked)):
+                        break
                     # A file that is replaced is moved only for lack of space, because its path is empty meanwhile.
-                    elif (is_deleted or (is_replaced and size > spare_bytes)) and self._may_move(file):
-                        hashed = yield from self._move_to_staging(tracked, file)
+                    must_move = not is_holding and (is_deleted or (is_replaced and size > spare_bytes))
+                    hashed = (yield from self._move_to_staging(tracked, file)) if must_move else None
                     if hashed is None and (not staged or self._has_room_to_copy(file, size)):
                         yield from self.staging.copy(file, self.plan.editor.locate(tracked.path))
                         hashed = yield from self.staging.verify(file)
@@ -96,10 +103,17 @@ class LocalContent:
         usage = shutil.disk_usage(self.plan.state.root)
         return not usage.total or size <= usage.free - staging_room.HEADROOM
 
+    def _waits_freely(self, tracked: TrackedFile, file: str) -> bool:
+        """Return whether a renamed file neither takes space nor is in the way while it keeps its old name."""
+        is_new_path = self.plan.entries_with(file)[0].path in self.plan.absent
+        return is_new_path and not self.deletions.is_obstacle(tracked.path)
+
     def _may_move(self, file: str) -> bool:
         return all(self._is_writable(entry.path) for entry in self.plan.entries_with(file))
 
     def _move_to_staging(self, tracked: TrackedFile, file: str) -> Steps[HashedFile | None]:
+        if not self._may_move(file):
+            return None
         hashed = yield from self.plan.editor.move_out(tracked.path, file, self.staging.path(file))
         if hashed is not None and self.plan.is_obsolete(tracked.path, is_directory=False):
             self.plan.result.deleted.append(tracked.path)

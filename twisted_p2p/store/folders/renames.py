@@ -9,18 +9,22 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import shutil
 from collections.abc import Callable
 from enum import Enum, auto
 
 import attrs
 
 from twisted_p2p.core.folders.manifest import FolderEntry
+from twisted_p2p.store.folders import staging_room
 from twisted_p2p.store.folders.file_hashing import FileStamp, HashedFile, Steps, hash_path, stamp_of
 from twisted_p2p.store.folders.staging import StagingArea
 from twisted_p2p.store.folders.target_state import TrackedFile
 from twisted_p2p.store.folders.update_plan import UpdatePlan
+from twisted_p2p.store.partial_downloads import NO_ROOM
 
 EDITED = "The file was changed under its old name while it was being renamed"
+NO_ROOM_FOR_COPY = "A link still leads to its old name, and the disk has no room for a copy"
 
 
 class _RenameState(Enum):
@@ -48,8 +52,7 @@ class Rename:
 class Renames:
     """The renames of one update. Every method blocks on the disk, and may raise OSError.
 
-    Call `add` for each, then `link`, `move_rest`, `place` for each, and `drop_old_names`. Call `separate`
-    after all deletions.
+    Call `add` for each, then `link`, `move_rest`, `place` for each, `drop_old_names` and `separate`.
 
     Attributes:
         pending: The renames by file id.
@@ -106,7 +109,7 @@ class Renames:
                 if not (yield from self._verify(rename)):
                     raise OSError(errno.EAGAIN, EDITED)
                 if must_stay(rename.old):
-                    yield from self._copy(rename, rename.old)
+                    yield from self._copy_if_room(rename)
                 elif editor.link_out(rename.old, self.staging.path(file)):
                     stamp = stamp_of(self.staging.path(file))
                     rename.hashed = HashedFile(file, stamp, rename.hashed.hashes)
@@ -126,6 +129,20 @@ class Renames:
                 else:
                     self.plan.result.deleted.append(rename.old)
                     rename.state = _RenameState.SEPARATE
+
+    def _copy_if_room(self, rename: Rename) -> Steps[None]:
+        """Stage a copy, or fail its path. The update has not planned for this space."""
+        usage = shutil.disk_usage(self.staging.directory)
+        if usage.total and rename.entry.size > usage.free - staging_room.HEADROOM:
+            raise OSError(errno.EAGAIN, NO_ROOM_FOR_COPY)
+        try:
+            yield from self._copy(rename, rename.old)
+        except OSError as error:
+            if error.errno not in NO_ROOM:
+                raise
+            with contextlib.suppress(OSError):
+                os.unlink(self.staging.path(rename.entry.file))
+            raise OSError(errno.EAGAIN, NO_ROOM_FOR_COPY) from error
 
     def _copy(self, rename: Rename, path: str) -> Steps[None]:
         file = rename.entry.file
@@ -161,7 +178,7 @@ class Renames:
             yield
 
     def separate(self) -> Steps[None]:
-        """Deal with the files whose old name has remained, or has become a conflict copy.
+        """Deal with the files whose old name has remained.
 
         The new name gets a copy. If the file was edited, the new name is removed, and fails.
         """
