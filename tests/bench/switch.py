@@ -57,7 +57,6 @@ def main() -> None:
         for version in range(options.rounds + 1):
             write_version(source, options.files, version)
             for tool, copy in tools.items():
-                os.sync()
                 elapsed, _ = servers.measure(copy, source, root / tool)
                 if version:
                     mixed[tool].append(mixed_seconds(root / tool))

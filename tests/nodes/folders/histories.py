@@ -23,6 +23,7 @@ from tests.nodes.folders.trees import LINK, metadata, read_files, read_tree
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.folders.errors import FolderIncomplete
+from twisted_p2p.store.folders.link_targets import incomplete_paths
 from twisted_p2p.testing import MemoryNetwork
 
 NAMES = "a", "b", "c.txt", ".hidden", "\u00e9 f"
@@ -107,7 +108,10 @@ class FolderHistory:
         return self.receiver.fetch(f"source@{self.publisher.peer}", self.target, delete=True)
 
     def _fetch_while_the_source_changes(self) -> None:
-        """Every file must arrive whose content the source still has at one of its published paths."""
+        """Every file must arrive whose content the source still has at one of its published paths.
+
+        Only a link waits for a file that has failed.
+        """
         published, fetching, failed = self._without_skipped(read_files(self.source)), self._fetch(), dict[str, str]()
         intact = dict(published)
         for _ in range(self.rng.randint(1, 4)):
@@ -127,9 +131,12 @@ class FolderHistory:
         except FolderIncomplete as error:
             failed = error.result.failed
         arrived = read_files(self.target)
+        links = {path: os.fsdecode(data[len(LINK) :]) for path, data in published.items() if data.startswith(LINK)}
+        waiting_links = links.keys() & incomplete_paths(failed.keys() - links.keys(), links)
         for path, content in published.items():
             assert arrived.get(path) == content or path in failed, f"{path} is wrong, but was not reported"
-            assert path not in failed or content not in intact.values(), f"{path} was held up: {failed[path]}"
+            may_fail = content not in intact.values() or path in waiting_links
+            assert path not in failed or may_fail, f"{path} was held up: {failed[path]}"
 
     def _fetch_and_cut_power(self) -> None:
         """Cut the power after one or two fetches. If the last one has succeeded, nothing may be lost."""

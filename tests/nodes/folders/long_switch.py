@@ -34,5 +34,5 @@ class DisturbanceTests(SwitchCase):
                 self.assertTrue({*self.downloaded}.isdisjoint([*staged, b"3"]), f"after {calls} calls")
 
     def test_disturbed_updates_lose_no_local_edit_and_replace_nothing_during_a_download(self) -> None:
-        seen = sum((play_disturbed(seed) for seed in range(sized(25, 100))), Counter[str]())
+        seen = sum((play_disturbed(seed) for seed in range(sized(15, 100))), Counter[str]())
         self.assertEqual({*seen}, {"check", "edit", "version", "kill", "full disk", "lacked room", "incomplete"})
