@@ -12,7 +12,7 @@ import os
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -20,8 +20,9 @@ from unittest import mock
 
 from tests.nodes.folders.histories import FolderHistory, InjectedCrash, crashing
 from tests.nodes.folders.small_disks import SmallDisks, bytes_used, without_hard_links
-from tests.nodes.folders.trees import read_files
+from tests.nodes.folders.trees import LINK, read_files
 from twisted_p2p import FileError, FolderIncomplete
+from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.nodes.folders import update_run
 from twisted_p2p.nodes.folders.content_download import FolderTransfer
 from twisted_p2p.store.folders import file_updates, staging, staging_room, target_state
@@ -130,8 +131,9 @@ class DisturbedHistory(FolderHistory):
 
     @contextlib.contextmanager
     def _observing(self) -> Iterator[None]:
-        """Call `_between_steps` between all steps of an update, including those of the switch."""
+        """Call `_between_steps` between all steps of an update, and edit files that are about to be replaced."""
         run_steps, compare, download = TargetEditor.run, FolderUpdate.compare, FolderTransfer.run
+        place = TargetEditor.place
         real_calls = {name: getattr(os, name) for name in ("unlink", "rename", "mkdir", "rmdir", "utime")}
 
         def observed_steps(editor: TargetEditor, steps: Any) -> Any:
@@ -145,6 +147,11 @@ class DisturbedHistory(FolderHistory):
                     except StopIteration as end:
                         return end.value
                     yield
+
+        def observed_place(editor: TargetEditor, entry: FolderEntry, *arguments: Any) -> Any:
+            if self.rng.random() < 2 * self.edit_rate:
+                self._edit(lambda: self._overwrite(entry.path))
+            return place(editor, entry, *arguments)
 
         def observed_compare(update: FolderUpdate) -> Any:
             self.old_files = read_files(self.target)
@@ -160,6 +167,7 @@ class DisturbedHistory(FolderHistory):
 
         with (
             mock.patch.object(TargetEditor, "run", observed_steps),
+            mock.patch.object(TargetEditor, "place", observed_place),
             mock.patch.object(FolderUpdate, "compare", observed_compare),
             mock.patch.object(FolderTransfer, "run", observed_download),
             mock.patch.object(update_run, "_log"),
@@ -171,17 +179,27 @@ class DisturbedHistory(FolderHistory):
     def _between_steps(self) -> None:
         self._check_old_files()
         if self.rng.random() < self.edit_rate:
-            self.seen["edit"] += 1
-            self._check_no_edit_is_lost()
-            before = read_files(self.target)
-            self._change(self.target, lambda: b"local:" + self.rng.randbytes(11))
-            after = read_files(self.target)
-            self.edits = {content for content in after.values() if content.startswith(b"local:")}
-            self.old_files = {path: old for path, old in self.old_files.items() if before.get(path) == after.get(path)}
+            self._edit(lambda: self._change(self.target, self._local_content))
         if self.rng.random() < self.version_rate:
             self.seen["version"] += 1
             self._change(self.source, self._published_content)
             self.publisher.share(self.source).addErrback(lambda _: None)
+
+    def _local_content(self) -> bytes:
+        return b"local:" + self.rng.randbytes(11)
+
+    def _overwrite(self, path: str) -> None:
+        if not read_files(self.target).get(path, LINK).startswith(LINK):
+            (self.target / path).write_bytes(self._local_content())
+
+    def _edit(self, change: Callable[[], None]) -> None:
+        self.seen["edit"] += 1
+        self._check_no_edit_is_lost()
+        before = read_files(self.target)
+        change()
+        after = read_files(self.target)
+        self.edits = {content for content in after.values() if content.startswith(b"local:")}
+        self.old_files = {path: old for path, old in self.old_files.items() if before.get(path) == after.get(path)}
 
     def _check_old_files(self) -> None:
         if self.has_room and self.is_downloading:

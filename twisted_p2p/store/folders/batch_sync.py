@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -36,9 +37,14 @@ def drop_cached_content(path: str) -> None:
 
 def _sync_file(path: str) -> None:
     # A user's file may be read-only, or deleted by now.
-    with contextlib.suppress(FileNotFoundError, PermissionError):
-        # Windows syncs only files that are open for writing.
-        opened = user_files.open(path, disk.NO_LINK | (os.O_RDWR if sys.platform == "win32" else 0))
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError, PermissionError):
+        try:
+            # Windows syncs only files that are open for writing.
+            opened = user_files.open(path, disk.NO_LINK | (os.O_RDWR if sys.platform == "win32" else 0))
+        except OSError as error:
+            if error.errno == errno.ELOOP:
+                return  # The user has replaced it with a link.
+            raise
         try:
             disk.sync(opened)
         finally:
