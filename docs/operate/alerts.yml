@@ -93,6 +93,14 @@ groups:
           summary: "{{ $labels.instance }} has messages that no other peer has confirmed for ten minutes"
           description: "They exist only on that machine. Run p2p doctor there, and check its network connection."
 
+      - alert: P2PFolderStale
+        expr: max by (job, instance, entry, code) (p2p_follow_problem) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no current copy of followed folder {{ $labels.entry }}: {{ $labels.code }}"
+          description: "Run p2p doctor on that machine for the folder and the cause."
+
       - alert: P2PLinksEnd
         expr: sum by (job, instance) (rate(p2p_links_ended_total[10m])) > 1 or sum by (job, instance) (rate(p2p_refused_total[10m])) > 1
         for: 10m

@@ -121,3 +121,18 @@ tests:
               summary: "stuck has messages that no other peer has confirmed for ten minutes"
               description: "They exist only on that machine. Run p2p doctor there, and check its network connection."
       - {alertname: P2PUnsent, eval_time: 17m, exp_alerts: []}
+
+  - name: a followed folder that stays stale, and one whose update has failed for a moment
+    interval: 1m
+    input_series:
+      - {series: 'p2p_follow_problem{job="p", instance="mirror", entry="1", code="fetch"}', values: "0x4 1x3 0x20"}
+      - {series: 'p2p_follow_problem{job="p", instance="mirror", entry="2", code="stale"}', values: "0x4 1x25"}
+    alert_rule_test:
+      - {alertname: P2PFolderStale, eval_time: 8m, exp_alerts: []}
+      - alertname: P2PFolderStale
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: p, instance: mirror, entry: "2", code: stale}
+            exp_annotations:
+              summary: "mirror has no current copy of followed folder 2: stale"
+              description: "Run p2p doctor on that machine for the folder and the cause."

@@ -10,6 +10,7 @@ import pytest
 
 from tests.live.browser import PROGRAM, Browser
 from tests.live.processes import TIMEOUT
+from tests.live.web.live_page import page_of
 from twisted_p2p import FileError, Network
 
 MARKUP = "<img src=x onerror=alert(1)>"
@@ -62,3 +63,24 @@ def test_files_tab_follows_a_limited_transfer_and_shows_names_as_text(tmp_path: 
         page.type("PHOT")
         page.wait("document.querySelector('#offers ul').textContent === 'photos/1 file, 4 bytes'")
         assert page.logged_errors == []
+
+
+@pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
+def test_files_tab_shows_each_followed_folder_without_its_path(peers, tmp_path: Path) -> None:
+    (source := tmp_path / "source").mkdir()
+    (source / "file").write_bytes(b"content")
+    with Network(genesis=True) as publisher, Browser(tmp_path) as browser:
+        version = publisher.share(source, MARKUP)["version"]
+        (file := tmp_path / "peer.toml").write_text(
+            f'''join = "127.0.0.1:{publisher.port}"
+            follow = [
+                {{folder = "{MARKUP}@{publisher.id}", target = "private-place"}},
+                {{folder = "unplugged@{publisher.id}", target = "private-disk/copy"}},
+            ]''',
+            encoding="utf-8",
+        )
+        page = browser.open(page_of(peers.peer("--config", str(file), "--web", "0", "--port", "0")), width=390)
+        page.run("document.getElementById('tab-files').click()")
+        page.wait(rf"/version {version} · confirmed \d+ s ago/.test(document.getElementById('followed').textContent)")
+        assert all(text in page.text for text in (MARKUP, "no version yet", "its disk is not available")), page.text
+        assert ("private-" in page.text, page.run(FITS), page.logged_errors) == (False, True, [])

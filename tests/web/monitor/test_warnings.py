@@ -21,6 +21,7 @@ from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import LogError
+from twisted_p2p.nodes.folders.following import FolderFollower, FollowEntry
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.settings import Settings
 from twisted_p2p.system import machine
@@ -320,6 +321,7 @@ class MetricsTests(FindingsCase):
     def test_alerts_and_dashboard_use_only_exported_metrics(self) -> None:
         self.refuse(RefusalReason.DENIED)
         self.vitals.disk.free = 1
+        self.findings.followers = [FolderFollower(FollowEntry("a", "b", "c"), self.vitals.node, self.vitals.date)]
         known = {name[0] for name in self.metrics()}
         alerts = (DOCS / "alerts.yml").read_text(encoding="utf-8")
         panels = json.loads((DOCS / "dashboard.json").read_text(encoding="utf-8"))["panels"]

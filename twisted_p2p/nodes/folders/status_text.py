@@ -1,4 +1,4 @@
-"""Describes the `status` of an entry of `shared_folders`, for `p2p share` and `p2p doctor`."""
+"""Describes the status of shared, fetched and followed folders, for the `p2p` command and the log."""
 
 from __future__ import annotations
 
@@ -6,6 +6,10 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from twisted_p2p.nodes.user_text import span_text
+
+PUBLISHER_DIGITS = 32
+"""The length of the peer id prefix in a printed name. It is too long for another peer to generate a matching key."""
 _MAX_NAMED_PATHS = 3
 
 
@@ -13,7 +17,7 @@ def folder_problems(status: Mapping[str, Any]) -> list[str]:
     """Return a sentence for each reason why a folder may not be up to date."""
     problems = path_summary("Not fetched:", status["failed"]) or [status["error"]] * bool(status["error"])
     if problems and status["updated"]:
-        problems.append(f"Last success: {time.strftime('%Y-%m-%d %H:%M:%S UTC', time.gmtime(status['updated']))}.")
+        problems.append(f"Last success: {date_text(status['updated'])}.")
     return problems + ["The publisher has not confirmed this version."] * (not status["confirmed"])
 
 
@@ -22,3 +26,28 @@ def path_summary(title: str, reasons: Mapping[str, str]) -> list[str]:
     named = [f"{path} ({reasons[path]})" for path in sorted(reasons)[:_MAX_NAMED_PATHS]]
     more = len(reasons) - len(named)
     return [f"{title} {', '.join(named)}{f' and {more:,} more' if more else ''}."] if named else []
+
+
+def follower_text(follower: Mapping[str, Any]) -> str:
+    """Describe an item of the status field `followed`."""
+    group = f" of the group {follower['group']}" if follower["group"] else ""
+    target = f" in {follower['target']}" if "target" in follower else ""
+    parts = [f"version {follower['version']}" if follower["version"] else "no version yet"]
+    if follower["confirmed"] is not None:
+        parts.append(f"confirmed {span_text(follower['confirmed_ago'])} ago")
+    elif follower["version"]:
+        parts.append("never confirmed")
+    if follower["fetching"]:
+        parts.append("updating")
+    text = f"{follower['name']}@{follower['publisher'][:PUBLISHER_DIGITS]}{group}{target}: {', '.join(parts)}"
+    return f"{text}. {follower['error']}" if follower["error"] else text
+
+
+def conflict_text(path: str, copy: str, is_dry_run: bool = False) -> str:
+    """Return the sentence that reports a conflict copy."""
+    return f"Conflict: the local {path} {'would be' if is_dry_run else 'was'} kept as {copy}."
+
+
+def date_text(date: float) -> str:
+    """Format a Unix time."""
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(date))

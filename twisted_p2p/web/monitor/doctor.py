@@ -33,9 +33,10 @@ CHECKS = {
     "members": ("list-not-enforced", "list-lost"),
     "groups": ("group-failed", "group-split", "group-unhealthy"),
     "folders": ("folder-paused",),
+    "follow": ("folder-stale",),
 }
 """The warning codes that each check covers."""
-_AT_ONCE = ("not-joined", "list-not-enforced")
+_AT_ONCE = ("not-joined", "list-not-enforced", "folder-stale")
 """The warnings that are reported without their usual delay, so that a peer that has just started does not pass."""
 
 

@@ -1,4 +1,4 @@
-/** The Files tab: fetches with their progress and piece maps, uploads, the rates per peer, and what is shared. */
+/** The Files tab: followed folders, fetches with their progress and piece maps, uploads, the rates per peer, and what is shared. */
 
 import { get } from "./api.js";
 import { clock, formatDuration, formatInteger, formatSize, line, make, plural, shorten } from "./words.js";
@@ -54,6 +54,14 @@ function fetchRow(each) {
   return make("li", "", nameOf(each), state, ...barOf(each), ...errorOf(each));
 }
 
+function followerRow(each) {
+  const parts = [each.version ? `version ${each.version}` : "no version yet"];
+  if (each.confirmed_ago !== null) parts.push(`confirmed ${formatDuration(each.confirmed_ago)} ago`);
+  else if (each.version) parts.push("never confirmed");
+  if (each.fetching) parts.push("updating");
+  return make("li", "", nameOf({ ...each, kind: "folder" }), make("small", "", parts.join(" · ")), ...errorOf(each));
+}
+
 function uploadRow(each) {
   const amount = each.size ? ` · ${formatSize(each.sent)} of ${formatSize(each.size)} sent` : "";
   return make("li", "", nameOf(each), make("small", "theirs", `to ${each.to} · ${formatRate(each.rate)}${amount}`));
@@ -94,7 +102,7 @@ export class FilePanel {
     if (number === this.#latest) this.show(found);
   }
 
-  show({ upload_limit: limit, running, fetches, uploads, peers, matches, shared }) {
+  show({ upload_limit: limit, followed, running, fetches, uploads, peers, matches, shared }) {
     const find = selector => this.box.querySelector(selector);
     const peerName = peer => this.network.peers.get(peer)?.name ?? peer.slice(0, 8);
     const total = (field, verb) => {
@@ -103,6 +111,9 @@ export class FilePanel {
     };
     const traffic = [...total("down", "Down"), ...total("up", "Up")].join(" · ") || "No file traffic";
     find("#totals").textContent = `${traffic} · ${limit ? `upload limit ${formatSize(limit)}/s` : "no upload limit"}`;
+
+    find("#followed").hidden = !followed.length;
+    showList(find("#followed ul"), followed, followerRow);
 
     find("#fetches").hidden = !fetches.length;
     find("#fetches small").textContent = running ? `${formatInteger(running)} running` : "";

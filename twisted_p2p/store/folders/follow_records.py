@@ -1,0 +1,54 @@
+"""Persists how up to date each followed folder is, so that a restart does not hide a stale copy."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+from pathlib import Path
+
+import attrs
+import msgspec
+
+from twisted_p2p.store.datadir import make_durable_folder
+from twisted_p2p.store.folders.file_hashing import replace_file
+
+
+class FollowRecord(msgspec.Struct, frozen=True):
+    """The content of a `.follow` file. It is only displayed, and never decides what is fetched.
+
+    Attributes:
+        folder: NAME@PUBLISHER, as the entry gives it.
+        since: The Unix time at which the peer began to follow the folder.
+        version: The last version that was fetched completely, or 0.
+        confirmed: The Unix time at which the publisher last confirmed that the copy is current, or 0.
+    """
+
+    folder: str
+    since: float
+    version: int = 0
+    confirmed: float = 0.0
+
+
+@attrs.frozen
+class FollowRecordFile:
+    """The record of one target. Every method blocks on the disk of the data directory."""
+
+    path: Path
+
+    @classmethod
+    def of(cls, data_dir: Path, target: str) -> FollowRecordFile:
+        """Return the file for an absolute path."""
+        return cls(data_dir / "folders" / f"{hashlib.sha256(os.fsencode(target)).hexdigest()[:32]}.follow")
+
+    def load(self, folder: str) -> FollowRecord | None:
+        """Return the record, or None if it is missing, damaged, or describes another folder."""
+        with contextlib.suppress(OSError, ValueError, RecursionError, msgspec.DecodeError):
+            record = msgspec.json.decode(self.path.read_bytes(), type=FollowRecord)
+            return record if record.folder == folder else None
+        return None
+
+    def save(self, record: FollowRecord) -> None:
+        """Replace the record. Raises OSError."""
+        make_durable_folder(self.path.parent)
+        replace_file(str(self.path), msgspec.json.encode(record), is_durable=True)
