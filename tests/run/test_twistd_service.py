@@ -88,6 +88,7 @@ class FakeNode:
     address = ("127.0.0.1", 7)
     port = 7
     nodes_in_network = ({"peer": A}, {"peer": B})
+    connections = ({"peer": B},)
 
     def __init__(self, steps: list[str]) -> None:
         self.steps = steps
@@ -223,6 +224,17 @@ class PeerProcessTests(SynchronousTestCase):
         self.assertIn("p2p run --join 127.0.0.1:7", "\n".join(self.texts()))
         del self.log[:]
         self.node.joined.callback(None)
+        self.assertEqual(self.texts(), ["Joined the network p2p: 2 peers, including this peer."])
+
+    def test_peer_that_restarts_alone_logs_its_join_only_with_the_first_neighbour(self) -> None:
+        self.started()
+        del self.log[:]
+        neighbours, self.node.connections = self.node.connections, []
+        self.node.joined.callback(None)
+        self.assertEqual(self.texts(), [])
+        self.node.connections = neighbours
+        for callback in 2 * self.node.change:
+            callback(Changed(Kind.LINK_UP, B))
         self.assertEqual(self.texts(), ["Joined the network p2p: 2 peers, including this peer."])
 
     def test_expelled_peer_that_continues_alone_does_not_log_a_join(self) -> None:
