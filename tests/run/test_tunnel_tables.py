@@ -59,6 +59,22 @@ class TunnelTableTests(ConfigFileCase):
         }.items():
             self.assertIn(expected, self.error(text))
 
+    def test_error_ends_with_advice_only_if_that_corrects_the_mistake(self):
+        for text, ending in {
+            "lan = True": "in lower case.",
+            "lan = yes # or no\n": "in lower case.",
+            "network = Team\n": 'as in retention = "16M".',
+            "retention = 16M\n": 'as in retention = "16M".',
+            'data-dir = "C:\\Users"\n': "Windows paths in single quotes.",
+            'data-dir = "C:\\p2p"\n': "Windows paths in single quotes.",
+            FORWARD + 'peer = "nas"\n': "needs a header of its own.",
+            "[protocol]\n[protocol]\n": "needs a header of its own.",
+            "[protocol\n": "(at line 1, column 10).",
+            "lan\n": "(at line 1, column 4).",
+            FORWARD.replace("listen", "port"): "The keys are: peer, name, listen.",
+        }.items():
+            self.assertEqual(self.error(text)[-len(ending) :], ending)
+
     def test_allow_all_prevents_the_start_only_in_an_open_network(self):
         network = MemoryNetwork()
         founder, newcomer = network.node(), network.node(start=False)

@@ -26,11 +26,13 @@ def shown(text: str) -> str:
 
 def check_keys(table: dict[str, Any], required: list[str], optional: list[str], options: Collection[str]) -> None:
     """Raise ValueError for an unknown or a missing key. `options` are the top-level keys of the file."""
-    keys = [*required, *optional]
+    keys, missing = [*required, *optional], [key for key in required if key not in table]
     if unknown := [key for key in table if key not in keys]:
-        advice = " The peer's options belong above the first table." if unknown[0] in options else ""
+        # While a key is missing, the unknown one was probably meant in its place, as `port` for `listen`.
+        is_option = unknown[0] in options and not missing
+        advice = " The peer's options belong above the first table." if is_option else ""
         raise ValueError(f"Unknown key {shown(unknown[0])}. The keys are: {', '.join(keys)}.{advice}")
-    if missing := [key for key in required if key not in table]:
+    if missing:
         raise ValueError(f"The key {missing[0]} is missing.")
 
 
