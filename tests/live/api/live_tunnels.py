@@ -19,6 +19,7 @@ from twisted.internet import tcp
 from tests.live.browser import PROGRAM, Browser
 from tests.live.manual.live_examples import DOCS, page_block
 from tests.live.processes import TIMEOUT, free_port, wait_until
+from tests.live.web.live_page import page_of
 from tests.released import RELEASES, unpack
 from twisted_p2p import AsyncNetwork, CannotListen, Network, P2PError, TunnelRefused
 from twisted_p2p.net.listen_address import pausable_sockets
@@ -36,6 +37,13 @@ with Network() as peer:
     print(peer.id)
     exec(sys.argv[2])
 """
+BROKEN_WORDS = r"""[...document.querySelectorAll("#tunnels td")].flatMap(({firstChild: text}) =>
+    [...text.data.matchAll(/\S+/g)].filter(({0: word, index}) => {
+        const range = new Range();
+        range.setStart(text, index);
+        range.setEnd(text, index + word.length);
+        return range.getClientRects().length > 1;
+    }).map(([word]) => word))"""
 
 
 @pytest.fixture
@@ -365,3 +373,21 @@ def test_web_ui_lists_the_connections_by_id_and_not_by_nickname(ann, bob, pair, 
         rows = f"pairfrom {bob.id[:8]}direct12.5 kB0 bytes" + "sshservedidle00 bytes0 bytes"
         page.wait(f"document.querySelector('#tunnels tbody').textContent === {rows!r}")
         assert page.logged_errors == []
+
+
+@pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
+def test_web_ui_shows_a_forward_once_with_its_port_and_member_name_in_whole_words(peers, tmp_path):
+    with Network(genesis=True, data_dir=tmp_path / "founder") as founder, Network(data_dir=tmp_path / "home") as home:
+        home.join_network(founder.invite(name="Workstation"))
+        home.serve_tunnel("ssh", lambda sock, _: sock.recv(1), allow=lambda _: True)
+        port, entry = free_port(), '[[forward]]\npeer = "workstation"\nname = "ssh"\nlisten = '
+        (file := tmp_path / "peer.toml").write_text(f'join = "{founder.invite(name="laptop")}"\n{entry}{port}', "utf-8")
+        laptop = peers.peer("--config", str(file), "--web", "0", "--port", "0", "--data-dir", str(tmp_path / "laptop"))
+        laptop.wait("ready")
+        with Browser(tmp_path) as browser, socket.create_connection(("127.0.0.1", port)):
+            page = browser.open(page_of(laptop), width=390)
+            page.wait("!document.getElementById('tab-tunnels').hidden")
+            page.run("document.getElementById('tab-tunnels').click()")
+            row = f"ssh :{port}to Workstationdirect10 bytes0 bytes"
+            page.wait(f"document.querySelector('#tunnels tbody').textContent === {row!r}")
+            assert page.run(BROKEN_WORDS) == []

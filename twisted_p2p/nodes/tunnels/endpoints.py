@@ -67,7 +67,7 @@ def _check_node(node: Node) -> Node:
 
 @implementer(IListeningPort)
 class _TunnelPort:
-    peer = ""
+    peer, port = "", 0
 
     def __init__(self, node: Node, address: TunnelAddress, allow: Callable[[str], bool], factory: Any) -> None:
         self._node, self._address, self._allow, self._factory, self.name = node, address, allow, factory, address.name

@@ -1,14 +1,16 @@
 /** The Tunnels tab: lists the served and forwarded tunnels, and their open connections. */
 
-import { formatInteger, formatSize, make } from "./words.js";
+import { formatInteger, formatSize, line, make } from "./words.js";
 
-const COLUMNS = ["tunnel", "peer", "path", "connections", "received", "sent"];
+const COLUMNS = ["tunnel", "peer", "path", "open", "received", "sent"];
 
-function row({ name, served, peer, path, connections, received, sent }) {
-  // Any peer can choose a nickname, so only the id tells who uses a tunnel.
-  const who = peer && `${served ? "from" : "to"} ${peer.slice(0, 8)}`;
-  const cells = [name, who || "served", path || "idle", formatInteger(connections), ...[received, sent].map(formatSize)];
-  const element = make("tr", "", ...cells.map(content => make("td", "theirs", content)));
+function row({ name, served, peer, member, ports = [], path, connections, received, sent }) {
+  // Any peer can choose a nickname, so only the member list or the id tells who uses a tunnel.
+  const who = peer && `${served ? "from" : "to"} ${member ? line(member) : peer.slice(0, 8)}`;
+  const tunnel = name + ports.map(port => ` :${port}`).join("");
+  const figures = [path || "idle", formatInteger(connections), ...[received, sent].map(formatSize)];
+  const names = [tunnel, who || "served"].map(text => make("td", "theirs", text));
+  const element = make("tr", "", ...names, ...figures.map(text => make("td", "", text)));
   element.title = peer;
   return element;
 }
