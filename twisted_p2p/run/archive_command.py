@@ -85,7 +85,12 @@ def archive(words: Sequence[str]) -> int:
             writer.start()
             process.findings.extra_checks.append(partial(_warnings, writer))
             # History queries use their own connection and thread, so that readers never delay the writer.
-            pages = PageServer(_open_archive_database(addresses, options, group), reading.call, writer.is_withheld)
+            pages = PageServer(
+                _open_archive_database(addresses, options, group),
+                reading.call,
+                writer.is_withheld,
+                progress_of=writer.progress_of,
+            )
             pages.compresses = options.protocol.compression > 0
             node.directs.set_internal_handler(TOPIC, pages.answer)
             for end in (writer.stop, worker.stop, reading.stop):

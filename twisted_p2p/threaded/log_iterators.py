@@ -8,7 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, cast
 
 from twisted.internet.defer import Deferred
 
@@ -18,8 +18,16 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.threaded.node_thread import NodeThread
 
 if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
     from twisted_p2p.nodes.archive.history_reader import HistoryProgress, HistoryReader
     from twisted_p2p.nodes.reader import Item, MessageReader
+
+    ItemT = TypeVar("ItemT", default=Item)
+else:
+    from typing import TypeVar  # it supports a default only from Python 3.13
+
+    ItemT = TypeVar("ItemT")
 
 Batch = Future["list[Item]"]
 
@@ -28,7 +36,7 @@ class ThreadSafeReader:
     """Wraps a reader that runs in the reactor thread, and hands each of its items to exactly one consumer."""
 
     def __init__(
-        self, node_thread: NodeThread, make: Callable[[Node], MessageReader | HistoryReader], timeout: float | None
+        self, node_thread: NodeThread, make: Callable[[Node], MessageReader | HistoryReader[Any]], timeout: float | None
     ) -> None:
         """Start reading.
 
@@ -95,7 +103,7 @@ def _items_of(batch: Batch) -> list[Item]:
         return []  # the peer was stopped
 
 
-class Messages:
+class Messages(Generic[ItemT]):
     """An iterator of messages and gaps, returned by `Network.messages`.
 
     Several threads can share the iterator. Each item then goes to only one of them.
@@ -115,10 +123,10 @@ class Messages:
         """
         self._reading, self._reports, self._progress = reading, reports, progress
 
-    def __iter__(self) -> Messages:
+    def __iter__(self) -> Messages[ItemT]:
         return self
 
-    def __next__(self) -> Item:
+    def __next__(self) -> ItemT:
         """Block until the next message or gap is available, and return it."""
         self._reading.node_thread.check_thread()
         found = self._reading.next()
@@ -133,7 +141,7 @@ class Messages:
             raise StopIteration
         if self._reports and self._progress is not None:
             self._progress(self._reports.pop())
-        return found
+        return cast("ItemT", found)
 
     def close(self) -> None:
         """Stop reading, which ends any loop over this iterator."""
@@ -143,7 +151,7 @@ class Messages:
         self.close()
 
 
-class AsyncMessages:
+class AsyncMessages(Generic[ItemT]):
     """An asynchronous iterator of messages and gaps, returned by `AsyncNetwork.messages`.
 
     Cancelling a wait loses no item. Several tasks can share the iterator. Each item then goes to only one of them.
@@ -153,10 +161,10 @@ class AsyncMessages:
         """Create the iterator. Only `AsyncNetwork` should call this."""
         self._reading = reading
 
-    def __aiter__(self) -> AsyncMessages:
+    def __aiter__(self) -> AsyncMessages[ItemT]:
         return self
 
-    async def __anext__(self) -> Item:
+    async def __anext__(self) -> ItemT:
         """Wait for the next message or gap, and return it."""
         found = self._reading.next()
         while isinstance(found, Future):
@@ -167,7 +175,7 @@ class AsyncMessages:
             found = self._reading.next(found)
         if found is None:
             raise StopAsyncIteration
-        return found
+        return cast("ItemT", found)
 
     def close(self) -> None:
         """Stop reading, which ends any loop over this iterator."""

@@ -63,7 +63,9 @@ class Archive:
         database = open_sqlite(self.path, "p2p")
         self.cleanup(database.close)
         self.writer = ArchiveWriter(self.node, database, self.network.world, lambda f: execute(f), print)
-        server = PageServer(database, lambda f: execute(f), lambda: self.writer.is_filling)
+        server = PageServer(
+            database, lambda f: execute(f), lambda: self.writer.is_filling, progress_of=self.writer.progress_of
+        )
 
         def answer(direct: Direct) -> Any:
             if self.is_old and "after" not in direct.message:

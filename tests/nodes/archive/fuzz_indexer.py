@@ -1,0 +1,318 @@
+"""Fuzzes an indexer that resumes with `all_messages(after=offsets)`, in virtual time.
+
+    python -m tests.nodes.archive.fuzz_indexer [--first 0] [--seeds 1000] [--verbose]
+
+Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart and
+start late, cuts the power of senders, and broadcasts invalid messages. At the end, the indexer must have each archived
+message once and in its sender's order, and no gap that an archive could have filled.
+"""
+
+from __future__ import annotations
+
+import argparse
+import random
+import sys
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import attrs
+
+from tests.nodes.archive.indexer import Indexer, LaggingArchive
+from twisted_p2p import LAN, Gap, History, Message, Node
+from twisted_p2p.core.queries import positions_of
+from twisted_p2p.nodes.archive import page_server
+from twisted_p2p.nodes.archive.bundle_ranges import BundlePosition
+from twisted_p2p.testing import MemoryNetwork
+
+STEPS = 10
+PAUSES = (0.05, 0.05, 0.5, 2, 2, 8, 20)
+"""Seconds between two steps."""
+LONG_PAUSE = 650
+"""Seconds that outlast the reader's wait, and in which peers with short limits forget a departed sender."""
+FINAL_WAIT = 1_500
+INVALID = "invalid"
+
+
+class Run:
+    """One seed."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng = rng = random.Random(seed)
+        self.is_forgetful = rng.random() < 0.06
+        config = attrs.evolve(LAN, retention_count=rng.choice([5, 5, 20, 1000]), ban_time=5.0, ban_max=10.0)
+        if self.is_forgetful:
+            config = attrs.evolve(config, retention_age=60.0, departed_keep=120.0)
+        self.network = MemoryNetwork(seed, config=config)
+        self.hub = self.network.node()
+        self.senders = [self.hub, self.network.node()]
+        self.nodes = [*self.senders]
+        self.archives = list[LaggingArchive]()
+        self.schedule, self.counts = list[str](), Counter[str]()
+        self.repairs = dict[object, Callable[[], object]]()
+        """How to end each current fault, by its subject."""
+        self.sent = dict[BundlePosition, list[Message]]()
+        self.may_be_late = set[BundlePosition]()
+        """The bundles that their sender has lost."""
+        self.witnesses = dict[Gap, int]()
+        """How many archives existed when each gap was reported."""
+        self.topic = rng.choice([None, "entry"])
+        self.indexer = Indexer(self.network, own=True, topic=self.topic)
+        self.indexer.on_item = self._on_item
+        self.violations = list[str]()
+
+    def play(self) -> list[str]:
+        """Run the schedule, and return the violations."""
+        self.network.settle()
+        if self.rng.random() < 0.6:
+            self.add_archive()
+        self.send()
+        self.start_indexer(self.new_node(start=False))
+        faults = [self.kill_indexer] * 3 + [self.lag_archive] * 3 + [self.add_archive, self.kill_archive] * 2
+        faults += [self.partition, self.cut_power] * 2 + [self.suspend_indexer, self.slow_down, self.visit]
+        long_step = self.rng.randrange(STEPS) if self.is_forgetful else None
+        for step in range(STEPS):
+            for subject in [*self.repairs]:
+                if self.rng.random() < 0.35:
+                    self.repair(subject)
+            self.rng.choice(faults)()
+            self.send()
+            seconds = LONG_PAUSE if step == long_step else self.rng.choice(PAUSES)
+            self.schedule.append(f"wait {seconds}")
+            self.network.advance(seconds)
+        self.finish()
+        for archive in self.archives:
+            archive.close()
+        return self.violations
+
+    def note(self, fault: str) -> None:
+        self.schedule.append(fault)
+        self.counts[fault] += 1
+
+    def repair(self, subject: object) -> None:
+        self.schedule.append(f"repair {subject}")
+        self.repairs.pop(subject)()
+
+    def new_node(self, **options: Any) -> Node:
+        self.nodes.append(self.network.node(**options))
+        return self.nodes[-1]
+
+    def restart(self, node: Node, **options: Any) -> Node:
+        self.nodes.append(self.network.restart(node, **options))
+        return self.nodes[-1]
+
+    # --- senders
+
+    def send(self, senders: list[Node] | None = None) -> None:
+        count = self.rng.choice([0, 1, 3, 8, 12])
+        self.schedule.append(f"send {count}")
+        for _ in range(count):
+            sender = self.rng.choice(senders or self.senders)
+            if sender.is_joining:
+                continue
+            own = sender.messages(own=True)
+            for topic in self.rng.choice([["entry"], ["entry"], ["other"], ["entry", "entry", "other", "entry"]]):
+                is_invalid = sender is not self.hub and self.rng.random() < 0.03
+                sender.broadcast(INVALID if is_invalid else self.rng.getrandbits(60), topic)
+            self.network.advance(0.02)
+            for item in self.network.result(own.next_batch(0)):
+                if isinstance(item, Message) and item.origin == sender.peer:
+                    self.sent.setdefault((item.origin, item.epoch, item.seq), []).append(item)
+
+    def cut_power(self) -> None:
+        self.note("power failure")
+        old = self.senders[1]
+        disk = self.network._peers[old]
+        disk.write_back()
+        self.send([old])
+        self.network.kill(old)
+        disk.lose_power()
+        new = self.senders[1] = self.restart(old)
+        positions = positions_of(new.shell.core)
+        self.may_be_late |= {each for each in self.sent if each[0] == new.peer and each[2] >= positions.of(each[:2])}
+
+    def visit(self) -> None:
+        self.note("visitor")
+        visitor = self.new_node()
+        self.network.advance(1)
+        self.send([visitor])
+        self.network.kill(visitor)
+
+    def partition(self) -> None:
+        if "partition" not in self.repairs:
+            self.note("partition")
+            cut = self.rng.choice([self.indexer.node, self.senders[1], *(each.node for each in self.archives)])
+            self.network.partition([cut], [each for each in self.nodes if each.peer != cut.peer])
+            self.repairs["partition"] = self.network.heal
+
+    # --- archives
+
+    def add_archive(self) -> None:
+        # Peers with short limits would forget an archive that is down, and rightly not wait for it.
+        if len(self.archives) < (1 if self.is_forgetful else 2):
+            self.note("late archive" if self.sent else "archive")
+            node = self.new_node(about={"roles": "archive"}, history=self.rng.choice([History(), History(), None]))
+            self.archives.append(LaggingArchive(self.network, node, is_released=self.rng.random() < 0.4))
+            self.network.advance(1)
+
+    def healthy_archive(self) -> int | None:
+        return self.rng.choice([number for number in range(len(self.archives)) if number not in self.repairs] or [None])
+
+    def lag_archive(self) -> None:
+        if (number := self.healthy_archive()) is not None:
+            self.note("lagging archive")
+            self.archives[number].lag()
+            self.repairs[number] = self.archives[number].catch_up
+
+    def kill_archive(self) -> None:
+        if (number := self.healthy_archive()) is not None:
+            self.note("killed archive")
+            self.archives[number].kill()
+            self.repairs[number] = partial(self.restart_archive, self.archives[number])
+
+    def restart_archive(self, archive: LaggingArchive) -> None:
+        archive.restart()
+        self.nodes.append(archive.node)
+
+    # --- the indexer
+
+    def start_indexer(self, node: Node) -> None:
+        node.validate(lambda message: message.value != INVALID)
+        node.startService()
+        self.indexer.start(node)
+
+    def kill_indexer(self) -> None:
+        if "indexer" in self.repairs:
+            return
+        # The process hangs at a random item, which is often inside a bundle.
+        self.indexer.budget = self.rng.randrange(6)
+        self.send()
+        self.network.kill(self.indexer.node)
+        self.indexer.budget = float("inf")
+        if self.rng.random() < 0.3:
+            self.note("lost data directory")
+            self.repairs["indexer"] = lambda: self.start_indexer(self.new_node(start=False))
+        else:
+            self.note("killed indexer")
+            self.repairs["indexer"] = lambda: self.start_indexer(self.restart(self.indexer.node, start=False))
+
+    def suspend_indexer(self) -> None:
+        if "indexer" not in self.repairs:
+            self.note("suspended indexer")
+            self.network.freeze(self.indexer.node)
+            self.repairs["indexer"] = partial(self.network.thaw, self.indexer.node)
+
+    def slow_down(self) -> None:
+        self.note("slow indexer")
+        self.indexer.delay = 1.0
+        self.repairs["delay"] = partial(setattr, self.indexer, "delay", 0.0)
+
+    def _on_item(self, item: Any) -> None:
+        if item.offset <= self.indexer.offsets.get(item.stream, 0):
+            self.violations.append(f"the offset of {item} does not advance")
+        if isinstance(item, Gap):
+            self.witnesses[item] = len(self.archives)
+            self.counts[f"{item.reason} gaps"] += 1
+
+    # --- checks
+
+    def finish(self) -> None:
+        for subject in [*self.repairs]:
+            self.repair(subject)
+        if not self.archives:
+            self.add_archive()
+        self.network.advance(15)
+        for _ in range(FINAL_WAIT // 5):
+            if not self.unprocessed():
+                break
+            self.network.advance(5)
+        self.violations += [f"{each} was never processed" for each in sorted(self.unprocessed())[:3]]
+        if self.indexer.done.called:
+            self.violations.append(f"the loop has ended: {self.indexer.done.result}")
+            self.indexer.done.addErrback(lambda _: None)
+        self.check_rows()
+        self.check_gaps()
+        self.counts.update(type(error).__name__ for error in self.indexer.errors)
+
+    def unprocessed(self) -> set[BundlePosition]:
+        """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost."""
+        due = set[BundlePosition]().union(*(archive.positions() for archive in self.archives))
+        if not any(archive.is_released for archive in self.archives):
+            positions = positions_of(self.indexer.node.shell.core)
+            due |= {each for each in self.sent if each[2] < positions.of(each[:2])}
+        offsets = self.indexer.offsets
+        return {
+            each for each in due & {*self.sent} if offsets.get(self.sent[each][0].stream, 0) < self.sent[each][-1].offset
+        }
+
+    def check_rows(self) -> None:
+        """Up to the offsets, the rows are exactly the wanted messages outside the gaps, in their senders' order."""
+        rows = [item for item in self.indexer.items if isinstance(item, Message)]
+        in_gaps = {(gap.origin, gap.epoch, seq) for gap in self.witnesses for seq in range(gap.first, gap.last + 1)}
+        self.counts["rows"] += len(rows)
+        applied = Counter((row.id, row.offset) for row in rows)
+        self.violations += [f"{each} was applied {count} times" for each, count in applied.items() if count > 1]
+        for position, messages in self.sent.items():
+            is_valid = all(each.value != INVALID for each in messages)
+            for each in messages:
+                is_due = each.offset <= self.indexer.offsets.get(each.stream, 0) and self.topic in (None, each.topic)
+                if (each.id, each.offset) in applied and not (is_due and is_valid):
+                    self.violations.append(f"{each} was applied, but is invalid or unwanted")
+                if (each.id, each.offset) not in applied and is_due and position not in in_gaps:
+                    self.violations.append(f"{each} was skipped silently")
+        newest = dict[str, int]()
+        for row in rows:
+            is_overtaken = row.epoch < newest.setdefault(row.origin, row.epoch)
+            if is_overtaken and not (row.late and (row.origin, row.epoch, row.seq) in self.may_be_late):
+                self.violations.append(f"{row} is out of its sender's order")
+            newest[row.origin] = max(row.epoch, newest[row.origin])
+
+    def check_gaps(self) -> None:
+        """A gap has the right reason, and no archive that existed at the time ever stores a lost bundle."""
+        stored = [archive.positions() for archive in self.archives]
+        for gap, count in self.witnesses.items():
+            # A later archive may find bundles in a log, and the others then copy them.
+            fillable = set[BundlePosition]().union(*stored[:count]).difference(*stored[count:])
+            for position in ((gap.origin, gap.epoch, seq) for seq in range(gap.first, gap.last + 1)):
+                is_invalid = any(each.value == INVALID for each in self.sent.get(position, ()))
+                if gap.reason != "lost" and not (gap.reason == "rejected" and is_invalid):
+                    self.violations.append(f"{gap} has the wrong reason")
+                if gap.reason == "lost" and (position in fillable or not count):
+                    self.violations.append(f"{gap} is false: an archive has seq {position[2]}")
+
+
+def run_seed(seed: int) -> Run:
+    """Play one seed with small pages."""
+    page_bytes, page_server.PAGE_BYTES = page_server.PAGE_BYTES, 2_000
+    try:
+        run = Run(seed)
+        run.play()
+        return run
+    finally:
+        page_server.PAGE_BYTES = page_bytes
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--first", type=int, default=0)
+    parser.add_argument("--seeds", type=int, default=1_000)
+    parser.add_argument("--verbose", action="store_true", help="print the schedule of each failed seed")
+    options = parser.parse_args()
+    counts, failed = Counter[str](), 0
+    for number, seed in enumerate(range(options.first, options.first + options.seeds), 1):
+        run = run_seed(seed)
+        counts += run.counts
+        if run.violations:
+            failed += 1
+            print(f"--first {seed} --seeds 1: {run.violations[0]}", flush=True)
+            if options.verbose:
+                print(*run.violations[1:], ", ".join(run.schedule), *run.indexer.errors[-3:], sep="\n")
+        if number % 100 == 0 or number == options.seeds:
+            print(f"{number} seeds, {failed} failed", flush=True)
+    print(", ".join(f"{name}: {count:,}" for name, count in sorted(counts.items())))
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,120 @@
+"""An indexer and an archive in virtual time, for the tests of `all_messages(after=offsets)`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from twisted.internet.defer import Deferred, execute
+
+from twisted_p2p import Gap, Message, Node, P2PError
+from twisted_p2p.core.wire import read_bundle
+from twisted_p2p.nodes.archive.database import open_sqlite
+from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.waiters import pause
+from twisted_p2p.testing import MemoryNetwork
+
+
+class Indexer:
+    """The loop of the archive guide. Its rows and offsets survive the process, like a database.
+
+    Attributes:
+        items: the messages and gaps, in the order in which they were applied.
+        delay: the seconds that each item takes.
+        budget: the number of items after which the process hangs, so that it can be killed inside a batch.
+    """
+
+    def __init__(self, network: MemoryNetwork, **options: Any) -> None:
+        self._network, self._options = network, options
+        self.items, self.errors = list[Message | Gap](), list[P2PError]()
+        self.offsets = dict[str, int]()
+        self.delay, self.budget = 0.0, float("inf")
+        self.on_item: Callable[[Any], object] | None = None
+
+    @property
+    def values(self) -> list[Any]:
+        """The value of each message, and the seqs and the reason of each gap."""
+        return [(each.first, each.last, each.reason) if isinstance(each, Gap) else each.value for each in self.items]
+
+    def start(self, node: Node) -> Indexer:
+        """Run the loop on a node, and call the reader again after each error."""
+        self.node, self.reader = node, node.all_messages(after=self.offsets, **self._options)
+        self.done = Deferred.fromCoroutine(self._run(self._network.clock(node)))
+        return self
+
+    async def _run(self, clock: Any) -> None:
+        while True:
+            try:
+                async for item in self.reader:
+                    if self.budget <= 0:
+                        return
+                    self._apply(item)
+                    if self.delay:
+                        await pause(clock, self.delay)
+                return
+            except P2PError as error:
+                self.errors.append(error)
+                await pause(clock, 5)
+
+    def _apply(self, item: Any) -> None:
+        self.budget -= 1
+        if self.on_item is not None:
+            self.on_item(item)
+        if isinstance(item, Message | Gap):
+            self.items.append(item)
+        self.offsets[item.stream] = item.offset
+
+
+class LaggingArchive:
+    """A real archive whose writes can be held up while it serves readers. Its database survives a restart.
+
+    Args:
+        is_released: whether it responds like release 1.10.0, without the field `passed`.
+    """
+
+    def __init__(self, network: MemoryNetwork, node: Node, is_released: bool = False) -> None:
+        self._network, self.is_released = network, is_released
+        self.database = open_sqlite(":memory:", "p2p")
+        self._start(node)
+
+    def _start(self, node: Node) -> None:
+        self.node, self._held = node, None
+        self.writer = ArchiveWriter(node, self.database, self._network.world, self._call, print)
+        progress_of = None if self.is_released else self.writer.progress_of
+        server = PageServer(self.database, execute, lambda: self.writer.is_filling, progress_of=progress_of)
+        node.directs.set_internal_handler(TOPIC, server.answer)
+        self.writer.start()
+
+    def _call(self, function: Callable[[], Any]) -> Deferred[Any]:
+        if self._held is None:
+            return execute(function)
+        self._held.append(Deferred().addCallback(lambda _: function()))
+        return self._held[-1]
+
+    def lag(self) -> None:
+        """Hold up the writer's calls of the database."""
+        self._held = []
+
+    def catch_up(self) -> None:
+        """Let the writer continue."""
+        held, self._held = self._held, None
+        for call in held or ():
+            if not call.called:
+                call.callback(None)
+
+    def kill(self) -> None:
+        self.writer.stop()
+        self._network.kill(self.node)
+
+    def restart(self) -> None:
+        self._start(self._network.restart(self.node))
+
+    def close(self) -> None:
+        self.writer.stop()
+        self.database.close()
+
+    def positions(self) -> set[tuple[str, int, int]]:
+        """Return the origin, epoch and seq of each stored bundle."""
+        bundles = map(read_bundle, self.database.page(0, 10**9).lines)
+        return {(each.origin, each.epoch, each.seq) for each in bundles}
