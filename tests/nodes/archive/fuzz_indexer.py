@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any
 
 import attrs
+from twisted.logger import globalLogBeginner
 
 from tests.nodes.archive.indexer import Indexer, LaggingArchive
 from twisted_p2p import LAN, Gap, History, Message, Node
@@ -243,7 +244,9 @@ class Run:
             due |= {each for each in self.sent if each[2] < positions.of(each[:2])}
         offsets = self.indexer.offsets
         return {
-            each for each in due & {*self.sent} if offsets.get(self.sent[each][0].stream, 0) < self.sent[each][-1].offset
+            each
+            for each in due & {*self.sent}
+            if offsets.get(self.sent[each][0].stream, 0) < self.sent[each][-1].offset
         }
 
     def check_rows(self) -> None:
@@ -299,6 +302,7 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=1_000)
     parser.add_argument("--verbose", action="store_true", help="print the schedule of each failed seed")
     options = parser.parse_args()
+    globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
     counts, failed = Counter[str](), 0
     for number, seed in enumerate(range(options.first, options.first + options.seeds), 1):
         run = run_seed(seed)
