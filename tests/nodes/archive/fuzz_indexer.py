@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import random
 import sys
+import traceback
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -288,12 +289,14 @@ class Run:
 def run_seed(seed: int) -> Run:
     """Play one seed with small pages."""
     page_bytes, page_server.PAGE_BYTES = page_server.PAGE_BYTES, 2_000
+    run = Run(seed)
     try:
-        run = Run(seed)
         run.play()
-        return run
+    except Exception:  # noqa: BLE001  # reported with its seed
+        run.violations.append(traceback.format_exc())
     finally:
         page_server.PAGE_BYTES = page_bytes
+    return run
 
 
 def main() -> int:
