@@ -202,6 +202,8 @@ class Run:
     def suspend_indexer(self) -> None:
         if "indexer" not in self.repairs:
             self.note("suspended indexer")
+            # The simulator would report the failure of a pending first dial to the core that replaces this one.
+            self.network.advance(0.5)
             self.network.freeze(self.indexer.node)
             self.repairs["indexer"] = partial(self.network.thaw, self.indexer.node)
 
