@@ -161,3 +161,10 @@ def test_blocks_benchmark_writes_its_table(tmp_path: Path) -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     assert "| 200 kB, 32 peers, mixed lines |" in page.read_text(encoding="utf-8")
+
+
+def test_indexer_benchmark_shows_that_a_start_reads_no_log_entry() -> None:
+    command = [sys.executable, "-m", "tests.bench.indexer", "--messages", "1000", "--log-bytes", "200000"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count(" kB |") == 5 and done.stdout.endswith("| 0 |\n")
