@@ -40,10 +40,6 @@ class LocalNode(Protocol):
         """Whether this peer is trying to join a network, and is not a member yet."""
 
     @property
-    def is_stopped(self) -> bool:
-        """Whether the node has been told to stop."""
-
-    @property
     def knows_all(self) -> bool:
         """Whether the directory lists all members, rather than a sample."""
 

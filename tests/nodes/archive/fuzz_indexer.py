@@ -317,7 +317,7 @@ def main() -> int:
             print(f"--first {seed} --seeds 1: {run.violations[0]}", flush=True)
             if options.verbose:
                 print(*run.violations[1:], ", ".join(run.schedule), *run.indexer.errors[-3:], sep="\n")
-        if number % 100 == 0 or number == options.seeds:
+        if number % 20 == 0 or number == options.seeds:
             print(f"{number} seeds, {failed} failed", flush=True)
     print(", ".join(f"{name}: {count:,}" for name, count in sorted(counts.items())))
     return 1 if failed else 0
