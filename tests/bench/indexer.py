@@ -108,6 +108,12 @@ def read(job: dict[str, Any]) -> dict[str, Any]:
         peer.join_network(job["address"])
         shell = vars(peer)["_Network__peer"].current().node.shell
         SqliteLog.entries = count_entries
+        # The node searches the entries that `fill_log` has added for dictionary writes, once.
+        is_scanning = job["data_dir"] is not None
+        while is_scanning:
+            scanned.clear()
+            time.sleep(1)
+            is_scanning = bool(scanned)
         received, began = shell.tally.bytes_in, time.process_time()
         count = sum(isinstance(item, Message) for item in peer.all_messages(after=job["offsets"], timeout=0))
         cpu, received = time.process_time() - began, shell.tally.bytes_in - received
