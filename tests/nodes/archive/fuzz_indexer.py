@@ -58,7 +58,9 @@ class Run:
         self.may_be_late = set[BundlePosition]()
         """The bundles that their sender has lost."""
         self.witnesses = dict[Gap, int]()
-        """How many archives existed when each gap was reported."""
+        """The value of `established` when each gap was reported."""
+        self.established = 0
+        """How many archives have had a second to join. A reader cannot wait for one that is not a member yet."""
         self.topic = rng.choice([None, "entry"])
         self.indexer = Indexer(self.network, own=True, topic=self.topic)
         self.indexer.on_item = self._on_item
@@ -157,6 +159,7 @@ class Run:
             node = self.new_node(about={"roles": "archive"}, history=self.rng.choice([History(), History(), None]))
             self.archives.append(LaggingArchive(self.network, node, is_released=self.rng.random() < 0.4))
             self.network.advance(1)
+            self.established += 1
 
     def healthy_archive(self) -> int | None:
         return self.rng.choice([number for number in range(len(self.archives)) if number not in self.repairs] or [None])
@@ -216,7 +219,7 @@ class Run:
         if item.offset <= self.indexer.offsets.get(item.stream, 0):
             self.violations.append(f"the offset of {item} does not advance")
         if isinstance(item, Gap):
-            self.witnesses[item] = len(self.archives)
+            self.witnesses[item] = self.established
             self.counts[f"{item.reason} gaps"] += 1
 
     # --- checks
@@ -284,7 +287,7 @@ class Run:
                 is_invalid = any(each.value == INVALID for each in self.sent.get(position, ()))
                 if gap.reason != "lost" and not (gap.reason == "rejected" and is_invalid):
                     self.violations.append(f"{gap} has the wrong reason")
-                if gap.reason == "lost" and (position in fillable or not count):
+                if gap.reason == "lost" and position in fillable:
                     self.violations.append(f"{gap} is false: an archive has seq {position[2]}")
 
 
