@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import read_files, write_tree
 from twisted_p2p.nodes.folders import publishing, settling
-from twisted_p2p.nodes.folders.settling import MAX_SETTLING, RESTLESS_MEMORY, Settling
+from twisted_p2p.nodes.folders.settling import MAX_SETTLING, RESTLESS_MEMORY, Changes, Settling
 from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.file_hashing import hash_path
 
@@ -64,6 +64,22 @@ class WatcherTests(FolderCase):
         write_tree(self.source, {"new": b"1"})
         self.assertApproximates(self.seconds_until(lambda: self.published("files") > files, "log"), 2, 0.5)
 
+    def test_logs_that_are_written_in_turn_stop_delaying_versions_but_a_repeated_export_does_not(self) -> None:
+        def write_in_turn(seconds: float, write: Callable[[str], object]) -> set[str]:
+            versions = set()
+            for number in range(int(seconds)):
+                write(f"log{number % 3}")
+                self.network.advance(1)
+                versions.add(self.published())
+            return versions
+
+        self.share(watch=True)
+        write_in_turn(2 * WAIT + 1, self.append)
+        self.assertEqual(len(write_in_turn(4, self.append)), 4)
+        sizes = iter(range(100, 0, -1))
+        write_tree(self.source, {f"log{number}": b"x" * 200 for number in range(3)})
+        self.assertEqual(len(write_in_turn(4, lambda path: write_tree(self.source, {path: b"x" * next(sizes)}))), 1)
+
     def test_second_look_at_a_large_folder_follows_within_seconds(self) -> None:
         self.patch(publishing, "watch_pause", lambda *_: 300.0)
         first = self.share(watch=True)["folder"]
@@ -109,9 +125,9 @@ class SettlingTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.settling, self.now = Settling(), 0.0
 
-    def scan(self, *changed: str, after: float = 1.0) -> bool:
+    def scan(self, *changed: str, after: float = 1.0, grows: bool = False) -> bool:
         self.now += after
-        if is_due := self.settling.on_scanned({*changed}, self.now):
+        if is_due := self.settling.on_scanned(Changes({*changed}, {*changed} if grows else set()), self.now):
             self.settling.on_published()
         else:
             self.settling.hold_back(object(), {}, self.now)
@@ -132,3 +148,7 @@ class SettlingTests(SynchronousTestCase):
         self.assertEqual([self.scan("log"), self.scan("log", after=MAX_SETTLING)], [False, True])
         self.assertEqual([self.scan(), self.scan("log")], [True, True])
         self.assertEqual([self.scan(after=RESTLESS_MEMORY), self.scan("log")], [True, False])
+
+    def test_file_that_is_larger_after_a_long_rest_is_waited_for(self) -> None:
+        for _ in range(int(MAX_SETTLING / RESTLESS_MEMORY) + 2):
+            self.assertEqual([self.scan("a", after=RESTLESS_MEMORY, grows=True), self.scan()], [False, True])
