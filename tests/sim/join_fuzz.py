@@ -1,8 +1,8 @@
 """Starts nodes in every way and order, and checks their first messages against the contract.
 
-The oracle is the section "A peer's first messages" of docs/reference/guarantees.md, and sees only the public API. Its
-rule is checked in every plan. Its table describes a peer that finds one network, so it is checked in the *orderly*
-plans: those in which the hosts start one after another, without faults.
+The oracle is `join_checks`. It checks the rule, the mark `replayed` and each gap in every plan. The table of earlier
+messages describes a peer that finds one network, so it is checked in the *orderly* plans: those in which the hosts
+start one after another, without faults.
 """
 
 from __future__ import annotations
@@ -15,120 +15,141 @@ from typing import Any
 
 import attrs
 
-from tests.released import RELEASES, version_of
-from tests.sim.conditions.versions import CHECKOUT, VersionedWorld, module_of
+from tests.released import RELEASES
+from tests.sim.conditions.versions import CHECKOUT, GROUP, VersionedGroup, VersionedWorld, module_of
+from tests.sim.join_checks import GROUP_MEMBER, JOINERS, SELF_LISTED, Host, Ledger, Outage
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p import LAN
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.node_shell import SimProcess
 
-SELF_LISTED = "list", "name", "range"
-JOINERS = "address", "invitation"
 WAYS = (*SELF_LISTED, *JOINERS, "discovery", "seeded genesis")
 """How a host can start. The first host, to which all addresses lead in the end, can also be a plain genesis."""
-FAULTS = "cut", "cut", "unplug", "stall", "reboot", "replace"
+FAULTS = "cut", "cut", "unplug", "stall", "reboot", "restart", "replace", "stop"
+"""A restart keeps the data directory and the boot id, and a reboot only the former. A stop is graceful."""
 HISTORIES = {"none": (0, 0), "all": (None, None), "newest": (None, 1), "seconds": (2, None)}
-BEFORE_RULE = {release.name for release in RELEASES if version_of(release) < (1, 10)}
-PORT, MINUTE = 5051, 60.0
-TRANSIT = 1.5
-"""The seconds around each time in the table within which a message may count for either side."""
+PORT = 5051
+SMALL_LOG, BURST, BURST_BYTES = 20, 30, 30_000
+"""The bundles that a small log retains; and the number and size of the messages that are then sent before a stop."""
 
 
-def is_orderly(seed: int) -> bool:
-    return seed % 4 == 0
+@attrs.frozen
+class Conditions:
+    """What a seed draws besides its steps."""
+
+    is_orderly: bool
+    has_older_releases: bool
+    has_wrong_clocks: bool
+    has_small_logs: bool
+    has_group: bool
+    has_nat: bool
+
+    @classmethod
+    def of(cls, seed: int) -> Conditions:
+        rng, is_orderly = random.Random(f"conditions {seed}"), seed % 4 == 0
+        return cls(
+            is_orderly=is_orderly,
+            has_older_releases=seed % 4 == 1,
+            has_wrong_clocks=rng.random() < 0.4 and not is_orderly,
+            has_small_logs=rng.random() < 0.2 and not is_orderly,
+            has_group=rng.random() < 0.15,
+            has_nat=rng.random() < 0.3,
+        )
 
 
 def generate_plan(seed: int) -> FaultPlan:
     """Draw a plan. A step is "NUMBER WAY" for the start of a host, or "NUMBER FAULT"."""
-    rng = random.Random(f"joins {seed}")
-    count, fleet = rng.randint(3, 5), rng.choice([*SELF_LISTED, "discovery", "", "", "", ""])
-    ways = [fleet or rng.choice(WAYS if number else (*SELF_LISTED, "genesis", "discovery")) for number in range(count)]
-    order = range(count) if is_orderly(seed) or rng.random() < 0.5 else rng.sample(range(count), count)
+    rng, is_orderly = random.Random(f"joins {seed}"), Conditions.of(seed).is_orderly
+    count = rng.randint(3, 5) if rng.random() < 0.88 else rng.randint(6, 12)
+    fleet = rng.choice([*SELF_LISTED, "discovery", "seeded genesis", "", "", "", "", ""])
+    ways = [fleet or rng.choice(WAYS) for _ in range(count)]
+    if fleet in ("", "seeded genesis"):
+        ways[0] = rng.choice((*SELF_LISTED, "genesis", "discovery"))
+    order = range(count) if is_orderly or rng.random() < 0.5 else rng.sample(range(count), count)
     at, steps = 0.0, []
-    for number in order:
-        if not is_orderly(seed):
-            for _ in range(rng.choice([0, 1, 1, 2])):
-                fault = f"{rng.choice([number, rng.randrange(count)])} {rng.choice(FAULTS)}"
-                steps.append(FaultStep(at + rng.choice([0.0, rng.random() / 20, rng.uniform(0, 9)]), fault, seed))
+    for place, number in enumerate(order):
+        for _ in range(0 if is_orderly else rng.choice([0, 1, 1, 2] if count <= 5 else [0, 0, 1])):
+            fault = f"{rng.choice([number, rng.randrange(count)])} {rng.choice(FAULTS)}"
+            steps.append(FaultStep(at + rng.choice([0.0, rng.random() / 20, rng.uniform(0, 9)]), fault, seed))
         steps.insert(0, FaultStep(at, f"{number} {ways[number]}", seed))
-        at += rng.choice([6, 15, 70] if is_orderly(seed) else [0, 0.02, 1, 2, 8, 70, 70]) * rng.uniform(0.9, 1.1)
+        pause = rng.choice([6, 15, 70] if is_orderly else [0, 0.02, 1, 2, 8, 70, 70])
+        at += (pause if place < 4 else min(pause, 6)) * rng.uniform(0.9, 1.1)  # A large network is slow to simulate.
     steps = [attrs.evolve(step, chance=rng.randrange(10**6)) for step in sorted(steps, key=lambda step: step.at)]
     return FaultPlan(seed, count, LAN, rng.choice([(0.0005, 0.005), (0.01, 0.05)]), 0.0, 0.0, tuple(steps))
 
 
-@attrs.define(eq=False)
-class Host:
-    """One identity, with all that its application has seen. It outlasts a reboot, but not a replacement."""
-
-    number: int
-    way: str
-    version: str
-    history: str
-    calls_join: bool
-    contact: int
-    peer: Any
-    started_at: float
-    ready_at: float = inf
-    node: Any = None
-    process: Any = None
-    messages: list[Any] = attrs.field(factory=list)
-    gaps: list[Any] = attrs.field(factory=list)
-
-    def __str__(self) -> str:
-        details = self.way, self.version, f"history {self.history or 'default'}", *["join_network"] * self.calls_join
-        return f"host {self.number} ({', '.join(details)})"
-
-    @property
-    def values(self) -> dict[int, Any]:
-        return {message.value: message for message in self.messages}
-
-
 class Fleet:
-    """Plays a plan. The value of each message is its index in `sent`."""
+    """Plays a plan, and records it in a ledger for the main network and in one for the group."""
 
     def __init__(self, plan: FaultPlan, version: str) -> None:
-        self.plan, self.version = plan, version
+        self.plan, self.version, self.conditions = plan, version, Conditions.of(plan.seed)
         self.world = VersionedWorld(plan.seed, network="p2p", latency=plan.latency)
-        self.addresses = [(f"10.1.{number}.1", PORT) for number in range(plan.peers)]
+        self.world.groups[GROUP] = VersionedGroup(self.world)
+        # A peer detects that it is behind NAT when it meets a peer with a public address.
+        network = "30.1" if self.conditions.has_nat else "10.1"
+        self.addresses = [(f"{network}.{number}.1", PORT) for number in range(plan.peers)]
         self.world.names["fleet.example"] = [address for address, _ in self.addresses]
-        self.hosts: list[Host] = []
-        self.current: dict[int, Host] = {}
-        self.sent: list[tuple[Host, float]] = []
+        self.outages: list[Outage] = []
+        self.main, self.group = (Ledger(self.world, version, self.outages) for _ in range(2))
+        self.natted = self.draw_natted()
         self.quiet_at = self.world.now + max((step.at for step in plan.steps), default=0) + 10
-        self.healed_at = self.quiet_at
+
+    def draw_natted(self) -> set[int]:
+        """Return the hosts that are behind NAT. They dial a contact, and no other host needs to dial them."""
+        steps = (step.what.split(" ", 1) for step in self.plan.steps)
+        dialling = [int(number) for number, way in steps if way in (*JOINERS, "seeded genesis")]
+        rng = random.Random(f"nat {self.plan.seed}")
+        return {number for number in sorted(dialling) if self.conditions.has_nat and rng.random() < 0.6}
 
     def play(self) -> None:
-        began = self.world.now
+        world, began = self.world, self.world.now
         for step in self.plan.steps:
-            self.world.run(max(0.0, began + step.at - self.world.now))
+            world.run(max(0.0, began + step.at - world.now))
             number, what = step.what.split(" ", 1)
             (self.disturb if what in FAULTS else self.start)(int(number), what, random.Random(step.chance))
-        self.world.run(self.healed_at + 1 - self.world.now)
+        while (left := max([self.quiet_at, *(each.ended for each in self.outages)]) - world.now) >= 0:
+            world.run(min(left + 1, 5))
         for _ in range(60):
             if not self.check_rule():
                 break
-            self.world.run(5)
+            world.run(5)
+
+    def check_rule(self) -> list[str]:
+        if len(self.main.current) < self.plan.peers:
+            return []  # A shrunk plan may lack the host that connects the others.
+        return self.main.check_rule() + self.group.check_rule()
+
+    # --- the hosts
 
     def start(self, number: int, way: str, rng: random.Random) -> None:
         version, history = self.version, rng.choice(["", "", "", "", "none", *HISTORIES])
-        if self.plan.seed % 4 == 1 and way in ("genesis", "list", "address", "discovery") and rng.random() < 0.5:
+        may_be_older = self.conditions.has_older_releases and way in ("genesis", "list", "address", "discovery")
+        if may_be_older and rng.random() < 0.5:
             version = rng.choice(RELEASES[-2:]).name
-        peer = self.world.add(address=self.addresses[number], **self.world._register(version))
+        settings = {"retention_count": SMALL_LOG} if self.conditions.has_small_logs else {}
+        options = self.world._register(version, **settings)
+        if number in self.natted:
+            peer = self.world.add(address=(f"192.168.{number}.1", PORT), home=f"20.0.{number}.1", **options)
+        else:
+            peer = self.world.add(address=self.addresses[number], **options)
+        peer.boot = 1
         peer.near = [address for address in self.addresses if address != peer.address] if way == "discovery" else []
         if history:
             peer.history = module_of(version, "core.wire").History(*HISTORIES[history])
-        if not is_orderly(self.plan.seed):
-            peer.clock_error = rng.choice([0, 0, 3, 100, 4000]) * rng.uniform(-1, 1)
+        if self.conditions.has_wrong_clocks:
+            peer.clock_error = rng.choice([0, 3, 100, 4000]) * rng.uniform(-1, 1)
         calls_join = way == "discovery" or (way != "genesis" and rng.random() < 0.5)
-        host = Host(number, way, version, history, calls_join, rng.randrange(number or 1), peer, self.world.now)
-        self.hosts.append(host)
-        self.current[number] = host
+        contact = rng.choice([each for each in range(number or 1) if each not in self.natted])
+        host = Host(number, way, version, history, calls_join, contact, peer, self.world.now)
+        self.main.hosts.append(host)
+        self.main.current[number] = host
+        self.group.current.pop(number, None)
         self.launch(host)
         self.world.callLater(rng.choice([0, 0.5, 12]), self.chatter, host, rng)
 
     def launch(self, host: Host) -> None:
-        contact, inviter = [self.addresses[host.contact]], self.current.get(host.contact)
+        contact, inviter = [self.addresses[host.contact]], self.main.current.get(host.contact)
         seeds = {
             "list": self.addresses,
             "name": [f"fleet.example:{PORT}"],
@@ -137,129 +158,144 @@ class Fleet:
             "address": [] if host.calls_join else contact,
         }.get(host.way, [])
         process = host.process = SimProcess(host.peer)
-        node = host.node = module_of(host.version, "nodes.node").Node(
-            process.clock,
-            config=self.world.config_of(host.version),
+        node = module_of(host.version, "nodes.node").Node(
+            process.reactor,
+            config=host.peer.own_config,
             shell=lambda clock, settings: process,
             genesis=host.way not in (*JOINERS, "discovery"),
             join=seeds,
         )
-        node.on_message(host.messages.append)
-        node.on_gap(host.gaps.append)
+        self.watch(self.main, host, node)
         node.startService()
         if host.way == "invitation":
             # The simulator's shell creates only the checkout's invitations.
             can_invite = inviter is not None and inviter.version == CHECKOUT and self.is_active(inviter)
-            node.join_network(inviter.node.invite() if can_invite and host.ready_at == inf else contact)
+            joined = node.join_network(inviter.node.invite() if can_invite and host.ready_at == inf else contact)
+            joined.addErrback(self.ignore_stop, host)
         elif host.calls_join:
-            node.join_network(contact if host.way == "address" else None)
-        node.when_ready().addCallback(lambda _: setattr(host, "ready_at", min(host.ready_at, self.world.now)))
+            node.join_network(contact if host.way == "address" else None).addErrback(self.ignore_stop, host)
+        node.when_ready().addCallbacks(lambda _: self.on_ready(host), self.ignore_stop, errbackArgs=(host,))
+
+    def ignore_stop(self, failure: Any, host: Host) -> Any:
+        return None if host.is_stopping else failure
+
+    def watch(self, ledger: Ledger, host: Host, node: Any) -> None:
+        host.node, host.is_stopping = node, False
+        if host.ready_at == inf:
+            host.started_at = self.world.now
+        node.on_message(lambda message: host.messages.append((message, self.world.now)))
+        node.on_gap(lambda gap: ledger.on_gap(host, gap))
+
+    def on_ready(self, host: Host) -> None:
+        host.ready_at = min(host.ready_at, self.world.now)
+        if self.conditions.has_group:
+            host.process.clock.callLater(0, self.join_group, host)
+
+    def join_group(self, host: Host) -> None:
+        if host.is_stopping:
+            return
+        node = host.node.group(GROUP, history=host.peer.history)
+        if host.member is None:
+            peer = host.peer.groups[GROUP]
+            host.member = Host(host.number, GROUP_MEMBER, host.version, host.history, True, 0, peer, self.world.now)
+            self.group.hosts.append(host.member)
+            self.group.current[host.number] = host.member
+        member = host.member
+        self.watch(self.group, member, node)
+        node.startService()
+
+        def on_joined(_: None) -> None:
+            member.ready_at = min(member.ready_at, self.world.now)
+
+        def on_failed(failure: Any) -> None:
+            if not host.is_stopping:  # No member was reachable.
+                host.process.clock.callLater(2, join)
+
+        def join() -> None:
+            if not host.is_stopping:
+                node.join_network().addCallbacks(on_joined, on_failed)
+
+        join()
 
     def is_active(self, host: Host) -> bool:
-        return host.peer.running and not host.peer.frozen and host.node.when_ready().called
+        return host.peer.running and not (host.peer.frozen or host.is_stopping) and host.node.when_ready().called
 
     def chatter(self, host: Host, rng: random.Random) -> None:
         """Broadcast now and then, and more often soon after the start of any host."""
-        if self.world.now < self.quiet_at:
+        if self.world.now < self.quiet_at and self.main.current[host.number] is host:
             if self.is_active(host):
-                value = len(self.sent)
-                self.sent.append((host, inf))  # A crash may still lose it.
-                record = host, self.world.now
-                host.node.broadcast(value).addCallback(lambda _: self.sent.__setitem__(value, record))
-            pause = 0.7 if self.world.now < self.hosts[-1].started_at + 4 else 4
+                self.send(self.main, host)
+                if host.member is not None and host.member.ready_at < inf and self.is_active(host.member):
+                    self.send(self.group, host.member)
+            pause = 0.7 if self.world.now < self.main.hosts[-1].started_at + 4 else 4
             self.world.callLater(rng.uniform(0.01, 2 * pause), self.chatter, host, rng)
 
+    def send(self, ledger: Ledger, host: Host, padding: int = 0) -> None:
+        value = len(ledger.sent)
+        ledger.sent.append((host, inf))  # A crash may still lose it.
+
+        def on_accepted(_: str) -> None:
+            ledger.sent[value] = host, self.world.now
+            if any(flow.live for flow in host.peer.core.eager_push.flows.values()):
+                ledger.accompanied.add(value)
+
+        host.node.broadcast([value, "x" * padding]).addCallback(on_accepted)
+
+    # --- the faults
+
     def disturb(self, number: int, fault: str, rng: random.Random) -> None:
-        world, host, seconds = self.world, self.current.get(number), rng.choice([1, 4, 15, 80])
-        if host is None or not host.peer.running or host.peer.frozen:
+        world, host, seconds = self.world, self.main.current.get(number), rng.choice([1, 4, 15, 80])
+        if host is None or not host.peer.running or host.peer.frozen or host.is_stopping:
             return
-        peer, self.healed_at = host.peer, max(self.healed_at, world.now + seconds)
+        if fault == "stop":
+            self.stop(host, seconds, rng)
+            return
+        peer = host.peer
+        self.outages.append(Outage(fault, number, world.now, world.now + seconds))
         if fault == "cut":  # from the hosts so far, so that only a younger one is reachable
-            others = [other.peer for other in self.current.values() if other is not host and rng.random() < 0.8]
+            others = [other.peer for other in self.main.current.values() if other is not host and rng.random() < 0.8]
             world.partition([peer], others)
             world.callLater(seconds, world.heal, [peer], others)
         elif fault == "unplug":
             world.unplug(peer)
             world.callLater(seconds, world.plug, peer)
         elif fault == "stall":
-            peer.freeze()
-            world.callLater(seconds, peer.thaw)
+            for each in peer, *peer.groups.values():
+                each.freeze()
+                world.callLater(seconds, each.thaw)
         else:
-            peer.kill()
-            host.process.end()
-            if fault == "reboot":
-                world.callLater(seconds, lambda: (peer.forget_seeds(), peer.load(), self.launch(host)))
-            else:
-                world.callLater(seconds, self.start, number, host.way, rng)
+            self.end_process(host)
+            peer.boot += fault == "reboot"
+            self.start_again(host, seconds, rng, has_disk=fault != "replace")
 
-    # --- the oracle
+    def stop(self, host: Host, seconds: float, rng: random.Random) -> None:
+        """Stop a host gracefully, after a burst if the logs are small, and start it again."""
+        if self.conditions.has_small_logs and self.is_active(host):
+            for _ in range(BURST):
+                self.send(self.main, host, BURST_BYTES)
+        outage = Outage("stop", host.number, self.world.now, inf)
+        self.outages.append(outage)
+        has_disk = rng.random() < 0.5
 
-    def check_rule(self) -> list[str]:
-        """Check that each host has what was sent after it was ready, or a gap; once, and in its sender's order."""
-        hosts, found = [*self.current.values()], []
-        if len(hosts) < self.plan.peers:
-            return []  # A shrunk plan may lack the host that connects the others.
-        surviving = {value: message for host in hosts for value, message in host.values.items()}
-        for host in (host for host in hosts if host.version == self.version):
-            if host.ready_at == inf:
-                found.append(f"{host} is never ready")
-            has = host.values
-            for value, (sender, at) in enumerate(self.sent):
-                is_due = host.ready_at < at < inf and sender is not host and (sender in hosts or value in surviving)
-                is_lost = is_due and value not in has and not self.has_gap(host, sender, surviving.get(value))
-                if is_lost and not self.is_hidden_by_old_release(host, value):
-                    found.append(f"{host} lacks what {sender} sent {at - host.ready_at:.3f} s after it was ready")
-            for sender in self.hosts:
-                values = [message.value for message in host.messages if message.origin == sender.peer.peer]
-                if values != sorted({*values}):
-                    found.append(f"{host} has the messages of {sender} twice, or out of order")
-        return found
+        def on_stopped() -> None:
+            self.outages[self.outages.index(outage)] = attrs.evolve(outage, ended=self.world.now + seconds)
+            self.end_process(host)
+            self.start_again(host, seconds, rng, has_disk)
 
-    def has_gap(self, host: Host, sender: Host, copy: Any) -> bool:
-        gaps = [gap for gap in host.gaps if gap.origin == sender.peer.peer]
-        return any(copy is None or (gap.epoch == copy.epoch and gap.first <= copy.seq <= gap.last) for gap in gaps)
+        host.is_stopping, host.process.has_disk = True, has_disk
+        host.node.stopService().addCallback(lambda _: self.world.callLater(0, on_stopped))
 
-    def is_hidden_by_old_release(self, host: Host, value: int) -> bool:
-        """Return whether a peer of a release before the rule was running, and took the message for an earlier one."""
-        sender, at = self.sent[value]
-        return host.way not in JOINERS and any(
-            value not in old.values or old.values[value].replayed
-            for old in self.hosts
-            if old.version in BEFORE_RULE - {self.version} and old is not sender and old.started_at < at
-        )
+    def end_process(self, host: Host) -> None:
+        host.process.clock.is_killed = True
+        for each in host.peer, *host.peer.groups.values():
+            each.kill()
+        host.process.end()
 
-    def check_table(self) -> list[str]:
-        found = [f"{host} has a gap" for host in self.hosts if host.gaps]
-        for host in self.hosts:
-            has = host.values
-            for value, (sender, at) in enumerate(self.sent):
-                if at > host.ready_at and value in has and has[value].replayed:
-                    found.append(f"{host} has marked a later message of {sender} as replayed")
-                elif at < host.started_at - TRANSIT:
-                    what = f"what {sender} sent {host.started_at - at:.1f} s before its start"
-                    if value in has and not has[value].replayed:
-                        found.append(f"{host} has not marked {what}")
-                    if (value in has) not in {self.expects(host, value, margin) for margin in (-TRANSIT, TRANSIT)}:
-                        found.append(f"{host} {'has' if value in has else 'lacks'} {what}")
-        return found
-
-    def expects(self, host: Host, value: int, margin: float) -> bool:
-        """Return whether the table gives a host an earlier message, with each period longer by `margin`."""
-        sender, _ = self.sent[value]
-        if host.history in ("none", "all"):
-            return host.history == "all"
-        if host.history and margin > 0:
-            return True  # A limited history counts by arrival at a neighbour, which the API does not show.
-        if host.way in JOINERS:
-            return False
-        first, second = self.hosts[:2]
-        alone_until = (second if sender is first else sender).started_at + margin
-        was_alone = any(by is sender and at < alone_until for by, at in self.sent)
-        if was_alone and sender.way in SELF_LISTED and host.started_at < alone_until + MINUTE:
-            return True
-        if host.calls_join and host.way in ("list", "name", "seeded genesis") and not host.history:
-            return False
-        return host is second or host.started_at < sender.started_at + MINUTE + margin
+    def start_again(self, host: Host, seconds: float, rng: random.Random, has_disk: bool) -> None:
+        if has_disk:
+            self.world.callLater(seconds, lambda: (host.peer.forget_seeds(), host.peer.load(), self.launch(host)))
+        else:
+            self.world.callLater(seconds, self.start, host.number, host.way, rng)
 
 
 def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
@@ -267,11 +303,16 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
     fleet = Fleet(plan, version)
     fleet.play()
     violations = fleet.check_rule()
-    if is_orderly(plan.seed) and len(fleet.hosts) == plan.peers:
-        violations += fleet.check_table()
+    if fleet.conditions.is_orderly and len(fleet.main.hosts) == plan.peers:
+        violations += fleet.main.check_table()
     happened = Counter(step.what.split(" ", 1)[1] for step in plan.steps)
-    for host in fleet.hosts:
-        happened.update({host.version: 1, "gaps": len(host.gaps), "replayed": sum(m.replayed for m in host.messages)})
+    happened.update({name: 1 for name, is_drawn in attrs.asdict(fleet.conditions).items() if is_drawn})
+    happened.update({"behind NAT": len(fleet.natted), "over five hosts": int(plan.peers > 5)})
+    for ledger in fleet.main, fleet.group:
+        violations += ledger.check_marks(happened) + ledger.false_gaps + ledger.check_senders()
+        for host in ledger.hosts:
+            replayed = sum(message.replayed for message, _ in host.messages)
+            happened.update({host.version: 1, "gaps": len(host.gaps), "replayed": replayed})
     return FuzzResult(plan, violations, happened, fleet.world.events)
 
 

@@ -116,6 +116,7 @@ class GroupWorld(World):
             member = host.groups[port.name] = self.add(name, settings.config, host.signer, address_of(host.peer))
         if settings.history is not None:
             member.history = settings.history
+        member.clock_error, member.boot = host.clock_error, host.boot
         self._ports[member] = port
         port.listen(lambda channel: self._adopt(member, channel, None, member.lives))
         return member
