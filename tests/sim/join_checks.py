@@ -45,6 +45,7 @@ class Host:
     peer: Any
     started_at: float
     ready_at: float = inf
+    is_joined: bool = False
     is_stopping: bool = False
     node: Any = None
     process: Any = None

@@ -180,13 +180,15 @@ class Fleet:
         return None if host.is_stopping else failure
 
     def watch(self, ledger: Ledger, host: Host, node: Any) -> None:
-        host.node, host.is_stopping = node, False
+        host.node = node
+        host.is_joined = host.is_stopping = False
         if host.ready_at == inf:
             host.started_at = self.world.now
         node.on_message(lambda message: host.messages.append((message, self.world.now)))
         node.on_gap(lambda gap: ledger.on_gap(host, gap))
 
     def on_ready(self, host: Host) -> None:
+        host.is_joined = True
         host.ready_at = min(host.ready_at, self.world.now)
         if self.conditions.has_group:
             host.process.clock.callLater(0, self.join_group, host)
@@ -205,6 +207,7 @@ class Fleet:
         node.startService()
 
         def on_joined(_: None) -> None:
+            member.is_joined = True
             member.ready_at = min(member.ready_at, self.world.now)
 
         def on_failed(failure: Any) -> None:
@@ -218,14 +221,14 @@ class Fleet:
         join()
 
     def is_active(self, host: Host) -> bool:
-        return host.peer.running and not (host.peer.frozen or host.is_stopping) and host.node.when_ready().called
+        return host.peer.running and not (host.peer.frozen or host.is_stopping) and host.is_joined
 
     def chatter(self, host: Host, rng: random.Random) -> None:
         """Broadcast now and then, and more often soon after the start of any host."""
         if self.world.now < self.quiet_at and self.main.current[host.number] is host:
             if self.is_active(host):
                 self.send(self.main, host)
-                if host.member is not None and host.member.ready_at < inf and self.is_active(host.member):
+                if host.member is not None and self.is_active(host.member):
                     self.send(self.group, host.member)
             pause = 0.7 if self.world.now < self.main.hosts[-1].started_at + 4 else 4
             self.world.callLater(rng.uniform(0.01, 2 * pause), self.chatter, host, rng)
@@ -287,6 +290,8 @@ class Fleet:
 
     def end_process(self, host: Host) -> None:
         host.process.clock.is_killed = True
+        if host.member is not None:
+            host.member.is_joined = False
         for each in host.peer, *host.peer.groups.values():
             each.kill()
         host.process.end()

@@ -11,6 +11,15 @@ class JoinFuzzTests(SynchronousTestCase):
         for seed in range(sized(16, 200)):
             self.assertEqual((seed, play(generate_plan(seed)).violations), (seed, []))
 
+    def assert_found(self, release, text, first=0):
+        seeds = range(first, first + 100)
+        self.assertTrue(any(text in each for seed in seeds for each in play(generate_plan(seed), release).violations))
+
     def test_oracle_finds_the_silent_losses_of_release_1_9(self):
-        violations = (each for seed in range(100) for each in play(generate_plan(seed), "1.9.0").violations)
-        self.assertTrue(any("after it was ready" in each for each in violations))
+        self.assert_found("1.9.0", "after it was ready")
+
+    def test_oracle_finds_the_new_messages_that_release_1_10_marks(self):
+        self.assert_found("1.10.0", "after its start")
+
+    def test_oracle_finds_the_old_messages_that_release_1_10_does_not_mark(self):
+        self.assert_found("1.10.0", "has not marked")
