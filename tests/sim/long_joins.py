@@ -1,9 +1,11 @@
 """A few plans of the fuzzer for starts and joins."""
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from tests.sim.join_fuzz import generate_plan, play
+from tests.sim.join_fuzz import Conditions, generate_plan, play
+from twisted_p2p.sim.fault_plan import FaultStep
 
 
 class JoinFuzzTests(SynchronousTestCase):
@@ -19,7 +21,14 @@ class JoinFuzzTests(SynchronousTestCase):
         self.assert_found("1.9.0", "after it was ready")
 
     def test_oracle_finds_the_new_messages_that_release_1_10_marks(self):
-        self.assert_found("1.10.0", "after its start")
+        self.assert_found("1.10.0", "after its start", first=26)
 
     def test_oracle_finds_the_old_messages_that_release_1_10_does_not_mark(self):
-        self.assert_found("1.10.0", "has not marked")
+        self.assert_found("1.10.0", "has not marked", first=3)
+
+    def test_oracle_finds_that_release_1_10_overruns_a_small_log(self):
+        seed = next(seed for seed in range(2, 400, 4) if Conditions.of(seed).has_small_logs)
+        steps = [FaultStep(at, what, at) for at, what in ((0, "0 genesis"), (1, "1 address"), (9, "1 stop"))]
+        plan = attrs.evolve(generate_plan(seed), peers=2, steps=tuple(steps))
+        self.assertIn("sent to a healthy neighbour", "".join(play(plan, "1.10.0").violations))
+        self.assertEqual(play(plan).violations, [])
