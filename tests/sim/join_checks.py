@@ -16,6 +16,8 @@ SELF_LISTED = "list", "name", "range"
 JOINERS = "address", "invitation"
 GROUP_MEMBER = "group"
 BEFORE_RULE = {release.name for release in RELEASES if version_of(release) < (1, 10)}
+MAX_MESH = 5
+"""In a network of up to this size, a new host asks all other hosts for history."""
 MINUTE = 60.0
 TRANSIT = 1.5
 """The seconds around each time in the table within which a message may count for either side."""
@@ -221,6 +223,10 @@ class Ledger:
     def expects(self, host: Host, value: int, margin: float) -> bool:
         """Return whether the table gives a host an earlier message, with each period longer by `margin`."""
         sender, _ = self.sent[value]
+        if host.history == "all" and margin < 0 and len(self.hosts) > MAX_MESH:
+            # It asks only four neighbours, which may all have joined after the message.
+            earlier = self.hosts[: self.hosts.index(host)]
+            return all(each is sender or value in each.values for each in earlier)
         if host.history in ("none", "all"):
             return host.history == "all"
         if host.history and margin > 0:
