@@ -65,8 +65,8 @@ class Host:
 
     @property
     def new_from(self) -> float:
-        """The time from which no message may be marked. The API does not show when a group finds a member to join."""
-        if self.way == GROUP_MEMBER:
+        """The time from which no message may be marked. The API does not show when a search for peers ends."""
+        if self.way in (GROUP_MEMBER, "discovery"):
             return self.ready_at
         return self.started_at + (JOIN_ALLOWANCE if self.history not in ("", "none") else 0.0)
 
