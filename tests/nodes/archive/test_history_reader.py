@@ -11,7 +11,7 @@ import attrs
 from twisted.internet.defer import Deferred, execute, fail
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p import LAN, AskError, Gap, HistoryProgress, HistoryReader, Node, PeerAway
+from twisted_p2p import LAN, AskError, Gap, History, HistoryProgress, HistoryReader, Node, PeerAway
 from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.bundle_ranges import BundleRange
 from twisted_p2p.nodes.archive.client import JOB, ArchiveClient
@@ -302,3 +302,24 @@ class PageTests(SynchronousTestCase):
         for wrong in (None, {}, {"after": -1}, {"after": 2**63}, {"after": "1"}, *strange):
             with self.assertRaisesRegex(AskError, "does not support this request"):
                 server.answer(Direct(wrong, "b" * 64, TOPIC, 0.0, True))
+
+
+class NoHistoryTests(SynchronousTestCase):
+    def test_all_messages_has_the_earlier_messages_that_the_callbacks_omit(self) -> None:
+        network = MemoryNetwork()
+        ann = network.node()
+        ann.broadcast("old")
+        network.advance(5)
+        hub = network.node(genesis=True, history=History(age=0, count=0))
+        archive = network.node(join=[hub], about={"roles": "archive"})
+        database = open_sqlite(self.mktemp(), "p2p")
+        self.addCleanup(database.close)
+        archive.directs.set_internal_handler(TOPIC, PageServer(database, execute).answer)
+        received: list[Any] = []
+        hub.on_message(received.append)
+        network.advance(5)
+        collector = HistoryCollector(hub.all_messages())
+        network.advance(30)
+        hub.join_network([ann.address])
+        network.advance(30)
+        self.assertEqual((collector.items, collector.errors, received), (["old"], [], []))
