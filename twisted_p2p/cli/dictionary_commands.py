@@ -8,7 +8,11 @@ from typing import Any, NoReturn
 from urllib.parse import quote
 
 from twisted_p2p.cli import output_errors, send_commands
+from twisted_p2p.cli.argument_types import (
+    parse_text,
+)
 from twisted_p2p.cli.client import RECONNECT_DELAY, ControlClient, PeerUnavailable, RequestRejected, waiting_notice
+from twisted_p2p.cli.declaring import Subcommands
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.event_text import text_of
 from twisted_p2p.nodes.user_text import is_same_name, sanitise_text, shortened
@@ -134,3 +138,29 @@ def _print_change(event: dict[str, Any], screen: Screen, options: Namespace) -> 
         screen.print([f"{sanitise_text(event['key'])}: {_format_value(event['value'], screen)}"])
     else:
         screen.print([screen.paint(f"{sanitise_text(event['key'])} was deleted", 2)])
+
+
+# --- arguments
+
+
+def declare_commands(commands: Subcommands) -> None:
+    """Declare `p2p get`, `set`, `unset`, `watch` and `forget`."""
+    get_parser = commands.add("get", get, "print a shared dictionary or one key")
+    put_parser = commands.add("set", put, "set a key in a shared dictionary")
+    unset_parser = commands.add("unset", unset, "delete a key from a shared dictionary")
+    watch_parser = commands.add("watch", watch, "print a shared dictionary, then its changes as they arrive")
+    forget_parser = commands.add("forget", forget, "delete this peer's copy of a dictionary; other peers keep theirs")
+    get_parser.add_argument(
+        "--partial", action="store_true", help="print the local copy immediately, even if it is incomplete"
+    )
+    for command in (get_parser, put_parser, unset_parser, watch_parser, forget_parser):
+        command.add_argument("name", type=parse_text, metavar="NAME", help="the name of the dictionary")
+    get_parser.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="print only the value of this key")
+    for command in (put_parser, unset_parser):
+        command.add_argument("key", type=parse_text, metavar="KEY", help="the key in the dictionary")
+    put_parser.add_argument(
+        "text", nargs="?", type=parse_text, metavar="TEXT", help="the value [default: all of standard input]"
+    )
+    put_parser.add_argument(
+        "--value", type=parse_text, metavar="JSON", help="set a JSON value, such as 3, instead of text"
+    )

@@ -9,7 +9,12 @@ from typing import Any
 from urllib.parse import quote
 
 from twisted_p2p.cli.admin_commands import await_departure, report_departure
+from twisted_p2p.cli.argument_types import (
+    parse_seconds,
+    require_value,
+)
 from twisted_p2p.cli.client import ControlClient, GroupMissing, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.declaring import Subcommands, complete_with
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.user_text import count, sanitise_text
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_SUCCESS
@@ -103,3 +108,29 @@ def _group_lines(groups: Sequence[Mapping[str, Any]]) -> Iterator[str]:
             yield f"  {each['error']}"
         for member, why in each["unreachable"].items():
             yield f"  Peer {member[:8]} advertises the group, but {why}."
+
+
+# --- arguments
+
+
+def declare_group(commands: Subcommands) -> None:
+    """Declare `p2p group`."""
+    group_parser = commands.add("group", group, "join, leave or list groups, whose traffic only their members carry")
+    group_parser.add_argument(
+        "action",
+        choices=["join", "leave", "list"],
+        help="join or create a group, also at every later start; leave one; or list them",
+    )
+    named = group_parser.add_argument(
+        "name", nargs="?", type=require_value, metavar="NAME", help="the name of the group"
+    )
+    complete_with(named, commands.completers.groups)
+    kind = group_parser.add_mutually_exclusive_group()
+    kind.add_argument("--private", action="store_true", help="create a group that admits only the peers you invite")
+    kind.add_argument("--ephemeral", action="store_true", help="store no messages on disk, and retain only seconds")
+    kind.add_argument(
+        "--invitation", type=require_value, metavar="-", help="join with an invitation; - reads it from standard input"
+    )
+    group_parser.add_argument(
+        "--timeout", type=parse_seconds, metavar="S", help="seconds to wait for a member [default: 30]"
+    )

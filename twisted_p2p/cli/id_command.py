@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 
 from twisted_p2p.cli.client import ControlClient, RequestRejected
+from twisted_p2p.cli.declaring import Subcommands
 from twisted_p2p.cli.stdio import Screen
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.run.exit_codes import EXIT_SUCCESS
@@ -29,3 +30,14 @@ def print_id(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     else:
         screen.print([found])
     return EXIT_SUCCESS
+
+
+# --- arguments
+
+
+def declare_id(commands: Subcommands) -> None:
+    """Declare `p2p id`."""
+    own_id_parser = commands.add("id", print_id, "print the peer's id; with --data-dir, the peer need not be running")
+    own_id_parser.add_argument(
+        "--create", action="store_true", help="create the data directory and its key if necessary"
+    )
