@@ -4,7 +4,7 @@
 
 Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart and
 start late, cuts the power of senders, and broadcasts invalid messages. At the end, the indexer must have each archived
-message once and in its sender's order, and no gap that an archive could have filled.
+message once and in its sender's order, and no gap that an archive could have filled. A livelock fails its seed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 import attrs
 from twisted.logger import globalLogBeginner
 
-from tests.nodes.archive.indexer import Indexer, LaggingArchive
+from tests.nodes.archive.indexer import Indexer, LaggingArchive, StepBudget
 from twisted_p2p import LAN, Gap, History, Message, Node
 from twisted_p2p.core.queries import positions_of
 from twisted_p2p.nodes.archive import page_server
@@ -47,6 +47,7 @@ class Run:
         if self.is_forgetful:
             config = attrs.evolve(config, retention_age=60.0, departed_keep=120.0)
         self.network = MemoryNetwork(seed, config=config)
+        StepBudget(self.network)
         self.hub = self.network.node()
         self.senders = [self.hub, self.network.node()]
         self.nodes = [*self.senders]
@@ -86,9 +87,13 @@ class Run:
             self.schedule.append(f"wait {seconds}")
             self.network.advance(seconds)
         self.finish()
+        return self.violations
+
+    def close(self) -> None:
         for archive in self.archives:
             archive.close()
-        return self.violations
+        if self.indexer.done is not None:
+            self.indexer.done.addErrback(lambda _: None)  # It is among the violations.
 
     def note(self, fault: str) -> None:
         self.schedule.append(fault)
@@ -237,7 +242,6 @@ class Run:
         self.violations += [f"{each} was never processed" for each in sorted(self.unprocessed())[:3]]
         if self.indexer.done.called:
             self.violations.append(f"the loop has ended: {self.indexer.done.result}")
-            self.indexer.done.addErrback(lambda _: None)
         self.check_rows()
         self.check_gaps()
         self.counts.update(type(error).__name__ for error in self.indexer.errors)
@@ -301,6 +305,7 @@ def run_seed(seed: int) -> Run:
         run.violations.append(traceback.format_exc())
     finally:
         page_server.PAGE_BYTES = page_bytes
+        run.close()
     return run
 
 

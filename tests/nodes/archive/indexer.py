@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
@@ -14,6 +15,32 @@ from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.waiters import pause
 from twisted_p2p.testing import MemoryNetwork
+
+
+class StepBudget:
+    """Turns a livelock into an AssertionError, by limiting the steps in every ten seconds of virtual time.
+
+    A step is a reading of the clock, so that a loop is also caught if it never returns to the event loop. The fuzzer
+    needs about 1,000 steps in its busiest ten seconds.
+    """
+
+    def __init__(self, network: MemoryNetwork, limit: int = 10_000) -> None:
+        self._world, self._limit = network.world, limit
+        self._steps = Counter[float]()
+        self._run_until = network.world.run_until
+        network.world.seconds, network.world.run_until = self._read_clock, self._run_checked
+
+    def _check(self, limit: int) -> None:
+        if self._steps[self._world.now // 10] > limit:
+            raise AssertionError(f"livelock: more than {limit:,} steps within 10 s, at {self._world.now:.3f}")
+
+    def _read_clock(self) -> float:
+        self._steps[self._world.now // 10] += 1
+        self._check(2 * self._limit)  # A loop that yields is stopped earlier, where nothing catches the error.
+        return self._world.now
+
+    def _run_checked(self, condition: Callable[[], object], limit: float) -> bool:
+        return self._run_until(lambda: self._check(self._limit) or condition(), limit)
 
 
 class Indexer:
@@ -31,6 +58,7 @@ class Indexer:
         self.offsets = dict[str, int]()
         self.delay, self.budget = 0.0, float("inf")
         self.on_item: Callable[[Any], object] | None = None
+        self.done: Any = None
 
     @property
     def values(self) -> list[Any]:
