@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any
 
 import attrs
+from twisted.internet.defer import Deferred
 from twisted.logger import globalLogBeginner
 
 from tests.nodes.archive.indexer import Indexer, LaggingArchive, StepBudget
@@ -56,6 +57,7 @@ class Run:
         self.repairs = dict[object, Callable[[], object]]()
         """How to end each current fault, by its subject."""
         self.sent = dict[BundlePosition, list[Message]]()
+        self.recorded = set[Node]()
         self.may_be_late = set[BundlePosition]()
         """The bundles that their sender has lost."""
         self.witnesses = dict[Gap, int]()
@@ -120,14 +122,19 @@ class Run:
             sender = self.rng.choice(senders or self.senders)
             if sender.is_joining:
                 continue
-            own = sender.messages(own=True)
+            if sender not in self.recorded:
+                self.recorded.add(sender)
+                Deferred.fromCoroutine(self.record(sender))
             for topic in self.rng.choice([["entry"], ["entry"], ["other"], ["entry", "entry", "other", "entry"]]):
                 is_invalid = sender is not self.hub and self.rng.random() < 0.03
                 sender.broadcast(INVALID if is_invalid else self.rng.getrandbits(60), topic)
             self.network.advance(0.02)
-            for item in self.network.result(own.next_batch(0)):
-                if isinstance(item, Message) and item.origin == sender.peer:
-                    self.sent.setdefault((item.origin, item.epoch, item.seq), []).append(item)
+
+    async def record(self, sender: Node) -> None:
+        """Note each message when it is published. The send window of a small log can delay that for long."""
+        async for item in sender.messages(own=True):
+            if isinstance(item, Message) and item.origin == sender.peer:
+                self.sent.setdefault((item.origin, item.epoch, item.seq), []).append(item)
 
     def cut_power(self) -> None:
         self.note("power failure")
@@ -277,9 +284,19 @@ class Run:
         newest = dict[str, int]()
         for row in rows:
             is_overtaken = row.epoch < newest.setdefault(row.origin, row.epoch)
-            if is_overtaken and not (row.late and (row.origin, row.epoch, row.seq) in self.may_be_late):
+            if is_overtaken and not (row.late and self.may_arrive_late(row, in_gaps)):
                 self.violations.append(f"{row} is out of its sender's order")
             newest[row.origin] = max(row.epoch, newest[row.origin])
+
+    def may_arrive_late(self, row: Message, in_gaps: set[BundlePosition]) -> bool:
+        """Return whether its sender has lost a message, or neither the sender nor all archives can vouch for its place.
+
+        Only the first bundle of the next stream names it, and an archive of release 1.10.0 reports no progress.
+        """
+        if (row.origin, row.epoch, row.seq) in self.may_be_late:
+            return True
+        successor = min(epoch for origin, epoch, _ in self.sent if origin == row.origin and epoch > row.epoch)
+        return (row.origin, successor, 1) in in_gaps and any(archive.is_released for archive in self.archives)
 
     def check_gaps(self) -> None:
         """A gap has the right reason, and no archive that existed at the time ever stores a lost bundle."""
