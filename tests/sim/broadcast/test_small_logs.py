@@ -42,3 +42,18 @@ class SmallLogTests(SynchronousTestCase):
         for value in VALUES:
             self.job.node.broadcast(value)
         self.assert_stop_delivers_all()
+
+    def test_call_that_fills_most_of_the_log_is_published_whole_and_arrives(self):
+        self.begin(retention_bytes=1_600_000)
+        self.job.node.broadcast_all(VALUES)
+        self.assertTrue(self.world.run_until(lambda: self.job.node.said, 5))
+        self.assertEqual(self.job.node.said, len(VALUES))
+        self.assert_stop_delivers_all()
+
+    def test_call_above_the_share_arrives_if_another_sender_fills_the_rest(self):
+        self.begin(retention_bytes=1_600_000)
+        self.receiver.node.broadcast_all(VALUES[:25])
+        self.world.run(2)
+        self.job.node.broadcast_all(VALUES)
+        self.world.run(2)
+        self.assert_stop_delivers_all()
