@@ -90,6 +90,14 @@ class RestartedHubTests(SynchronousTestCase):
         self.hub.reboot()
         self.assertEqual(self.read(self.hub.node.messages(0)), ["command", "later"])
 
+    def test_newest_entry_stays_readable_too_if_it_is_marked(self):
+        self.restart(history=None)
+        self.world.heal()
+        self.assertTrue(self.world.run_until(lambda: self.hub.seen, 90))
+        self.hub.peer.history = NONE
+        self.hub.reboot()
+        self.assertEqual((self.hub.seen, self.read(self.hub.node.messages(0))), (["~command"], ["command"]))
+
     def test_expired_old_commands_are_no_gap_for_a_hub_without_history(self):
         self.restart(config=attrs.evolve(LAN, retention_count=3), before=lambda old: old.send(*"abcde"))
         self.merge()
