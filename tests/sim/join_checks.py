@@ -36,6 +36,7 @@ class Host:
     Attributes:
         started_at: The start of the run in which it first became ready.
         messages: Each message, with the time of its delivery.
+        is_rebooted: Whether its latest downtime counts as a reboot.
     """
 
     number: int
@@ -49,6 +50,7 @@ class Host:
     ready_at: float = inf
     is_joined: bool = False
     is_stopping: bool = False
+    is_rebooted: bool = False
     node: Any = None
     process: Any = None
     member: Host | None = None
@@ -73,12 +75,17 @@ class Host:
 
 @attrs.frozen
 class Outage:
-    """A fault of one host, from its beginning until its repair."""
+    """A fault of one host, from its beginning until its repair.
+
+    Attributes:
+        is_reboot: Whether it counts as a reboot, as does a restart of a host that has had no link since one.
+    """
 
     kind: str
     number: int
     began: float
     ended: float
+    is_reboot: bool = False
 
 
 @attrs.define(eq=False)
@@ -191,7 +198,7 @@ class Ledger:
     def case_of_unmarked(self, host: Host, message: Any, delivered_at: float) -> str:
         """Return the documented case in which an old message may lack the mark, or ""."""
         _, at = self.sent[message.value[0]]
-        reboots = [each for each in self.outages if each.kind == "reboot" and at < each.ended <= delivered_at]
+        reboots = [each for each in self.outages if each.is_reboot and at < each.ended <= delivered_at]
         if self.has_older_peer(host, delivered_at):
             return "older release"
         if message.time >= host.started_at + host.peer.clock_error + CLOCK_TOLERANCE:

@@ -254,7 +254,8 @@ class Fleet:
             self.stop(host, seconds, rng)
             return
         peer = host.peer
-        self.outages.append(Outage(fault, number, world.now, world.now + seconds))
+        is_reboot = fault in ("reboot", "restart") and self.counts_as_reboot(host, fault)
+        self.outages.append(Outage(fault, number, world.now, world.now + seconds, is_reboot))
         if fault == "cut":  # from the hosts so far, so that only a younger one is reachable
             others = [other.peer for other in self.main.current.values() if other is not host and rng.random() < 0.8]
             world.partition([peer], others)
@@ -281,12 +282,21 @@ class Fleet:
         has_disk = rng.random() < 0.5
 
         def on_stopped() -> None:
-            self.outages[self.outages.index(outage)] = attrs.evolve(outage, ended=self.world.now + seconds)
+            ended, is_reboot = self.world.now + seconds, has_disk and self.counts_as_reboot(host, "stop")
+            self.outages[self.outages.index(outage)] = attrs.evolve(outage, ended=ended, is_reboot=is_reboot)
             self.end_process(host)
             self.start_again(host, seconds, rng, has_disk)
 
         host.is_stopping, host.process.has_disk = True, has_disk
         host.node.stopService().addCallback(lambda _: self.world.callLater(0, on_stopped))
+
+    def counts_as_reboot(self, host: Host, fault: str) -> bool:
+        """Record and return whether only the wall clock can measure the downtime that now begins."""
+        is_unconfirmed = (
+            host.is_rebooted and host.version == CHECKOUT and not host.peer.core.restart_state.downtime.has_linked
+        )
+        host.is_rebooted = fault == "reboot" or is_unconfirmed
+        return host.is_rebooted
 
     def end_process(self, host: Host) -> None:
         host.process.clock.is_killed = True

@@ -141,6 +141,30 @@ class RestartedLoneSenderTests(SynchronousTestCase):
         first.send("later")
         self.assertEqual(second.seen, ["later"])
 
+    def test_restart_counts_as_a_reboot_until_a_rebooted_sender_has_had_a_link(self):
+        for has_linked, expected in (True, "~old"), (False, "old"):
+            world = World(1)
+            sender = Host(world, 0)
+            sender.peer.boot = 1
+            sender.start()
+            sender.peer.boot = 2
+            sender.reboot()
+            if has_linked:
+                guest = client(world, 3).start()
+                world.run(1)
+                guest.node.stopService()
+                world.run(2)
+            sender.send("old")
+            sender.peer.kill()
+            sender.process.end()
+            world.run(5)
+            others = [Host(world, number).start() for number in (1, 2)]
+            world.run(20)
+            sender.peer.load()
+            sender.start()
+            world.run_until(lambda others=others: all(each.seen for each in others), 60)
+            self.assertEqual([each.seen for each in others], [[expected]] * 2)
+
 
 class JoinerTests(SynchronousTestCase):
     """A peer joins by address, and requests history."""
