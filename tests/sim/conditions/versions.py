@@ -51,6 +51,13 @@ class VersionedPeer(SimPeer):
             core.paths.is_separated = partial(self.world.separates, self.peer)
         return core
 
+    def _perform(self, actions: Any) -> None:
+        if self.version != CHECKOUT:
+            for trunk in self.trunks.values():
+                if not hasattr(trunk, "on_hangup"):  # Releases before 1.10.0 do not resume a trunk's links.
+                    type(trunk).on_hangup = lambda *_: None  # type: ignore[attr-defined]  # a class of a release
+        super()._perform(actions)
+
 
 class VersionedGroup(GroupWorld):
     """The world of a group whose members have the versions of their hosts."""
