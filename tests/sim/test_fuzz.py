@@ -108,9 +108,9 @@ class BrokenCoreCase(SynchronousTestCase):
         accept = EagerPush._accept
 
         def accept_most(
-            spread: EagerPush, source: object, stream: object, seq: int, line: bytes, frame: object
+            spread: EagerPush, source: object, stream: object, seq: int, line: bytes, frame: object, *age: float
         ) -> None:
-            accept(spread, source, stream, seq, line, None if seq % 10 == 0 else frame)  # type: ignore[arg-type]
+            accept(spread, source, stream, seq, line, None if seq % 10 == 0 else frame, *age)  # type: ignore[arg-type]
 
         self.patch(EagerPush, "_accept", accept_most)
         # Searching, shrinking and checking minimality run the same deterministic plans, so cache the results.
