@@ -150,9 +150,9 @@ class RestartedLoneSenderTests(SynchronousTestCase):
             sender.peer.boot = 2
             sender.reboot()
             if has_linked:
-                guest = client(world, 3).start()
+                visitor = client(world, 3).start()
                 world.run(1)
-                guest.node.stopService()
+                visitor.node.stopService()
                 world.run(2)
             sender.send("old")
             sender.peer.kill()
@@ -203,7 +203,7 @@ class QuickRestartTests(SynchronousTestCase):
             world = World(1)
             first = Host(world, 0, join=[]).start()
             first.send("anyone there?")
-            guest = client(world, 1).start()
+            member = client(world, 1).start()
             first.send("welcome")
             if is_graceful:
                 first.node.stopService()
@@ -214,7 +214,7 @@ class QuickRestartTests(SynchronousTestCase):
             self.assertTrue(world.run_until(lambda hub=hub: hub.node.peers, 30))
             world.run(2)
             self.assertEqual(hub.seen, ["~welcome"])
-            guest.peer.leave(is_volatile=True)
-            self.assertTrue(world.run_until(lambda guest=guest: guest.peer.finished, 1))
+            member.peer.leave(is_volatile=True)
+            self.assertTrue(world.run_until(lambda member=member: member.peer.finished, 1))
             world.run(LAN.gap_patience + 2)
             self.assertEqual(hub.seen, ["~welcome"])
