@@ -6,13 +6,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.internet.task import LoopingCall, deferLater
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
-from twisted_p2p import History, Kind, Message, Node, NotRunning, PeerAway
+from twisted_p2p import LAN, History, Kind, Message, Node, NotRunning, PeerAway
 from twisted_p2p.testing import MemoryNetwork, make_direct, make_message
 
 
@@ -337,6 +338,21 @@ class ApplicationProcessTests(SynchronousTestCase):
         self.network.advance(3)
         loop.stop()
         self.assertEqual(len(ticks), 3)
+
+    def test_node_that_is_frozen_during_a_dial_until_it_is_forgotten_joins_again(self) -> None:
+        network = MemoryNetwork(config=attrs.evolve(LAN, departed_keep=60.0, retention_age=60.0))
+        ann, bob = network.node(), network.node()
+        network.settle()
+        network.kill(bob)
+        bob = network.restart(bob)
+        network.freeze(bob)
+        network.advance(300)
+        network.thaw(bob)
+        network.advance(10)
+        received = received_by(bob)
+        ann.broadcast("back")
+        network.settle()
+        self.assertEqual(received, ["back"])
 
     def test_restart_keeps_shared_files_and_folders_but_not_bytes(self) -> None:
         root = Path(self.mktemp()).absolute()

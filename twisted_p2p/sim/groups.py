@@ -128,7 +128,7 @@ class GroupWorld(World):
 
         def on_failed(reason: Reason) -> None:
             if peer.lives == life:
-                peer.do(lambda now: peer.core.dial_failed(action.dial, now, reason))
+                self.report(peer, lambda now: peer.core.dial_failed(action.dial, now, reason))
 
         self._ports[peer].dial(action.host, lambda channel: self._adopt(peer, channel, action.dial, life), on_failed)
 
@@ -140,8 +140,8 @@ class GroupWorld(World):
         number = next(self._order)
         link: Any = _ChannelLink(member, channel, number)
         channel.handler = member.connections[number] = link
-        member.do(lambda now: member.core.link_up(number, dial, now, proves=True))
-        member.do(lambda now: member.core.link_secured(number, channel.trunk.peer, now, CHANNEL_BINDING))
+        self.report(member, lambda now: member.core.link_up(number, dial, now, proves=True))
+        self.report(member, lambda now: member.core.link_secured(number, channel.trunk.peer, now, CHANNEL_BINDING))
 
     def write(self, peer: SimPeer, action: WriteLines) -> None:
         """Write lines to a channel."""

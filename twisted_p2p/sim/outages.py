@@ -98,7 +98,7 @@ class Outage:
             if kind is OutageKind.LOGIN_PAGE:
                 self._connect_to_login_page(dial)
             else:
-                dialler.do(lambda now: dialler.core.dial_failed(dial.dial, now))
+                world.report(dialler, lambda now: dialler.core.dial_failed(dial.dial, now))
 
         world.callLater(world.delay(), respond)
         return True
@@ -106,4 +106,5 @@ class Outage:
     def _connect_to_login_page(self, dial: Dial) -> None:
         peer, link, unused = self._peer, self._world.next_link_number(), self._world.next_link_number()
         peer.connections[link] = SimConnection((SimPipe(peer, link, closed=True), SimPipe(peer, unused, closed=True)))
-        peer.do(lambda now: peer.core.link_up(link, dial.dial, now, dial.host, ports=(dial.source or 0, dial.port)))
+        ports = dial.source or 0, dial.port
+        self._world.report(peer, lambda now: peer.core.link_up(link, dial.dial, now, dial.host, ports=ports))

@@ -17,7 +17,7 @@ from heapq import heappop, heappush
 from itertools import chain, count, takewhile
 from typing import Any, Protocol
 
-from twisted_p2p.core.actions import Dial, OpenCircuit, PauseReading, Reason, WriteLines
+from twisted_p2p.core.actions import Actions, Dial, OpenCircuit, PauseReading, Reason, WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import AccessRules
@@ -316,6 +316,11 @@ class World:
         else:
             self._stalled.setdefault((source, target), []).append(go)
 
+    def report(self, peer: SimPeer, call: Callable[[float], Actions]) -> None:
+        """Tell a peer's core of a new link or a failed dial, unless a long pause replaces that core first."""
+        run_id = peer.lives
+        peer.do(lambda now: call(now) if peer.lives == run_id else [])
+
     def dial(self, peer: SimPeer, action: Dial) -> None:
         """Open a connection. It fails at once if no peer is listening, and after the timeout if there is no reply."""
         if peer in self.outages and self.outages[peer].intercept_dial(peer, action):
@@ -339,7 +344,7 @@ class World:
             if not outcome and peer.lives == run_id:
                 outcome.append(False)
                 peer.note_dial(action, is_refused and peer not in self._unplugged)
-                peer.do(lambda now: peer.core.dial_failed(action.dial, now, *none_left))
+                self.report(peer, lambda now: peer.core.dial_failed(action.dial, now, *none_left))
 
         def answer() -> None:
             if target is None or not target.running:
@@ -375,7 +380,7 @@ class World:
             if self._dialling.get((here, there), (None, None))[1] is action:
                 del self._dialling[here, there]
                 if peer.lives == run_id:
-                    peer.do(lambda now: peer.core.dial_failed(action.dial, now))
+                    self.report(peer, lambda now: peer.core.dial_failed(action.dial, now))
 
         def connected() -> None:
             both = [self._dialling.pop(way, None) for way in ((here, there), (there, here))]
@@ -413,20 +418,24 @@ class World:
         if back is None and target.refuses_host(hosts[1]):
             self.close(target.connections.pop(numbers[1]), target, numbers[1])
         else:
-            target.do(lambda now: target.core.link_up(numbers[1], number, now, hosts[1], ports=(theirs, outside)))
+            self.report(
+                target, lambda now: target.core.link_up(numbers[1], number, now, hosts[1], ports=(theirs, outside))
+            )
         # A peer that has dialled itself may have replaced its core in that call, which closes the connection.
         if numbers[0] in peer.connections:
-            peer.do(lambda now: peer.core.link_up(numbers[0], dial.dial, now, hosts[0], ports=(ours, dial.port)))
+            self.report(
+                peer, lambda now: peer.core.link_up(numbers[0], dial.dial, now, hosts[0], ports=(ours, dial.port))
+            )
 
     def open_circuit(self, peer: SimPeer, action: OpenCircuit) -> None:
         """Turn a connection to a relay into a relay circuit to the peer behind it, under a new link number."""
         connection = peer.connections.pop(action.link, None)
         if connection is None:
-            self.at(self.now, lambda: peer.do(lambda now: peer.core.dial_failed(action.dial, now)))
+            self.at(self.now, lambda: self.report(peer, lambda now: peer.core.dial_failed(action.dial, now)))
             return
         number = connection.into(action.link).number = next(self._order)
         peer.connections[number] = connection
-        self.at(self.now, lambda: peer.do(lambda now: peer.core.link_up(number, action.dial, now)))
+        self.at(self.now, lambda: self.report(peer, lambda now: peer.core.link_up(number, action.dial, now)))
 
     def write(self, peer: SimPeer, action: WriteLines) -> None:
         """Carry lines to the other end of a link."""
