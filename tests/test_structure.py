@@ -1,4 +1,4 @@
-"""Checks the package for import cycles, duplicate class names and unreadable module names."""
+"""Checks the package for import cycles, duplicate class names, unreadable module names and a reserved log field."""
 
 import ast
 import re
@@ -15,6 +15,7 @@ from tests.test_layers import PACKAGE, ROOT, Module, imports_of, modules_below
 PLATFORM_MODULES = {f"{PACKAGE}.system.posix", f"{PACKAGE}.system.windows"}
 """These modules implement one interface, and a process uses only one of them, so they may share class names."""
 MAX_UNBROKEN_LETTERS = 14
+LOG_METHODS = "debug", "info", "warn", "error", "critical", "failure", "emit"
 
 
 def find_import_cycle(modules: Iterable[Module]) -> list[str]:
@@ -52,6 +53,17 @@ def find_unreadable_names(modules: Iterable[Module]) -> list[str]:
     return [module.name for module in modules if too_long.search(module.name)]
 
 
+def find_reserved_log_fields(modules: Iterable[Module]) -> list[str]:
+    """Return the log calls with the field `warning`. Trial takes the event for a Python warning, and fails."""
+    return [
+        f"{module.path}:{node.lineno}"
+        for module in modules
+        for node in nodes_of(module.tree)
+        if isinstance(node, ast.Call) and getattr(node.func, "attr", "") in LOG_METHODS
+        if any(keyword.arg == "warning" for keyword in node.keywords)
+    ]
+
+
 def sample(sources: dict[str, str]) -> list[Module]:
     """Return modules of the package with these names and sources."""
     return [
@@ -73,6 +85,9 @@ class PackageTests(SynchronousTestCase):
         modules = [*modules_below(ROOT)]
         self.assertIn(f"{PACKAGE}/core/peer.py", [module.path for module in modules])
         self.assertEqual(find_unreadable_names(modules), [], "Shorten these names, or add underscores.")
+
+    def test_no_log_event_has_the_field_warning(self) -> None:
+        self.assertEqual(find_reserved_log_fields(modules_below(ROOT)), [], "Rename the field.")
 
 
 class CheckerTests(SynchronousTestCase):
@@ -100,6 +115,10 @@ class CheckerTests(SynchronousTestCase):
         sources = dict.fromkeys(("system.posix", "system.windows"), "class Lock: ...")
         self.assertEqual(find_class_name_clashes(sample(sources)), {})
         self.assertIn("Lock", find_class_name_clashes(sample(sources | {"a": "class Lock: ..."})))
+
+    def test_field_warning_is_reported_only_in_a_log_call(self) -> None:
+        source = 'respond(warning=text)\nlog.warn("{text}", text=text)\nlog.warn("{warning}", warning=text)'
+        self.assertEqual(find_reserved_log_fields(sample({"a": source})), ["a.py:3"])
 
     def test_name_with_15_unbroken_letters_is_reported(self) -> None:
         names = "net." + "a" * 14, "net." + "a" * 14 + "_" + "b" * 14, "net.x_" + "c" * 15, "d" * 15 + ".link"
