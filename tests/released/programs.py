@@ -29,6 +29,7 @@ FAKE_NODE = "tests/fakenode.py"
 REMOVED_NAMES = {
     "1.8.0": {"twisted_p2p/threaded/thread_callbacks.py": ["awaited_by"]},
     "1.9.0": {"twisted_p2p/run/nat_status.py": ["CHECK_INTERVAL", "ROUTER_LOOKUP_INTERVAL"]},
+    "1.10.0": {"twisted_p2p/run/declared_tunnels.py": ["check_unchanged"]},
 }
 """Internal names that a release's test modules import. They are supplied as None, so that only their users fail."""
 PUBLIC_TESTS = (
