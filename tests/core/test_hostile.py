@@ -13,6 +13,7 @@ from tests.core.puppet import BEGINNING, EPOCH, FIRST, NETWORK, OWN, Line, Puppe
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, Kind, Reason, WriteLines
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.core.wire import Claim, Frame, Position, Record
 from twisted_p2p.sim.fake_signatures import CheapSigner
 from twisted_p2p.sim.peer import SimPeer
@@ -56,9 +57,9 @@ class WorldCase(SynchronousTestCase):
             if any(peer.peer == link.peer for peer in to):
                 self.world.write(self.liar, WriteLines(link.id, list(lines)))
 
-    def bundle(self, seq: int, epoch: int = EPOCH) -> bytes:
+    def bundle(self, seq: int, epoch: int = EPOCH, is_routed: bool = False) -> bytes:
         """Return a bundle signed by the liar."""
-        stream, body = (self.liar.peer, epoch), b"[%b]" % message("lie")
+        stream, body = (self.liar.peer, epoch), wire.bundle_body(message("lie"), is_routed)
         sig = self.liar.core.membership.signer.sign(wire.bundle_bytes(self.world.network, *stream, seq, body))
         return wire.bundle_line(*stream, seq, sig, body)
 
@@ -109,12 +110,12 @@ class WorldCase(SynchronousTestCase):
 class HighSeqCase(WorldCase):
     """The fixture of `HighSeqTests`, which the long tests share."""
 
-    def lie_about_floor(self, first: int, following: int) -> None:
+    def lie_about_floor(self, first: int, following: int, is_routed: bool = False) -> None:
         """Make the liar respond that all bundles before `first` are no longer retained."""
         self.answer_grafts(
             self.liar.peer,
             lambda asked: [
-                self.bundle(first)
+                self.bundle(first, is_routed=is_routed)
                 if asked[2] == first
                 else wire.encode(wire.Floor(*asked[:2], asked[2], first, following))
             ],
@@ -136,6 +137,76 @@ class HighSeqTests(HighSeqCase):
             self.assertEqual((peer.core.positions.of((self.liar.peer, EPOCH)), peer.gaps), (1, []))
         self.check_messages()
         self.check_joins()
+
+
+class ExtremeValueTests(SynchronousTestCase):
+    """A neighbour sends the highest value of a field. What the peer derives from it must still be a valid frame.
+
+    Taking frames from a line decodes them, and fails where an honest neighbour would close the link.
+    """
+
+    def setUp(self) -> None:
+        self.stage, self.origin = Stage(attrs.evolve(LAN, retention_age=60.0)), Puppet(0x30)
+        self.origin.epoch = FIRST
+        self.liar, self.honest = self.neighbour(0x10), self.neighbour(0x20)
+
+    def neighbour(self, number: int) -> Line:
+        puppet = Puppet(number)
+        puppet.more = f"p2p={LEVEL}"
+        return self.stage.befriend(puppet)
+
+    def skip_to(self, position: int) -> None:
+        """Let the liar report that the origin's bundles before `position` are lost."""
+        stream = self.origin.stream
+        self.liar.send(wire.Frontier([(*stream, position)]))
+        for _ in range(round(LAN.gap_patience) + 5):
+            if self.stage.core.positions.of(stream) == position:
+                return
+            if self.liar.take_kind(wire.Graft):
+                self.liar.send(wire.Floor(*stream, 1, position, position))
+            self.stage.pass_time(1)
+        self.fail("The peer has reported no gap.")
+
+    def test_stream_is_followed_only_while_a_bundle_can_follow(self) -> None:
+        stream = self.origin.stream
+        self.skip_to(HIGHEST - 1)
+        self.liar.send_lines(self.origin.bundle(HIGHEST - 1, is_routed=True))
+        self.honest.send_lines(self.origin.bundle(HIGHEST, is_routed=True))
+        self.assertEqual(self.stage.seqs(stream), [HIGHEST - 1, HIGHEST])
+        self.assertEqual(self.liar.take_kind(wire.Follow), [wire.Follow(*stream, HIGHEST)])
+        self.assertEqual(self.honest.take_kind(wire.Follow), [])
+
+    def test_last_bundle_that_arrives_out_of_order_is_not_followed(self) -> None:
+        self.liar.send_lines(self.origin.bundle(1), self.origin.bundle(HIGHEST, is_routed=True))
+        self.assertEqual((self.stage.seqs(self.origin.stream), self.liar.take_kind(wire.Follow)), ([1], []))
+
+    def test_exhausted_stream_is_listed_among_the_old_ones_at_the_highest_seq(self) -> None:
+        self.skip_to(HIGHEST + 1)
+        self.stage.pass_time(3 * 60.0)
+        self.honest.send(wire.Graft([(self.origin.peer, FIRST + 1, 1)]))
+        self.assertEqual([floor.old for floor in self.honest.take_kind(wire.Floor)], [[(FIRST, HIGHEST)]])
+
+    def test_highest_age_of_a_bundle_is_passed_on_after_it_has_grown(self) -> None:
+        stream = self.origin.stream
+        self.liar.send_lines(wire.encode(wire.Ages([(*stream, [(2, 2**53 - 1)])])), self.origin.bundle(1))
+        self.stage.pass_time(30)
+        self.honest.take()
+        self.honest.send(wire.Graft([(*stream, 1)]))
+        self.stage.pass_time(0)
+        [[(_, _, [(_, age)])]] = [report.streams for report in self.honest.take_kind(wire.Ages)]
+        self.assertGreater(age, 2**52)
+
+    def test_highest_age_of_a_lone_broadcast_is_passed_on_after_it_has_grown(self) -> None:
+        stream = self.origin.stream
+        self.stage = Stage()
+        self.stage.pass_time(10)
+        line = self.stage.meet(Puppet(0x10))
+        line.become_neighbour()
+        line.send(wire.NodesInNetwork([], [], [(*stream, 2)], starts=[(*stream, 2, 2)], lone=[(*stream, 1, 2.0**53)]))
+        self.stage.pass_time(10)
+        asker = self.stage.meet(Puppet(0x20))
+        asker.send(wire.GiveNodesInNetwork(uptime=2.0**53))
+        self.assertEqual([page.lone for page in asker.take_kind(wire.NodesInNetwork)], [[(*stream, 1, 2.0**53)]])
 
 
 class FalsePositionTests(WorldCase):

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.wire.fields import TOPIC_MAX, MessageId, Number, PeerId, Seq, Signature
+from twisted_p2p.core.wire.fields import SEQ_MAX, TOPIC_MAX, MessageId, Number, PeerId, Seq, Signature
 from twisted_p2p.core.wire.nesting_depth import BUNDLE_DEPTH, exceeds_depth
 
 _BODY = b'"messages":'
@@ -190,7 +190,7 @@ def decode_bundle(line: bytes) -> Broadcast:
         raise BadFrame("the bundle is not canonically encoded")
     origin, epoch, seq, sig = head.groups()
     stream_epoch, number = int(epoch), int(seq)
-    if stream_epoch >= 2**53 or number >= 2**52:
+    if stream_epoch >= 2**53 or number > SEQ_MAX:
         raise BadFrame("the bundle's epoch or sequence number is too large")
     body = memoryview(line)[head.end() : -1]  # zero-copy: delivered messages share the bytes that the log keeps
     try:

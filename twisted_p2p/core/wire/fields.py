@@ -15,7 +15,9 @@ MessageId = PeerId
 Signature = Annotated[str, Meta(pattern=r"^[0-9a-f]{128}\Z")]
 Nonce = Annotated[str, Meta(pattern=r"^[0-9a-f]{32}\Z")]
 Number = Annotated[int, Meta(ge=0, lt=2**53)]
-Seq = Annotated[int, Meta(ge=1, lt=2**52)]
+SEQ_MAX = 2**52 - 1
+"""The highest seq of a bundle. The position after that bundle is a valid `Count`, but no valid `Seq`."""
+Seq = Annotated[int, Meta(ge=1, le=SEQ_MAX)]
 Count = Annotated[int, Meta(ge=1, le=2**52)]
 Port = Annotated[int, Meta(ge=1, le=PORT_MAX)]
 Host = Annotated[str, Meta(pattern=HOST_PATTERN)]
