@@ -19,8 +19,7 @@ from tests.live.processes import TIMEOUT, Peers, Process, free_port, is_listenin
 
 SITE = "tests.live.chat_site"
 SERVERS = {
-    # The first handshake includes the start of the peer, which can exceed Daphne's 5 s on an overloaded machine.
-    "daphne": f"daphne -p PORT --websocket_connect_timeout {TIMEOUT:.0f} {SITE}:application",
+    "daphne": "daphne -p PORT tests.live.chat_asgi:application",
     "uvicorn": f"uvicorn --port PORT {SITE}:application",
     "uvicorn workers": f"uvicorn --port PORT --workers 3 {SITE}:application",
     "gunicorn": f"gunicorn -b 127.0.0.1:PORT --preload -w 3 -k uvicorn_worker.UvicornWorker {SITE}:application",
