@@ -17,6 +17,8 @@ def version_of(release: Path) -> tuple[int, ...]:
 
 HERE = Path(__file__).parent
 RELEASES = sorted((file.parent for file in HERE.glob("*/surface.json")), key=version_of)
+MINOR_RELEASES = [*{version_of(release)[:2]: release for release in RELEASES}.values()]
+"""The newest release of each minor version."""
 BEFORE_1 = [release for release in RELEASES if version_of(release) < (1,)]
 """The releases without dictionaries, and without direct connections between NATed peers."""
 BEFORE_1_2 = [release for release in RELEASES if version_of(release) < (1, 2)]

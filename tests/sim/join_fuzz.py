@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from tests.released import RELEASES
+from tests.released import MINOR_RELEASES
 from tests.sim.conditions.versions import CHECKOUT, GROUP, VersionedGroup, VersionedWorld, module_of
 from tests.sim.join_checks import GROUP_MEMBER, JOINERS, SELF_LISTED, Host, Ledger, Outage
 from tests.sim.seed_runner import run_seeds
@@ -126,7 +126,7 @@ class Fleet:
         version, history = self.version, rng.choice(["", "", "", "", "none", *HISTORIES])
         may_be_older = self.conditions.has_older_releases and way in ("genesis", "list", "address", "discovery")
         if may_be_older and rng.random() < 0.5:
-            version = rng.choice(RELEASES[-2:]).name
+            version = rng.choice(MINOR_RELEASES[-2:]).name
         settings = {"retention_count": SMALL_LOG} if self.conditions.has_small_logs else {}
         options = self.world._register(version, **settings)
         if number in self.natted:
