@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import attrs
+from msgspec import UNSET
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import BEGINNING, EPOCH, FIRST, NETWORK, OWN, Line, Puppet, Stage, message
@@ -185,6 +186,11 @@ class ExtremeValueTests(SynchronousTestCase):
         self.stage.pass_time(3 * 60.0)
         self.honest.send(wire.Graft([(self.origin.peer, FIRST + 1, 1)]))
         self.assertEqual([floor.old for floor in self.honest.take_kind(wire.Floor)], [[(FIRST, HIGHEST)]])
+
+    def test_floor_omits_the_list_of_old_streams_while_all_are_announced(self) -> None:
+        self.skip_to(HIGHEST + 1)
+        self.honest.send(wire.Graft([(self.origin.peer, FIRST + 1, 1)]))
+        self.assertEqual([floor.old for floor in self.honest.take_kind(wire.Floor)], [UNSET])
 
     def test_highest_age_of_a_bundle_is_passed_on_after_it_has_grown(self) -> None:
         stream = self.origin.stream
