@@ -288,6 +288,7 @@ def in_child(function, *arguments):
     def run() -> None:
         os.chdir(folder)
         tempfile.tempdir = folder
+        sys.__stdin__ = sys.stdin  # multiprocessing has closed the original, which the console uses
         globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)  # it would print the failures that tests log
         resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, MAX_MEMORY))
         sender.send(function(*arguments))
