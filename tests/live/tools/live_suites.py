@@ -54,7 +54,9 @@ def tree(tmp_path: Path) -> Path:
 
 
 def run_pytest(tree: Path, *arguments: str) -> str:
-    command = [sys.executable, "-m", "pytest", "-v", "-o", f"pythonpath={ROOT}", *arguments]
+    # Without its own base, a run with -n deletes the temporary files of earlier runs, which can take minutes.
+    options = ["-v", "-o", f"pythonpath={ROOT}", f"--basetemp={tree / 'temporary'}"]
+    command = [sys.executable, "-m", "pytest", *options, *arguments]
     done = subprocess.run(command, cwd=tree, capture_output=True, text=True, timeout=TIMEOUT)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
