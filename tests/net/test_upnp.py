@@ -140,6 +140,16 @@ class UpnpTests(SynchronousTestCase):
         self.assertEqual([each.address[1] for each in self.results], [5050, substitute, 5050])
         self.assertEqual([*self.gateway.table], [5050])
 
+    def test_substitute_is_kept_when_an_earlier_spare_port_becomes_free(self) -> None:
+        self.map()
+        self.gateway.table[5050] = OTHER_PROGRAM
+        first = self.map(3 * MAX_RENEWAL_INTERVAL).address[1]
+        self.gateway.table[first] = OTHER_PROGRAM
+        second = self.map(3 * MAX_RENEWAL_INTERVAL).address[1]
+        del self.gateway.table[first]
+        self.map(LIFETIME)
+        self.assertEqual([each.address[1] for each in self.results], [5050, first, second])
+
     def test_description_from_before_a_restart_of_the_router_is_not_used_again(self) -> None:
         self.map()
         self.protocol.locations.update({f"{URL}-stale": None})

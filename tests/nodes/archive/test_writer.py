@@ -14,6 +14,7 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN
+from twisted_p2p.core import wire
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, open_sqlite
 from twisted_p2p.nodes.archive.drivers import sqlite_driver
 from twisted_p2p.nodes.archive.writer import MAX_RETRY_DELAY, ArchiveWriter
@@ -66,6 +67,16 @@ class WriterTests(SynchronousTestCase):
         self.bob.broadcast("three")
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
+
+    def test_stream_is_pending_while_the_peer_waits_for_announced_bundles(self) -> None:
+        self.send("one")
+        self.network.advance(1)
+        core, stream = self.bob.shell.core, self.ann.shell.core.eager_push.own
+        self.assertEqual(self.writer.progress_of(stream)[:2], (1, False))
+        self.network.freeze(self.ann)
+        link, announcement = core.overlay.active[self.ann.peer], wire.encode(wire.Frontier([(*stream, 3)]))
+        self.network._peers[self.bob].do(lambda now: core.lines_received(link.id, [announcement], now))
+        self.assertEqual(self.writer.progress_of(stream)[:2], (1, True))
 
     def test_backlog_that_is_older_than_the_age_limit_is_archived(self) -> None:
         self.network.partition([self.ann], [self.bob])

@@ -67,6 +67,17 @@ class SmallDiskTests(FolderCase):
         self.patch(shutil, "disk_usage", lambda _: SimpleNamespace(total=0, free=0))
         self.assertEqual(self.fetch(self.share()).transferred, 0)
 
+    def test_sparse_file_counts_with_its_allocated_size_and_waits_for_the_switch(self) -> None:
+        if not supports_holes(str(self.root)):
+            raise SkipTest("needs a file system with sparse files")
+        size = 4 * len(LARGE)
+        write_tree(self.source, {"image": bytes(size)})
+        self.fetch(self.share())
+        write_tree(self.source, {"image": b"1".ljust(size, b"\0")})
+        self.patch(shutil, "disk_usage", lambda _: SimpleNamespace(total=10 * size, free=1.5 * size))
+        self.assertFalse(self.fetch(self.share()).lacked_room)
+        self.assert_equal_trees()
+
     def test_disk_that_is_full_of_partial_files_keeps_only_the_largest(self) -> None:
         if not supports_holes(str(self.root)):
             raise SkipTest("needs a file system with sparse files")
