@@ -7,14 +7,14 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 import attrs
-from msgspec import UNSET
+from msgspec import UNSET, Raw
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import BEGINNING, EPOCH, FIRST, NETWORK, OWN, Line, Puppet, Stage, message
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, Kind, Reason, WriteLines
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.reachability_format import LEVEL
+from twisted_p2p.core.directory.reachability_format import LEVEL, LONG_LINE_LEVEL
 from twisted_p2p.core.wire import Claim, Frame, Position, Record
 from twisted_p2p.sim.fake_signatures import CheapSigner
 from twisted_p2p.sim.peer import SimPeer
@@ -151,10 +151,21 @@ class ExtremeValueTests(SynchronousTestCase):
         self.origin.epoch = FIRST
         self.liar, self.honest = self.neighbour(0x10), self.neighbour(0x20)
 
-    def neighbour(self, number: int) -> Line:
+    def puppet(self, number: int, level: int = LEVEL) -> Puppet:
         puppet = Puppet(number)
-        puppet.more = f"p2p={LEVEL}"
-        return self.stage.befriend(puppet)
+        puppet.more = f"p2p={level}"
+        return puppet
+
+    def neighbour(self, number: int, level: int = LEVEL) -> Line:
+        return self.stage.befriend(self.puppet(number, level))
+
+    def become_lone_genesis(self) -> Line:
+        """Start over as a genesis that has been alone, and return the link on which it awaits its baseline."""
+        self.stage = Stage()
+        self.stage.pass_time(10)
+        line = self.stage.meet(self.puppet(0x10))
+        line.become_neighbour()
+        return line
 
     def skip_to(self, position: int) -> None:
         """Let the liar report that the origin's bundles before `position` are lost."""
@@ -204,15 +215,37 @@ class ExtremeValueTests(SynchronousTestCase):
 
     def test_highest_age_of_a_lone_broadcast_is_passed_on_after_it_has_grown(self) -> None:
         stream = self.origin.stream
-        self.stage = Stage()
-        self.stage.pass_time(10)
-        line = self.stage.meet(Puppet(0x10))
-        line.become_neighbour()
+        line = self.become_lone_genesis()
         line.send(wire.NodesInNetwork([], [], [(*stream, 2)], starts=[(*stream, 2, 2)], lone=[(*stream, 1, 2.0**53)]))
         self.stage.pass_time(10)
         asker = self.stage.meet(Puppet(0x20))
         asker.send(wire.GiveNodesInNetwork(uptime=2.0**53))
         self.assertEqual([page.lone for page in asker.take_kind(wire.NodesInNetwork)], [[(*stream, 1, 2.0**53)]])
+
+    def test_peer_does_not_move_into_an_invented_stream_of_its_own(self) -> None:
+        planted = OWN, 2**52, HIGHEST + 1
+        line = self.become_lone_genesis()
+        line.send(wire.NodesInNetwork([], [], [planted], starts=[(*planted, HIGHEST + 1)]))
+        self.stage.pass_time(1)
+        line.go_live((OWN, 2**52 - 1, 2))
+        self.stage.pass_time(1)
+        honest = self.neighbour(0x20)
+        self.stage.broadcast("first")
+        self.assertEqual([(each.epoch, each.seq) for each in honest.take_kind(wire.Broadcast)], [(2**52 + 1, 1)])
+
+    def test_query_for_receipts_cannot_carry_an_unchecked_poll(self) -> None:
+        bundle = *self.origin.stream, 1, "0" * wire.SIGNATURE_PREFIX_LENGTH
+        question = wire.Inquiry(self.origin.peer, Raw(b'"%b"' % (b"x" * 2 * wire.INQUIRY_MAX)), "0" * 128)
+        self.liar.send(wire.Wave("1" * 16, 1.0, bundle, True, question), wire.Wave("2" * 16, 1.0, bundle, True))
+        self.assertEqual([wave.wave for wave in self.honest.take_kind(wire.Wave)], ["2" * 16])
+        self.assertEqual(self.liar.take_kind(wire.Echo), [wire.Echo("1" * 16)])
+
+    def test_relay_limits_the_bytes_of_a_letter_and_not_only_its_characters(self) -> None:
+        recipient = self.neighbour(0x40, level=LONG_LINE_LEVEL - 1)
+        for character, returned, forwarded in ("\N{DEGREE SIGN}", 1, 0), ("x", 0, 1):
+            self.liar.send(wire.Letter(recipient.puppet.peer, self.liar.puppet.peer, character * wire.BOX_MAX))
+            self.assertEqual(len(self.liar.take_kind(wire.Returned)), returned)
+            self.assertEqual(len(recipient.take_kind(wire.Letter)), forwarded)
 
 
 class FalsePositionTests(WorldCase):

@@ -209,6 +209,13 @@ class ShuffleTests(SampleCase):
         self.assertIn(Puppet(0x30).peer, self.known())
         self.assertNotIn(Puppet(0x31).peer, self.known())
 
+    def test_response_to_the_largest_walk_is_no_larger(self) -> None:
+        self.stage = SampleStage(attrs.evolve(SAMPLE, max_known=220))
+        self.one = self.stage.befriend(Puppet(0x11))
+        self.add_records(*range(0x90, 0x90 + 105))
+        self.shuffle(self.one, *[0x11] * 100)
+        self.assertEqual([len(each.nodes) for each in self.one.take_kind(wire.Shuffled)], [100])
+
     def test_last_hop_merges_records_and_responds_with_as_many_plus_itself(self) -> None:
         self.add_records(0x40, 0x41, 0x42)
         self.shuffle(self.one, 0x30, 0x31)
