@@ -30,7 +30,7 @@ from twisted_p2p.core.queries import is_expelled, is_list_unconfirmed
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.faults import FAULTS
-from twisted_p2p.sim.fuzz import draw_compression
+from twisted_p2p.sim.fuzz import draw_compression, draw_reply_share
 from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
 from twisted_p2p.sim.nat_routers import NatPortPolicy
 from twisted_p2p.sim.peer import SimPeer
@@ -355,7 +355,7 @@ def play(plan: FaultPlan) -> fuzz.FuzzResult:
     """Run a plan, and check the main network and each group once they have settled."""
     network = {name: getattr(plan, name) for name in ("config", "latency", "bandwidth", "loss", "at_home")}
     world, failures = HostWorld(plan.seed, network="p2p", **network), list[str]()
-    world.compresses = draw_compression(plan.seed)
+    world.compresses, world.reply_share = draw_compression(plan.seed), draw_reply_share(plan.seed)
 
     def note_failure(event: LogEvent) -> None:
         if "log_failure" in event:

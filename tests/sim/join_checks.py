@@ -96,6 +96,7 @@ class Ledger:
         version: The version of the hosts that are checked.
         sent: The sender of each message, and when its log accepted it.
         accompanied: The messages whose sender had a neighbour.
+        named: The message that each reply names in `after`.
     """
 
     world: Any
@@ -105,6 +106,7 @@ class Ledger:
     current: dict[int, Host] = attrs.field(factory=dict)
     sent: list[tuple[Host, float]] = attrs.field(factory=list)
     accompanied: set[int] = attrs.field(factory=set)
+    named: dict[int, Any] = attrs.field(factory=dict)
     false_gaps: list[str] = attrs.field(factory=list)
 
     @property
@@ -113,6 +115,22 @@ class Ledger:
 
     def has_outage(self, since: float, until: float) -> bool:
         return any(each.began <= until and since <= each.ended for each in self.outages)
+
+    # --- replies
+
+    def check_replies(self) -> list[str]:
+        """Check that no reply precedes the message that it names unless it is marked, and that a mark needs a fault."""
+        found = []
+        for host in self.checked if self.named else ():
+            places = {message.value[0]: place for place, (message, _) in enumerate(host.messages)}
+            for value, place in places.items():
+                if (question := self.named.get(value)) is None:
+                    continue
+                if not host.messages[place][0].early and places.get(question.value[0], -1) > place:
+                    found.append(f"{host} has the reply {value} before the message that it names")
+                if host.messages[place][0].early and not self.outages:
+                    found.append(f"{host} has the reply {value} as early, without any fault")
+        return found
 
     # --- the rule
 

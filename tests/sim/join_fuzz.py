@@ -21,7 +21,7 @@ from tests.sim.join_checks import GROUP_MEMBER, JOINERS, SELF_LISTED, Host, Ledg
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p import LAN
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
-from twisted_p2p.sim.fuzz import FuzzResult
+from twisted_p2p.sim.fuzz import FuzzResult, draw_reply_share
 from twisted_p2p.sim.node_shell import SimProcess
 
 WAYS = (*SELF_LISTED, *JOINERS, "discovery", "seeded genesis")
@@ -242,7 +242,14 @@ class Fleet:
             if any(flow.live for flow in host.peer.core.eager_push.flows.values()):
                 ledger.accompanied.add(value)
 
-        host.node.broadcast([value, "x" * padding]).addCallback(on_accepted)
+        after = {}
+        if host.version == CHECKOUT and host.messages and self.is_reply(value):
+            after["after"] = ledger.named[value] = host.messages[-1][0]
+        host.node.broadcast([value, "x" * padding], **after).addCallback(on_accepted)
+
+    def is_reply(self, value: int) -> bool:
+        """Draw whether a message names the last one that its sender has received. This changes no other draw."""
+        return random.Random(f"reply {self.world.seed} {value}").random() < draw_reply_share(self.world.seed)
 
     # --- the faults
 
@@ -324,7 +331,7 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
     happened.update({name: 1 for name, is_drawn in attrs.asdict(fleet.conditions).items() if is_drawn})
     happened.update({"behind NAT": len(fleet.natted), "over five hosts": int(plan.peers > 5)})
     for ledger in fleet.main, fleet.group:
-        violations += ledger.check_marks(happened) + ledger.false_gaps + ledger.check_senders()
+        violations += ledger.check_marks(happened) + ledger.false_gaps + ledger.check_senders() + ledger.check_replies()
         for host in ledger.hosts:
             replayed = sum(message.replayed for message, _ in host.messages)
             happened.update({host.version: 1, "gaps": len(host.gaps), "replayed": replayed})

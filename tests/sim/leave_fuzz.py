@@ -21,7 +21,7 @@ from twisted_p2p.core.handoff import SLOWEST_UPLINK
 from twisted_p2p.sim.core_checks import positions_equal
 from twisted_p2p.sim.delivery_checks import _missing, agreement, validity
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
-from twisted_p2p.sim.fuzz import FuzzResult, draw_compression
+from twisted_p2p.sim.fuzz import FuzzResult, draw_compression, draw_reply_share
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.message_index import sent_streams
 from twisted_p2p.sim.peer import SimPeer
@@ -137,7 +137,7 @@ def _inject(world: World, step: FaultStep, leavers: list[SimPeer], others: list[
 def play(plan: FaultPlan, world_class: type[World] = _World) -> FuzzResult:
     rng, names = random.Random(f"leavers {plan.seed}"), [step.what for step in plan.steps]
     world = world_class(plan.seed, latency=plan.latency, at_home=plan.at_home)
-    world.compresses = draw_compression(plan.seed)
+    world.compresses, world.reply_share = draw_compression(plan.seed), draw_reply_share(plan.seed)
     peers = build(world, plan.peers)
     world.run(rng.uniform(0, 10))
     count = min(plan.peers - 1, rng.choice((1, 2, 2, 3, plan.peers, plan.peers)))

@@ -80,7 +80,7 @@ class GroupWorld(World):
     """The members of one group, in the time of the main world. The checkers accept it like any other world."""
 
     def __init__(self, main: World, name: str) -> None:
-        self._main, self.compresses = main, main.compresses
+        self._main, self.compresses, self.reply_share = main, main.compresses, main.reply_share
         super().__init__(main.seed, main.config, network_of(name), verifier=main.verifier)
         self._ports: dict[SimPeer, GroupPort] = {}
 

@@ -21,6 +21,7 @@ from twisted_p2p.sim.delivery_checks import (
     agreement,
     fifo,
     integrity,
+    named_first,
     no_gaps,
     no_invented_gaps,
     no_silent_loss,
@@ -32,7 +33,7 @@ from twisted_p2p.sim.world import World
 
 Check = Callable[[World, Sequence[SimPeer]], list[str]]
 
-ALWAYS: Sequence[Check] = (integrity, fifo, no_silent_loss, receipts_accurate, no_honest_peer_penalised)
+ALWAYS: Sequence[Check] = (integrity, fifo, named_first, no_silent_loss, receipts_accurate, no_honest_peer_penalised)
 AT_REST: Sequence[Check] = (
     validity,
     agreement,

@@ -74,6 +74,8 @@ class World:
     peer_class = SimPeer
     compresses = False
     """Whether peers compress messages as their settings say. Most scenarios rely on their padding to fill a line."""
+    reply_share = 0.0
+    """The share of the scenarios' broadcasts that name received messages as their dependencies."""
     has_firewalls = False
     """Whether some peers cannot dial a reachable peer. They then have fewer neighbours, and brief suspicions."""
     relays_across_cuts = True

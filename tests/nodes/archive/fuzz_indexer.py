@@ -3,8 +3,9 @@
     python -m tests.nodes.archive.fuzz_indexer [--first 0] [--seeds 1000] [--verbose]
 
 Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart and
-start late, cuts the power of senders, and broadcasts invalid messages. At the end, the indexer must have each archived
-message once and in its sender's order, and no gap that an archive could have filled. A livelock fails its seed.
+start late, cuts the power of senders, and broadcasts invalid messages and replies. At the end, the indexer must have
+each archived message once, in its sender's order and after the message that it names, and no gap that an archive could
+have filled. A livelock fails its seed.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.bundle_ranges import BundlePosition
 from twisted_p2p.nodes.codec.messages import decode
+from twisted_p2p.sim.fuzz import draw_reply_share
 from twisted_p2p.testing import MemoryNetwork
 
 STEPS = 10
@@ -61,6 +63,11 @@ class Run:
         """How to end each current fault, by its subject."""
         self.sent = dict[BundlePosition, list[Message]]()
         self.recorded = set[Node]()
+        self.reply_rng, self.reply_share = random.Random(f"replies {seed} indexer"), draw_reply_share(seed)
+        self.heard = dict[Node, Message]()
+        """The last message of another peer that each sender has received."""
+        self.named = dict[str, Message]()
+        """The message that each reply names, by the reply's id."""
         self.may_be_late = set[BundlePosition]()
         """The bundles that their sender has lost."""
         self.witnesses = dict[Gap, int]()
@@ -130,14 +137,23 @@ class Run:
                 Deferred.fromCoroutine(self.record(sender))
             for topic in self.rng.choice([["entry"], ["entry"], ["other"], ["entry", "entry", "other", "entry"]]):
                 is_invalid = sender is not self.hub and self.rng.random() < 0.03
-                sender.broadcast(INVALID if is_invalid else self.rng.getrandbits(60), topic)
+                self.broadcast(sender, INVALID if is_invalid else self.rng.getrandbits(60), topic)
             self.network.advance(0.02)
+
+    def broadcast(self, sender: Node, value: object, topic: str) -> None:
+        question = self.heard.get(sender) if self.reply_rng.random() < self.reply_share else None
+        prepared = sender.prepare(value, topic, after=question)
+        if question is not None:
+            self.named[prepared.id] = question
+        sender.broadcast_prepared([prepared])
 
     async def record(self, sender: Node) -> None:
         """Note each message when it is published. The send window of a small log can delay that for long."""
         async for item in sender.messages(own=True):
             if isinstance(item, Message) and item.origin == sender.peer:
                 self.sent.setdefault((item.origin, item.epoch, item.seq), []).append(item)
+            elif isinstance(item, Message):
+                self.heard[sender] = item
             elif isinstance(item, Gap) and not item.origin:
                 self.record_stored(sender)
 
@@ -246,6 +262,8 @@ class Run:
     def _on_item(self, item: Any) -> None:
         if item.offset <= self.indexer.offsets.get(item.stream, 0):
             self.violations.append(f"the offset of {item} does not advance")
+        if isinstance(item, Message) and item.id in self.named:
+            self.check_reply(item, self.named[item.id])
         if isinstance(item, Gap):
             self.witnesses[item] = self.established
             self.counts[f"{item.reason} gaps"] += 1
@@ -313,6 +331,15 @@ class Run:
             return True
         successor = min(epoch for origin, epoch, _ in self.sent if origin == row.origin and epoch > row.epoch)
         return (row.origin, successor, 1) in in_gaps and any(archive.is_released for archive in self.archives)
+
+    def check_reply(self, reply: Message, question: Message) -> None:
+        """The named message or its gap comes first. A reply is early only if no archive has that message."""
+        self.counts["early replies" if reply.early else "replies"] += 1
+        position = question.origin, question.epoch, question.seq
+        if not reply.early and self.indexer.offsets.get(question.stream, 0) < question.offset:
+            self.violations.append(f"{reply} precedes the message that it names, {question}")
+        if reply.early and not reply.cursor and all(position in each.positions() for each in self.archives):
+            self.violations.append(f"{reply} is early, although all archives have {question}")
 
     def check_gaps(self) -> None:
         """A gap has the right reason, and no archive that existed at the time ever stores a lost bundle."""
