@@ -93,7 +93,8 @@ def _describe_operation(route: ApiRoute[Any], schemas: _SchemaCollector) -> _Jso
 def _parameters_beside_bytes(route: ApiRoute[Any]) -> Iterator[Parameter]:
     if route.takes_bytes:
         for field in fields_beside_bytes(route.body):
-            yield Parameter(field.name, field.type, f"Only with a body of type {OCTET_STREAM}: as the JSON field.")
+            kind = str if field.name == "after" else field.type  # A query has an object only as JSON text.
+            yield Parameter(field.name, kind, f"Only with a body of type {OCTET_STREAM}: as the JSON field.")
 
 
 def _describe_responses(route: ApiRoute[Any], schemas: _SchemaCollector) -> _Json:

@@ -40,6 +40,8 @@ PAUSES = (0.05, 0.05, 0.5, 2, 2, 8, 20)
 LONG_PAUSE = 650
 """Seconds that outlast the reader's wait, and in which peers with short limits forget a departed sender."""
 FINAL_WAIT = 1_500
+REDISCOVERY = 15
+"""Seconds after a repair in which the indexer may not reach an archive yet."""
 INVALID = "invalid"
 
 
@@ -61,6 +63,7 @@ class Run:
         self.schedule, self.counts = list[str](), Counter[str]()
         self.repairs = dict[object, Callable[[], object]]()
         """How to end each current fault, by its subject."""
+        self.repaired_at = 0.0
         self.sent = dict[BundlePosition, list[Message]]()
         self.recorded = set[Node]()
         self.reply_rng, self.reply_share = random.Random(f"replies {seed} indexer"), draw_reply_share(seed)
@@ -114,6 +117,7 @@ class Run:
     def repair(self, subject: object) -> None:
         self.schedule.append(f"repair {subject}")
         self.repairs.pop(subject)()
+        self.repaired_at = self.network.world.now
 
     def new_node(self, **options: Any) -> Node:
         self.nodes.append(self.network.node(**options))
@@ -333,13 +337,15 @@ class Run:
         return (row.origin, successor, 1) in in_gaps and any(archive.is_released for archive in self.archives)
 
     def check_reply(self, reply: Message, question: Message) -> None:
-        """The named message or its gap comes first. A reply is early only if no archive has that message."""
+        """The named message or its gap comes first. A reply is early only if no reachable archive has that."""
         self.counts["early replies" if reply.early else "replies"] += 1
         position = question.origin, question.epoch, question.seq
-        if not reply.early and self.indexer.offsets.get(question.stream, 0) < question.offset:
+        is_wanted = self.topic in (None, question.topic)
+        if is_wanted and not reply.early and self.indexer.offsets.get(question.stream, 0) < question.offset:
             self.violations.append(f"{reply} precedes the message that it names, {question}")
-        if reply.early and not reply.cursor and all(position in each.positions() for each in self.archives):
-            self.violations.append(f"{reply} is early, although all archives have {question}")
+        is_calm = not self.repairs and self.network.world.now > self.repaired_at + REDISCOVERY
+        if reply.early and is_calm and any(position in each.positions() for each in self.archives):
+            self.violations.append(f"{reply} is early, although an archive has {question}")
 
     def check_gaps(self) -> None:
         """A gap has the right reason, and no archive that existed at the time ever stores a lost bundle."""
