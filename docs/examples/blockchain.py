@@ -113,6 +113,7 @@ class Chain:
             CREATE TABLE IF NOT EXISTS blocks (hash TEXT PRIMARY KEY, height INTEGER, previous TEXT, json BLOB);
             CREATE TABLE IF NOT EXISTS main (height INTEGER PRIMARY KEY, hash TEXT UNIQUE);
             CREATE TABLE IF NOT EXISTS accounts (id TEXT, height, balance, nonce, PRIMARY KEY (id, height));
+            CREATE TABLE IF NOT EXISTS announcements (hash TEXT PRIMARY KEY, stream TEXT, position INTEGER);
             CREATE INDEX IF NOT EXISTS accounts_by_height ON accounts (height);
         """)
         with self.db:
@@ -138,6 +139,15 @@ class Chain:
         """Return an account's balance, and the nonce of its next transaction."""
         newest = self.db.execute("SELECT balance, nonce FROM accounts WHERE id = ? ORDER BY height DESC", [owner])
         return newest.fetchone() or (0, 0)
+
+    def announcement_of(self, block_hash):
+        """Return the stream and offset of the message that has announced a block to this peer, or {}."""
+        return dict(self.db.execute("SELECT stream, position FROM announcements WHERE hash = ?", [block_hash]))
+
+    def note_announcement(self, message):
+        with suppress(sqlite3.OperationalError), self.db:  # on a full disk, the next block merely names no parent
+            row = message.value.header.hash(), message.stream, message.offset
+            self.db.execute("INSERT OR IGNORE INTO announcements VALUES (?, ?, ?)", row)
 
     def store(self, block):
         row = block.header.hash(), block.header.height, block.header.previous, json.encode(block)
@@ -244,13 +254,13 @@ class Mempool:
 # --- Networking.
 
 
-async def read_stored(open_reader, topic, kind, **options):
-    """Yield the well-formed values of a topic from the log or an archive."""
-    with closing(open_reader(topic=topic, own=True, timeout=0, **options)) as reader:
+async def read_stored(open_reader, kinds, **options):
+    """Yield the well-formed values from the log or an archive. `kinds` has the type of each wanted topic."""
+    with closing(open_reader(topic=[*kinds], own=True, timeout=0, **options)) as reader:
         async for item in reader:
             with suppress(ValidationError):
                 if isinstance(item, Message):
-                    yield convert(item.value, kind)
+                    yield convert(item.value, kinds[item.topic])
 
 
 class Miner:
@@ -282,9 +292,11 @@ class Miner:
             print(f"Block {new.header.height} by {new.header.miner[:8]}, payments: {len(new.transactions)}", flush=True)
 
     def announce(self):
+        """Broadcast our tip. Every peer gets the announcement of its parent first, even after an absence."""
         header, block_hash = self.chain.tip.header, self.chain.tip.header.hash()
         short_ids = [each.short_id(block_hash) for each in self.chain.tip.transactions]
-        return self.node.broadcast(CompactBlock(header, short_ids), topic="compact-block")
+        parent = self.chain.announcement_of(header.previous)
+        return self.node.broadcast(CompactBlock(header, short_ids), topic="compact-block", after=parent)
 
     def is_better(self, header):
         return header.rank() > self.chain.tip.header.rank()
@@ -292,10 +304,11 @@ class Miner:
     async def on_compact_block(self, message):
         """Obtain an announced block if it is better than our tip. Meanwhile, further announcements wait in the log."""
         peer, header = message.origin, message.value.header
+        self.chain.note_announcement(message)
         if self.is_better(header) and self.chain.height_of(header.previous) is not None:
             await self.attempt(peer, self.reconstruct(peer, message.value))
         for source in dict.fromkeys([peer, *self.random_peers()]):
-            if self.is_better(header):  # an unknown parent, a collision or a failed request
+            if self.is_better(header):  # a parent from before our join, a collision or a failed request
                 await self.attempt(source, self.download(source))
 
     async def reconstruct(self, peer, compact):
@@ -348,20 +361,29 @@ class Miner:
         if not self.chain.tip.header.height:
             with suppress(P2PError):  # raised if the network has no archive
                 await self.restore_from_archive()
-        async for transaction in read_stored(self.node.messages, "payment", Transaction, after=0):
+        async for transaction in read_stored(self.node.messages, {"payment": Transaction}, after=0):
             if self.mempool.wants(transaction) and transaction.is_valid():  # the log may predate our validator
                 self.mempool.add(transaction)
         if self.chain.tip.header.height:
             await self.announce()
 
     async def restore_from_archive(self):
-        """Rebuild the chain from all payments and announcements that were ever broadcast, which may be in any order."""
-        payments = [each async for each in read_stored(self.node.all_messages, "payment", Transaction)]
-        announced = [each async for each in read_stored(self.node.all_messages, "compact-block", CompactBlock)]
-        for compact in sorted(announced, key=lambda each: each.header.rank()):
-            with suppress(InvalidBlock):  # a missing payment gives a wrong root
-                self.accept(Block(compact.header, [*filter(None, compact.match(payments))]))
-            await deferLater(self.reactor, 0)
+        """Rebuild the chain in one pass over all payments and announcements that were ever broadcast."""
+        payments, postponed = [], []
+        async for each in read_stored(self.node.all_messages, {"payment": Transaction, "compact-block": CompactBlock}):
+            if isinstance(each, Transaction):
+                payments.append(each)
+            elif not await self.restore(each, payments):
+                postponed.append(each)  # it precedes one of its payments, or its miner had only downloaded its parent
+        for compact in sorted(postponed, key=lambda each: each.header.rank()):
+            await self.restore(compact, payments)
+
+    async def restore(self, compact, payments):
+        await deferLater(self.reactor, 0)
+        with suppress(InvalidBlock):  # a missing payment gives a wrong root
+            self.accept(Block(compact.header, [*filter(None, compact.match(payments))]))
+            return True
+        return False
 
     async def mine(self):
         """Search for a proof of work in slices of a few milliseconds, which do not stall the reactor."""

@@ -12,6 +12,7 @@ The network is named "chat", so `p2p run --network chat` can join it. Press Ctrl
 import os
 import re
 import sys
+from collections import deque
 
 from twisted_p2p import MessageTooBig, Network, NotJSON, P2PError
 
@@ -26,8 +27,10 @@ def main():
     peer = Network(
         network="chat", lan=is_lan, about={"nick": nick} if nick else {}, data_dir=os.environ.get("DATA") or None
     )
+    on_screen = deque(maxlen=10)  # a typed line may answer any of these, so every peer must print them first
 
     def show(message):
+        on_screen.append(message)
         name = peer.about(message.origin).get("nick", message.origin[:8])
         print(f"<{sanitise(name)}>", sanitise(message.value), flush=True)
 
@@ -44,7 +47,7 @@ def main():
         for line in sys.stdin:
             if line.strip():
                 try:
-                    peer.broadcast(line.rstrip("\n"))
+                    peer.broadcast(line.rstrip("\n"), after=on_screen.copy())
                 except (MessageTooBig, NotJSON) as error:
                     print(error, flush=True)
 

@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import AskError, InvalidMessage, Message, Node
+from twisted_p2p.core.wire import dependencies_of, read_bundle
 from twisted_p2p.testing import MemoryNetwork
 
 EXAMPLE = Path(__file__).parents[2] / "docs" / "examples" / "blockchain.py"
@@ -207,6 +208,12 @@ class CompactBlockTests(BlockchainCase):
         self.assert_agreement(2)
         self.assertIn("Requesting 2 of 3", self.output.getvalue())
 
+    def test_announcement_names_the_announcement_of_its_parent(self) -> None:
+        lines = self.other.lines(0)
+        self.extend(self.bob)
+        parent, child = (read_bundle(each.value) for each in self.network.result(lines.next_batch()))
+        self.assertEqual(dependencies_of(child.origin, child.messages), {parent.stream: parent.seq})
+
     def test_short_ids_differ_between_blocks(self) -> None:
         self.assertNotEqual(self.payments[0].short_id("a" * 64), self.payments[0].short_id("b" * 64))
 
@@ -260,12 +267,12 @@ class SyncTests(BlockchainCase):
             stored["compact-block"].append(self.example.CompactBlock(block.header, short_ids))
 
         class ArchiveReader:
-            def __init__(self, topic: str, **options: object) -> None:
-                self.values = msgspec.to_builtins(stored[topic])
+            def __init__(self, topic: list[str], **options: object) -> None:
+                self.values = [(each, value) for each in reversed(topic) for value in msgspec.to_builtins(stored[each])]
 
             async def __aiter__(self) -> AsyncIterator[Message]:
-                for value in self.values:
-                    yield Message(value, 0.0, SHOP, 0, 0, "")
+                for topic, value in self.values:
+                    yield Message(value, 0.0, SHOP, 0, 0, "", topic=topic)
 
             def close(self) -> None:
                 pass
