@@ -51,6 +51,24 @@ def test_two_peers_in_one_folder_exchange_typed_lines_without_pid_files(peers: P
     assert {name for name in made if name.partition(".")[2] not in ("stdout", "stderr", "events")} == {"state"}
 
 
+def test_restarted_peer_prints_the_conversation_that_it_missed_in_order(peers: Peers) -> None:
+    speakers = pair(peers)
+    options = "--data-dir", str(peers.folder / "third")
+    third = peers.peer(*options, join=speakers[0])
+    speakers[1].wait("joined", peer=third.peer)
+    speakers[0].say("hello")
+    third.wait_messages("hello")
+    third.stop()
+    lines = [f"line {number}." for number in range(8)]
+    for number, line in enumerate(lines):
+        speakers[number % 2].say(line)
+        speakers[1 - number % 2].wait_messages(line)
+    third = peers.peer(*options, join=speakers[0])
+    for line in lines:
+        third.wait_output(line)
+    assert re.findall(r"line \d\.", third.stdout) == lines
+
+
 def test_command_in_the_banner_starts_a_peer_that_joins(peers: Peers) -> None:
     genesis = peers.genesis("--network", "our-own")
     shown = genesis.wait_output("To start another peer")
