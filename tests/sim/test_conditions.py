@@ -89,6 +89,11 @@ class DrawTests(SynchronousTestCase):
         self.assert_drawn(BroadcastCase, "group=True", "older=1.4.0", "work=outbox", "work=chatter", "varying=True")
         self.assert_drawn(TransferCase, "receivers=30", "disk=0.25", "churn=arrive", "churn=vanish", "throttled=1024")
 
+    def test_default_run_has_catch_ups_with_several_senders_with_and_without_compression(self) -> None:
+        cases = [BroadcastCase.draw_catch_up(seed) for seed in range(20)]
+        self.assertTrue(all(2 <= case.senders < case.peers for case in cases))
+        self.assertEqual({case.compressed for case in cases}, {False, True})
+
     def test_fluid_rate_is_the_tightest_of_seeding_sharing_and_downlinks(self) -> None:
         self.assertEqual(fluid_rate([Line(10)], [Line(100)] * 4), 10 * KBIT)
         self.assertEqual(fluid_rate([Line(100)], [Line(5, 100)] * 4), 30 * KBIT)

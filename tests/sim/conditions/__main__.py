@@ -1,4 +1,4 @@
-"""Run broadcasts and file transfers under random conditions, with the checkout and with the last pinned release.
+"""Run broadcasts, catch-ups and file transfers under random conditions, with the checkout and the last pinned release.
 
 Prints the geometric mean of the ratios of their times. Exits with 1 if the checkout is significantly slower, on average
 or in one case, or if a case fails only with the checkout. See docs/development/conditions.md.
@@ -34,7 +34,7 @@ class CaseKind:
 
     Attributes:
         stride: The first network of a case has this multiple of its seed.
-        share: The fraction of `--seeds` that it gets if both kinds run. Transfers cost more CPU time, and vary less.
+        share: The fraction of `--seeds` that it gets if all kinds run. Transfers cost more CPU time, and vary less.
     """
 
     draw: Callable[[int], Any]
@@ -45,6 +45,7 @@ class CaseKind:
 
 KINDS = {
     "broadcasts": CaseKind(broadcasts.BroadcastCase.draw, broadcasts.measure, stride=5),
+    "catch-ups": CaseKind(broadcasts.BroadcastCase.draw_catch_up, broadcasts.measure, stride=5, share=0.2),
     "transfers": CaseKind(transfers.TransferCase.draw, transfers.measure, share=0.4),
 }
 
@@ -53,7 +54,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog=PROGRAM, description=__doc__)
     add = parser.add_argument
-    add("kind", nargs="?", choices=KINDS, help="what to run (default: broadcasts, and 40 %% as many transfers)")
+    add("kind", nargs="?", choices=KINDS, help="what to run (default: all, with fewer catch-ups and transfers)")
     add("--seeds", type=int, default=100, help="number of cases (default: 100)")
     add("--first", type=int, default=0, help="first seed (default: 0)")
     add("--networks", type=int, default=1, help="least number of networks for each case (default: 1)")

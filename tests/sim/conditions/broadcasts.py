@@ -22,6 +22,8 @@ OLDER_RELEASES = ("1.4.0", "1.5.0", "1.6.0")
 """The releases in mixed networks. A change to this list, or to any other choice, changes the cases of the seeds."""
 STREAM_SECONDS, MAX_RATE = 10, 10
 """The duration of a stream, and the most messages per second."""
+MAX_BACKLOG = 200
+"""The most messages of one sender in a burst or a backlog."""
 MAX_TOTAL_BYTES = 24e6
 """The most that all receivers of a case get together, which limits its CPU time."""
 MAX_VARIED_SIZE = 100_000
@@ -29,6 +31,7 @@ MAX_VARIED_SIZE = 100_000
 JOIN_TIMEOUT, DELIVERY_TIMEOUT = 120, 300
 PERCENTILE = 0.95
 _MESSAGE = b'{"id":"%064d","time":0.0,"values":["%b"]}'
+_READING = b"sensor: room-%d, celsius: %.1f; "
 
 
 @attrs.frozen
@@ -43,6 +46,8 @@ class BroadcastCase:
         group: Whether the messages are sent in a group of all peers.
         older: The release that every third peer runs, whichever version is measured, or "".
         varying: Whether `size` is only the mean, as for the frames of a video.
+        senders: How many peers take turns to send the backlog of a `catch-up`.
+        compressed: Whether the links compress, and the messages are text that shrinks.
     """
 
     environment: Environment
@@ -53,6 +58,8 @@ class BroadcastCase:
     group: bool = False
     older: str = ""
     varying: bool = False
+    senders: int = 1
+    compressed: bool = False
 
     @classmethod
     def draw(cls, seed: int) -> BroadcastCase:
@@ -70,6 +77,32 @@ class BroadcastCase:
             varying=rng.random() < 0.3 and work != "block",
         )
 
+    @classmethod
+    def draw_catch_up(cls, seed: int) -> BroadcastCase:
+        """Return the case of a seed among the catch-ups with several senders, which `draw` leaves out."""
+        rng = random.Random(f"catch-up conditions {seed}")
+        peers, environment, compressed = rng.choice([3, 4, 4, 6]), Environment.draw(rng), rng.random() < 0.6
+        if compressed:  # Only distant peers compress, and only a slow line gains by that.
+            lines, delay = rng.choice(["1M", "1M", "adsl", "10M"]), rng.choice([0.025, 0.075])
+            environment = attrs.evolve(environment, lines=lines, delay=delay)
+        return cls(
+            environment,
+            "catch-up",
+            peers,
+            size=rng.choice([300, 1000, 1000, 4000, 40_000]),
+            varying=rng.random() < 0.3,
+            senders=rng.randint(2, peers - 1),
+            compressed=compressed,
+        )
+
+
+def _text(number: int, size: int, is_compressible: bool) -> bytes:
+    """Return at least `size` bytes: a sensor's readings, or random bytes in base64."""
+    rng = random.Random(number)
+    if not is_compressible:
+        return b64encode(rng.randbytes(size))
+    return b"".join(_READING % (rng.randrange(20), rng.uniform(0, 30)) for _ in range(size // 25 + 1))
+
 
 class Deliveries:
     """Sends numbered messages, and records when each peer has each one."""
@@ -83,9 +116,9 @@ class Deliveries:
             peer.listeners.append(partial(self._on_event, peer))
 
     def send(self, sender: SimPeer, size: int) -> None:
-        """Broadcast a message with `size` bytes of text: a dot that marks it, and random bytes in base64."""
+        """Broadcast a message with `size` bytes of text: a dot that marks it, and `_text`."""
         number = len(self._sent)
-        text = b"." + b64encode(random.Random(number).randbytes(size))[: size - 1]
+        text = b"." + _text(number, size, self._world.compresses)[: size - 1]
         self._sent.append((self._world.now, sender))
         sender.broadcast([_MESSAGE % (number, text)])
 
@@ -125,6 +158,7 @@ class BroadcastRun:
     def __init__(self, case: BroadcastCase, seed: int, version: str) -> None:
         self.case = case
         self.world = case.environment.make_world(VersionedWorld, seed)
+        self.world.compresses = case.compressed
         self.lines = case.environment.draw_lines(seed, case.peers)
         versions = [case.older if case.older and number % 3 == 1 else version for number in range(case.peers)]
         self.peers = self._form_group(versions) if case.group else self._form_network(versions)
@@ -177,7 +211,7 @@ class BroadcastRun:
             self.peers[0].broadcast([_MESSAGE % (self.world.rng.getrandbits(200), b"hello")])
             self.world.run(1)
         most_messages = MAX_TOTAL_BYTES / case.peers / case.size
-        backlog = max(2, int(min(200, 3 * self.capacity / case.size, most_messages)))
+        backlog = max(2, int(min(MAX_BACKLOG * case.senders, 3 * self.capacity / case.size, most_messages)))
         if case.work in BACKLOG_WORK:
             return self._return_with_backlog(backlog)
         if case.work in ("stream", "chatter"):
@@ -211,7 +245,7 @@ class BroadcastRun:
             self._send_in_turn([absent], count, 1 / MAX_RATE)
             receivers = others
         else:
-            self._send_in_turn(others[:1], count, 1 / MAX_RATE)
+            self._send_in_turn(others[: self.case.senders], count, 1 / MAX_RATE)
             self.deliveries.wait(others)
             absent.restart()
             receivers = [absent]

@@ -87,9 +87,9 @@ class VersionedWorld(World):
         """The version of each host, by name."""
 
     def config_of(self, version: str) -> Any:
-        """Return a version's defaults, but without compression: even random messages have headers that would shrink."""
+        """Return a version's defaults. Only `compresses` enables compression, which shrinks even random messages."""
         config = module_of(version, "core.config").LAN
-        return attrs.evolve(config, compression=0) if hasattr(config, "compression") else config
+        return attrs.evolve(config, compression=0) if hasattr(config, "compression") and not self.compresses else config
 
     def start_core(self, version: str) -> SimPeer:
         """Add a host that runs only a core, and let it join."""
