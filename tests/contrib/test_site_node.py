@@ -11,6 +11,7 @@ from tests.contrib.fakes import KEY
 from twisted_p2p import JoinError, NotRunning
 from twisted_p2p.contrib import site_node
 from twisted_p2p.contrib.peer_options import PeerOptions
+from twisted_p2p.core.directory.reachability_format import NO_ADDRESS
 from twisted_p2p.nodes.outbox import MAX_BYTES_PER_TURN
 
 
@@ -20,9 +21,9 @@ def messages(*cursors: int) -> list[SimpleNamespace]:
 
 class SiteNodeTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.clock, self.network, self.received = Clock(), Mock(), []
+        self.clock, self.network, self.received, self.warnings = Clock(), Mock(), [], []
         self.clock.callFromThread = lambda function, *arguments: function(*arguments)
-        self.node, self.thread = Mock(peers=[SimpleNamespace(id="b")]), Mock(reactor=self.clock)
+        self.node, self.thread = Mock(peers=[SimpleNamespace(id="b", host="10.0.0.1")]), Mock(reactor=self.clock)
         self.running = SimpleNamespace(node=self.node, thread=self.thread)
         self.patch(site_node, "Network", lambda *_, **__: self.network)
         self.patch(site_node, "thread_of", lambda _: self.running)
@@ -31,9 +32,15 @@ class SiteNodeTests(SynchronousTestCase):
         self.site = self.start()
         [self.on_queued] = self.network.on_messages.call_args.args
 
+    def tearDown(self) -> None:
+        self.assertEqual(self.warnings, [])
+
+    def warn(self, text: str, *values: object) -> None:
+        self.warnings.append(text % values)
+
     def start(self, **options: object) -> site_node.SiteNode:
         checked = PeerOptions.read(KEY, port=1, **options)
-        return site_node.SiteNode(checked, lambda _, payload: self.received.extend(payload), self.fail, True)
+        return site_node.SiteNode(checked, lambda _, payload: self.received.extend(payload), self.warn, True)
 
     def test_failed_join_stops_the_peer_unless_it_has_seeds_to_retry(self) -> None:
         self.network.join_network.side_effect = JoinError("No peer has responded.")
@@ -58,6 +65,13 @@ class SiteNodeTests(SynchronousTestCase):
         self.on_queued(burst + messages(19))
         self.assertTrue(intercept(messages(20)))
         self.assertEqual(self.received, [*range(1, 21)])
+
+    def test_gap_is_logged_only_once_the_process_receives(self) -> None:
+        [on_gap], self.node.shell.address = self.network.on_gap.call_args.args, NO_ADDRESS
+        on_gap("the first gap")
+        self.node.shell.address = "10.0.0.2", 5051
+        on_gap("the second gap")
+        self.assertIn("the second gap", self.warnings.pop())
 
     def test_json_message_of_another_program_is_ignored(self) -> None:
         self.on_queued([SimpleNamespace(topic="topic", value=[7]), *messages(1)])
