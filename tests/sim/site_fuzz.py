@@ -1,21 +1,19 @@
-"""Plays random web sites: workers, task workers, pools and jobs, through pauses and restarts.
+"""Plays random web sites: workers, task workers, pools, jobs and readers, through pauses, deploys and quiet hours.
 
-A send that has returned must reach every receiver that stays up, or a process must log a warning about it. Each
-sender's messages must arrive once and in order.
+`site_model` compares each run with what Redis would do.
 """
 
 from __future__ import annotations
 
 import argparse
 import random
-import re
 import sys
 from collections import Counter
 from functools import partial
-from itertools import pairwise
 
+from tests.sim import site_model
 from tests.sim.conditions.versions import CHECKOUT
-from tests.sim.sites import RELEASE, Site
+from tests.sim.sites import PORTLESS_RELEASE, RELEASE, Call, Site
 from twisted_p2p import WORKERS
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult, shrink
@@ -31,15 +29,20 @@ STEPS = {
     "pause_workers": 1,
     "rolling_restart": 1.5,
     "full_restart": 1.5,
+    "quiet_deploy": 3,
+    "tasks": 3,
+    "restart_reader": 2,
+    "admin": 1.5,
 }
 """The methods of `Player`, and their weights."""
 ENDS = "close", "exit", "abrupt"
+JOB_CALLS = Call.GROUP_SEND, Call.GROUP_SEND, Call.GROUP_SEND, Call.TASK
 PAUSES = 0.4, 0.7, 1.5, 2.5, 6.0, 10.0
 CLOCK_ERRORS = 0, 0, 0, -10, 10, -90, 90
 SETTLE_LIMIT = 70.0
 """The seconds after the last step within which every message must arrive. They exceed the retention."""
-_UNREACHED = re.compile("continues alone|creates the network|does not respond|is reachable|No established process")
-_GAP = re.compile(r"origin='(\w+)', epoch=\d+, first=(\d+), last=(\d+)")
+QUIET_SPELLS = {1.0: 25, 4.0: 25, 20.0: 25, 80.0: 18, 400.0: 6, 7200.0: 1}
+"""The seconds from a deploy to the first client, and their weights. Peers forget a departed one after 300 s."""
 
 
 def generate_plan(seed: int) -> FaultPlan:
@@ -49,7 +52,7 @@ def generate_plan(seed: int) -> FaultPlan:
         at += rng.choices((0.02, 0.3, 2.0, 6.0, 70.0), (30, 30, 25, 12, 3))[0] * rng.uniform(0.5, 1.5)
         steps.append(FaultStep(at, rng.choices([*STEPS], [*STEPS.values()])[0], rng.getrandbits(32)))
     latency = rng.choice([(0.0002, 0.002), (0.001, 0.02)])
-    return FaultPlan(seed, rng.choice((1, 1, 2, 2, 3, 4)), WORKERS, latency, 0, 0, tuple(steps))
+    return FaultPlan(seed, rng.choice((0, 1, 1, 2, 2, 3, 4)), WORKERS, latency, 0, 0, tuple(steps))
 
 
 class Player:
@@ -60,29 +63,34 @@ class Player:
         has_seeds = rng.random() < 0.65
         advertises, errors = has_seeds and rng.random() < 0.3, (0, rng.choice(CLOCK_ERRORS))
         self.site = Site(plan.seed, version, has_seeds, advertises, errors, latency=plan.latency)
-        self.has_old_workers = rng.random() < 0.25
+        self.old_version = rng.choice((RELEASE, PORTLESS_RELEASE)) if rng.random() < 0.3 else None
+        self.has_faults = rng.random() < 0.6
+        """Whether processes stall and are killed."""
         self.web_hosts = rng.choice([(0,), (0, 1)])
-        self.workers, self.busy_until = [], 0.0
+        self.workers, self.readers, self.busy_until = [], [], 0.0
 
     def later(self, seconds, function):
         self.busy_until = max(self.busy_until, self.site.now + seconds)
         self.site.callLater(seconds, function)
 
     def start_worker(self, rng, is_old=False):
-        self.workers.append(self.site.worker(rng.choice(self.web_hosts), RELEASE if is_old else None))
+        self.workers.append(self.site.worker(rng.choice(self.web_hosts), self.old_version if is_old else None))
+
+    def choose_end(self, rng):
+        return rng.choice(ENDS if self.has_faults else ENDS[:2])
 
     def pool(self, rng):
-        host, end = rng.randrange(2), rng.choice(ENDS)
+        host, end = rng.randrange(2), self.choose_end(rng)
         for _ in range(rng.randint(2, 4)):
             self.later(rng.uniform(0, 0.02), partial(self.site.job, host, rng.randint(1, 3), end))
 
     def job(self, rng):
-        self.site.job(rng.randrange(2), rng.randint(1, 3), rng.choice(ENDS))
+        self.site.job(rng.randrange(2), rng.randint(1, 3), self.choose_end(rng), call=rng.choice(JOB_CALLS))
 
     def receiving_jobs(self, rng):
         host = rng.randrange(2)
         for _ in range(rng.randint(1, 2)):
-            self.site.job(host, 3, rng.choice(ENDS), receives_after=rng.randrange(3))
+            self.site.job(host, 3, rng.choice(ENDS) if self.has_faults else "exit", receives_after=rng.randrange(3))
 
     def task_worker(self, rng):
         process = self.site.process("task worker", rng.randrange(2))
@@ -93,13 +101,19 @@ class Player:
             self.keep_sending(rng.choice(self.workers), rng)
 
     def keep_sending(self, process, rng):
-        async def send():
-            if not process.is_exiting:
-                await process.send()
-
         interval = rng.choice((0.1, 0.5, 2.0, 2.0, 15.0))
         for number in range(6):
-            self.later(number * interval, partial(process.run, send))
+            self.call_later(number * interval, process)
+
+    def call_later(self, seconds, process, call=Call.GROUP_SEND):
+        self.later(seconds, partial(self.run_if_up, process, partial(process.send, call)))
+
+    def run_if_up(self, process, program):
+        async def run():
+            if not process.is_exiting:
+                await program()
+
+        process.run(run)
 
     def pause(self, rng):
         if running := [each for each in self.site.processes if each.ended_at is None]:
@@ -111,8 +125,9 @@ class Player:
             self.stall(worker, seconds)
 
     def stall(self, process, seconds):
-        process.pause(seconds)
-        self.busy_until = max(self.busy_until, self.site.now + seconds)
+        if self.has_faults:
+            process.pause(seconds)
+            self.busy_until = max(self.busy_until, self.site.now + seconds)
 
     def rolling_restart(self, rng):
         interval, overlap = rng.choice((0.1, 1.0)), rng.choice((-0.5, 0.0, 0.5))
@@ -122,11 +137,60 @@ class Player:
             self.later(number * interval + max(0, -overlap), partial(self.start_worker, rng))
 
     def full_restart(self, rng):
-        downtime, is_killed = rng.choice((0.0, 0.5, 3.0)), rng.random() < 0.3
+        downtime, is_killed = rng.choice((0.0, 0.5, 3.0)), self.has_faults and rng.random() < 0.3
         old, self.workers = self.workers, []
         for worker in old:
             (worker.kill if is_killed else worker.exit)()
             self.later(downtime + rng.uniform(0, 0.02), partial(self.start_worker, rng))
+
+    def quiet_deploy(self, rng):
+        """Replace the web workers with ones that get their first client late. Meanwhile, views and tasks send."""
+        seconds = rng.choices([*QUIET_SPELLS], [*QUIET_SPELLS.values()])[0] * rng.uniform(0.8, 1.2)
+        count, old, self.workers = max(1, len(self.workers)), [*self.workers, *self.readers], []
+        tasks = [self.site.process("task worker", rng.randrange(2)) for _ in range(rng.randint(1, 2))]
+        downtime, self.readers = rng.choice((0.0, 1.0)), []
+        for process in old:
+            self.later(downtime, process.exit)
+        for task in tasks:
+            for at in 0.0, *(rng.uniform(0, seconds) for _ in range(3)), *(seconds + each for each in (-0.8, 0.7, 3)):
+                self.call_later(max(0.0, at), task)
+        for _ in range(count):
+            self.workers.append(worker := self.site.process("worker", rng.choice(self.web_hosts)))
+            if rng.random() < 0.7:
+                self.call_later(rng.uniform(0, seconds), worker)
+            self.later(seconds + rng.choice((0.0, 0.0, 0.02, 2.0)), partial(self.run_if_up, worker, worker.receive))
+
+    def tasks(self, rng):
+        """Let a process send to the named channel, across a restart of its reader."""
+        process, interval = self.site.process("task worker", rng.randrange(2)), rng.choice((0.3, 1.0, 4.0))
+        if not self.readers:
+            self.restart_reader(rng)
+        for number in range(8):
+            self.call_later(number * interval, process, Call.TASK)
+        self.later(rng.uniform(1, 6) * interval, partial(self.restart_reader, rng))
+
+    def restart_reader(self, rng):
+        def start():
+            self.readers.append(self.site.reader(rng.randrange(2)))
+
+        old, self.readers = self.readers, []
+        for reader in old:
+            (reader.kill if self.has_faults and rng.random() < 0.3 else reader.exit)()
+        for _ in range(rng.choice((1, 1, 2))):
+            self.later(rng.choice((0.0, 0.5, 3.0)), start)
+
+    def admin(self, rng):
+        """Let a process send to single consumers, and make calls that the receivers confirm."""
+
+        async def call():
+            if consumers := [each for each in self.workers if each.ready_at and rng.random() < 0.5]:
+                await process.send(Call.SEND, rng.choice(consumers))
+            else:
+                await process.send(Call.DISCARD)
+
+        process, interval = self.site.process("task worker", rng.randrange(2)), rng.choice((0.5, 2.0, 8.0))
+        for number in range(5):
+            self.later(number * interval, partial(self.run_if_up, process, call))
 
     def take(self, step: FaultStep) -> None:
         """Take a step. Most losses need a web worker that is busy at that very moment."""
@@ -140,48 +204,20 @@ class Player:
     def play(self, plan: FaultPlan) -> None:
         site, rng = self.site, random.Random(f"workers {plan.seed}")
         for _ in range(plan.peers):
-            self.start_worker(rng, is_old=self.has_old_workers and rng.random() < 0.7)
+            self.start_worker(rng, is_old=rng.random() < 0.7)
         site.run(rng.choice((0.3, 2.0, 6.0)))
         for step in plan.steps:
             self.later(step.at, partial(self.take, step))
         while site.now < self.busy_until + SETTLE_LIMIT and (site.now <= self.busy_until or self.is_unsettled()):
             site.run(0.5)
+        site.run(1.0)  # for what must not arrive
 
     def is_unsettled(self) -> bool:
         jobs = (each for each in self.site.processes if each.name.startswith("job") or each.is_exiting)
-        return any(each.ended_at is None for each in jobs) or any(find_silent_losses(self.site)) or self.is_sending()
+        return any(each.ended_at is None for each in jobs) or self.is_sending() or bool(self.site.missing())
 
     def is_sending(self) -> bool:
-        return any(not (each.returned_at or each.sender.ended_at) for each in self.site.sends)
-
-
-def is_warned_of(send, receiver, site: Site) -> bool:
-    """Return whether a warning concerns this very loss."""
-    sender = send.sender
-    # A lone sender warns only once, so its notice holds until its next link.
-    linked_at = max((at for at in sender.linked_at if at < send.began_at), default=0.0)
-    if any(linked_at < at <= send.returned_at and _UNREACHED.search(text) for at, text in sender.warnings):
-        return True
-    for origin, first, last in (gap for _, text in receiver.warnings for gap in _GAP.findall(text)):
-        if origin == sender.peer.peer and int(first) < send.seqs.stop and send.seqs.start <= int(last):
-            return True
-    holders = [each for each in site.processes if each is sender or send in each.received]
-    return any(at >= send.began_at and "discarded" in text for each in holders for at, text in each.warnings)
-
-
-def find_silent_losses(site: Site):
-    for send, receiver in site.missing():
-        if not is_warned_of(send, receiver, site):
-            when = send.began_at - START_TIME
-            yield f"message {send.number}, which {send.sender} sent at {when:.2f} s, has not reached {receiver}"
-
-
-def find_disorder(site: Site):
-    for receiver in site.processes:
-        for sender in dict.fromkeys(each.sender for each in receiver.received):
-            numbers = [each.number for each in receiver.received if each.sender is sender]
-            if any(first >= second for first, second in pairwise(numbers)):
-                yield f"{receiver} has got the messages of {sender} as {numbers}"
+        return any(not (each.returned_at or each.sender.is_exiting) for each in self.site.sends)
 
 
 def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
@@ -189,15 +225,14 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
     player = Player(plan, version)
     with player.site as site:
         player.play(plan)
-        violations = [*site.errors, *find_silent_losses(site), *find_disorder(site)]
-        violations += ["a send has not returned"] if player.is_sending() else []
+        differences = [*site_model.compare(site)]
+        violations = [*site.errors, *site_model.violations(differences)]
         happened = Counter(step.what for step in plan.steps)
-        texts = [text for each in site.processes for _, text in each.warnings]
-        happened["a gap"] = sum("missed messages" in text for text in texts)
-        happened["a loss with a warning"] = len(site.missing())
+        happened.update(f"the guide's row '{each.row.value}'" for each in differences if each.row)
+        happened["no faults"], happened["hours"] = not player.has_faults, player.busy_until - START_TIME > 3600
         happened["two hosts"], happened["advertise"] = site.has_seeds, site.advertises
         happened["a wrong clock"] = site.has_seeds and any(site.clock_errors)
-        happened[f"workers of {RELEASE}"] = any(each.version == RELEASE for each in site.processes)
+        happened.update(f"processes of {each.version}" for each in site.processes if each.version != CHECKOUT)
     return FuzzResult(plan, violations, happened, site.events)
 
 
@@ -206,10 +241,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.site_fuzz", description=__doc__)
     parser.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
-    parser.add_argument("--release", action="store_true", help=f"run all processes with release {RELEASE}")
+    parser.add_argument("--release", choices=(RELEASE, PORTLESS_RELEASE), help="run all processes with this release")
     parser.add_argument("--shrink", action="store_true", help="print only the steps that a violation needs")
     options = parser.parse_args()
-    run, occurred, bad = partial(play, version=RELEASE if options.release else CHECKOUT), Counter(), 0
+    run, occurred, bad = partial(play, version=options.release or CHECKOUT), Counter(), 0
     for seed in range(options.first, options.first + options.seeds):
         try:
             result = run(generate_plan(seed))

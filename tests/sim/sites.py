@@ -1,12 +1,14 @@
-"""Runs the processes of a web site in virtual time, each with the `ProcessPeer` and the `SiteNode` of its version.
+"""Runs the processes of a web site in virtual time, each with the channel layer of its version.
 
-Only the blocking `Network` and the sockets are replaced. The thread that starts and stops a peer is real, but takes
-turns with the simulation, so a run is deterministic.
+Only the blocking `Network`, the event loop and the sockets are replaced. The adapters' threads are real, but take turns
+with the simulation, so a run is deterministic.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import enum
 import logging
 import sys
 import threading
@@ -25,11 +27,13 @@ from tests.sim.conditions.versions import CHECKOUT, VersionedPeer, VersionedWorl
 from twisted_p2p.core.actions import Changed, Dial, Kind, UnsentAtLeave
 from twisted_p2p.core.directory.reachability_format import NO_ADDRESS
 from twisted_p2p.core.links.access import AccessRules
-from twisted_p2p.core.queries import own_position
+from twisted_p2p.core.queries import has_joining_neighbour, neighbour_ids, own_position
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.sim.node_shell import SimProcess
+from twisted_p2p.sim.world import START_TIME
 
-RELEASE = "1.10.0"
+RELEASE, PORTLESS_RELEASE = "1.10.0", "1.11.1"
+"""The last release whose senders have a port, and one whose senders have none."""
 HOSTS = "10.9.0.1", "10.9.0.2"
 PORTS = range(5051, 5075)
 SEEDS = [f"{host}:{PORTS[0]}-{PORTS[-1]}" for host in HOSTS]
@@ -38,22 +42,33 @@ _EXPORTS = {
     "core.actions": ["Gap"],
     "core.config": ["Config", "WORKERS"],
     "core.wire": ["History"],
-    "errors": ["JoinError", "MessageTooBig", "NotRunning", "P2PError"],
+    "errors": [
+        "JoinError",
+        "MessageTooBig",
+        "NotRunning",
+        "P2PError",
+        "AskError",
+        "NoAnswer",
+        "NoHandler",
+        "PeerAway",
+        "PeerLost",
+    ],
     "nodes.codec.messages": ["Message"],
+    "nodes.node": ["Node"],
 }
 """What the adapters import from the package itself, whose `__init__` is empty in an unpacked release."""
 
 
 @cache
 def adapters_of(version):
-    """Return the modules `process_peer` and `site_node` of a version."""
+    """Return the modules `process_peer`, `site_node`, `channels` and `mailboxes` of a version."""
     if version != CHECKOUT:
         package = sys.modules[module_of(version, "errors").__package__]
         vars(package).update(
             {name: getattr(module_of(version, module), name) for module, names in _EXPORTS.items() for name in names},
             Network=None,
         )
-    return module_of(version, "contrib.process_peer"), module_of(version, "contrib.site_node")
+    return [module_of(version, f"contrib.{name}") for name in ("process_peer", "site_node", "channels", "mailboxes")]
 
 
 class _Ended(BaseException):
@@ -75,7 +90,6 @@ class _TurnThread(threading.Thread):
                 self._await_turn()
                 self._function()
         finally:
-            self._process.thread = None
             self._world_turn.release()
 
     def _await_turn(self):
@@ -106,6 +120,40 @@ class _TurnFuture(Future):
     def result(self, timeout=None):
         self.exception()
         return super().result()
+
+
+class _TurnExecutor:
+    """Stands for a `ThreadPoolExecutor` with one thread."""
+
+    def __init__(self, process):
+        self._process, self._jobs, self.thread = process, deque(), None
+        process.executors.append(self)
+
+    def submit(self, function):
+        self._jobs.append((function, future := _TurnFuture()))
+        if self.thread is None:
+            self.thread = _TurnThread(self._process, self._work)
+            self._process.callLater(0, self.thread.take_turn)
+        return future
+
+    def _work(self):
+        try:
+            while self._jobs:
+                function, future = self._jobs.popleft()
+                try:
+                    future.set_result(function())
+                except Exception as error:  # noqa: BLE001  # as in a thread pool
+                    future.set_exception(error)
+        finally:
+            self.thread = None
+
+
+class _LoopFuture(Deferred):
+    """Stands for the `asyncio.Future` on which a consumer waits."""
+
+    def __init__(self, process):
+        super().__init__()
+        self.get_loop, self.done, self.set_result = lambda: process, lambda: self.called, self.callback
 
 
 class _SitePeer(VersionedPeer):
@@ -229,6 +277,19 @@ class _SimNetwork:
     def call_sync(self, function):
         return self.call(function)
 
+    @property
+    def id(self):
+        return self.node.id
+
+    def on_direct(self, handler, topic):
+        self.node.on_direct(handler, topic)
+
+    def remove_callback(self, handler):
+        """Do nothing: a reader stops only when the garbage collector closes the coroutine of an ended process."""
+
+    def ask_any(self, *arguments, **keywords):
+        return self.call(lambda: self.node.ask_any(*arguments, **keywords)).result()
+
     def join_network(self, timeout):
         self.call(lambda: self._joins.join([], timeout)).result()
 
@@ -237,42 +298,78 @@ class _SimNetwork:
             self.call(self.node.stopService).result()
 
 
+class Call(enum.Enum):
+    """A call of the channel layer that needs another process."""
+
+    GROUP_SEND = "group_send"
+    SEND = "send to a consumer's channel"
+    TASK = "send to the named channel"
+    DISCARD = "group_discard, which all receivers confirm"
+
+
 @attrs.define(eq=False)
 class Send:
-    """A message, when its send began and returned, and the bundles that its sender has published in between."""
+    """A call, when it began and returned, and the bundles that its process has published in between.
+
+    Attributes:
+        target: The process whose consumer a `Call.SEND` is for.
+        is_linked: Whether the process had synchronised links from the call's start to its return.
+        is_refused: Whether the call has raised ChannelFull.
+        arrivals: When each process's consumer has got the message.
+    """
 
     sender: Process
     number: int
     began_at: float
+    call: Call
+    target: Process | None
     returned_at: float | None = None
     seqs: range = range(0)
+    is_linked: bool = False
+    is_refused: bool = False
+    arrivals: dict[Process, float] = attrs.field(factory=dict)
+
+    def __str__(self):
+        return f"call {self.number} ({self.call.value}) of {self.sender} at {self.began_at - START_TIME:.2f} s"
 
 
 class Process:
-    """One process of a site. It is also the reactor and the thread pool of its peer.
+    """One process of a site. It is also its event loop, and the reactor of its peer.
 
     Attributes:
         received: The sends of other processes that its consumers have got.
         warnings: The time and the text of each warning that it has logged.
         linked_at: When it has gained each neighbour.
-        ready_at: Since when it has consumers.
+        stalls: The start and the end of each pause.
+        opened_at, ready_at: When its first consumer began to connect, and since when that is in the group.
+        reading_at: Since when it reads the named channel.
+        exiting_at: When its program has ended, in whichever way.
     """
 
     def __init__(self, world, name, host, version):
         self.world, self.name, self.host, self.version = world, name, host, version
         self.started_at, self.ready_at, self.ended_at = world.now, None, None
-        self.is_exiting, self.dials = False, 0
-        self.received, self.warnings, self.linked_at = [], [], []
-        self.peer = self.network = self.thread = None
-        self._jobs, self._held, self._paused_until = deque(), [], 0.0
+        self.opened_at = self.reading_at = self.exiting_at = None
+        self.was_killed, self.dials = False, 0
+        self.received, self.warnings, self.linked_at, self.stalls, self.executors = [], [], [], [], []
+        self.peer = self.network = self.channel = None
+        self._held, self._paused_until = [], 0.0
+        self.lifecycle = _TurnExecutor(self)
         options = {"seeds": SEEDS} if world.has_seeds else {}
         options |= {"advertise": HOSTS[host]} if world.advertises else {}
         read = module_of(version, "contrib.peer_options").PeerOptions.read
         world.current = self
-        self.adapter = adapters_of(version)[0].ProcessPeer(read(key=KEY, config=world.config_of(version), **options))
+        options |= {"key": KEY, "config": world.config_of(version)}
+        process_peer, _, channels, _ = adapters_of(version)
+        self.adapter = process_peer.ProcessPeer(read(**options))
+        self.layer = channels.ChannelLayer(**options)
 
     def __repr__(self):
         return f"{self.name} on host {self.host}" + ("" if self.version == CHECKOUT else f" ({self.version})")
+
+    @property
+    def is_exiting(self):
+        return self.exiting_at is not None
 
     # --- what the adapters see
 
@@ -301,15 +398,10 @@ class Process:
     def callFromThread(self, function, *arguments):
         self.callLater(0, function, *arguments)
 
-    def submit(self, function):
-        def work():
-            while self._jobs:
-                self._jobs.popleft()()
+    call_soon_threadsafe = callFromThread
 
-        self._jobs.append(function)
-        if self.thread is None:
-            self.thread = _TurnThread(self, work)
-            self.callLater(0, self.thread.take_turn)
+    def create_future(self):
+        return _LoopFuture(self)
 
     def warn(self, text):
         self.warnings.append((self.world.now, text))
@@ -347,31 +439,54 @@ class Process:
         return deferLater(self, seconds)
 
     async def receive(self):
-        """Start a consumer, as `new_channel` does."""
-
-        def listener(payload):
-            if (send := self.world.sends[int(payload)]).sender is not self:
-                self.received.append(send)
-
-        self.adapter.listeners["room"] = [listener]
-        if self.version == CHECKOUT:
-            await self.wait(self.adapter.start_receiving())
-        else:
-            self.adapter.is_receiving = True
-            await self.wait(self.adapter.start())
+        """Start a consumer in the group."""
+        self.opened_at = self.opened_at or self.world.now
+        self.channel = await self.layer.new_channel()
+        await self.layer.group_add("room", self.channel)
         self.ready_at = self.world.now
+        self.run(partial(self._consume, self.channel))
 
-    async def send(self):
-        """Send a message, and return its `Send`."""
-        send = Send(self, len(self.world.sends), self.world.now)
+    async def read_tasks(self):
+        """Read the named channel for good."""
+        self.opened_at = self.opened_at or self.world.now
+        await self.layer.new_channel()
+        self.reading_at = self.world.now
+        await self._consume("tasks")
+
+    async def _consume(self, channel):
+        while True:
+            if (send := self.world.sends[(await self.layer.receive(channel))["number"]]).sender is not self:
+                self.received.append(send)
+                send.arrivals[self] = self.world.now
+
+    async def send(self, call=Call.GROUP_SEND, target=None):
+        """Make a call, and return its `Send`."""
+        send = Send(self, len(self.world.sends), self.world.now, call, target)
         self.world.sends.append(send)
-        first = own_position(self.peer.core) if self.peer is not None and self.peer.running else 1
-        await self.wait(self.adapter.publish("room", b"%d" % send.number, False))
+        is_running, links = self.peer is not None and self.peer.running, len(self.linked_at)
+        first = own_position(self.peer.core) if is_running else 1
+        has_joined = is_running and self.adapter.start().done()
+        was_linked = has_joined and neighbour_ids(self.peer.core) and not has_joining_neighbour(self.peer.core)
+        message = {"number": send.number}
+        try:
+            if call is Call.GROUP_SEND:
+                await self.layer.group_send("room", message)
+            elif call is Call.DISCARD:
+                await self.layer.group_discard("room", "tasks")
+            else:
+                await self.layer.send("tasks" if call is Call.TASK else target.channel, message)
+        except self.layer.ChannelFull:
+            send.is_refused = True
+        except module_of(self.version, "errors").NotRunning:
+            if not self.is_exiting:
+                raise
+            return send
         send.returned_at, send.seqs = self.world.now, range(first, own_position(self.peer.core))
+        send.is_linked = bool(was_linked and neighbour_ids(self.peer.core)) and links == len(self.linked_at)
         return send
 
     async def close(self):
-        await self.wait(self.adapter.close())
+        await self.layer.close()
 
     def exit(self):
         """End normally: the exit handler stops the peer."""
@@ -381,18 +496,20 @@ class Process:
                 self.network.stop()
             self.callLater(0, self.kill)
 
-        if not self.is_exiting and self.ended_at is None:
-            self.is_exiting = True
-            self.submit(stop)
+        if not self.is_exiting:
+            self.exiting_at = self.world.now
+            self.lifecycle.submit(stop)
 
     def kill(self):
         """End as with `os._exit` or SIGKILL."""
         if self.ended_at is None:
-            self.ended_at = self.world.now
+            self.ended_at, self.exiting_at = self.world.now, self.exiting_at or self.world.now
             if self.peer is not None:
+                self.was_killed = self.network.node.running
                 self.peer.kill()
-            if self.thread is not None:
-                self.thread.take_turn()
+            for executor in self.executors:
+                if executor.thread is not None:
+                    executor.thread.take_turn()
 
     def pause(self, seconds):
         """Stall all threads, as a call that holds the GIL does."""
@@ -406,6 +523,7 @@ class Process:
 
         if not self._paused_until:
             self._paused_until = self.world.now + seconds
+            self.stalls.append((self.world.now, self._paused_until))
             self.world.callLater(seconds, resume)
             if self.peer is not None:
                 self.peer.freeze()
@@ -453,10 +571,21 @@ class Site(VersionedWorld):
         def warn(text, *values):
             self.current.warn(text % values)
 
-        process_peer, site_node = adapters_of(version)
+        process_peer, site_node, channels, mailboxes = adapters_of(version)
+        loop_calls = {
+            "wrap_future": lambda future: self.current.wait(future),
+            "sleep": lambda seconds: self.current.sleep(seconds),
+            "get_running_loop": lambda: self.current,
+        }
+        shared = {"asyncio": SimpleNamespace(**vars(asyncio) | loop_calls), "warn": warn}
+        clock = SimpleNamespace(monotonic=lambda: self.now)
         replace = partial(patch.multiple, create=True)
         patches = [
-            replace(process_peer, Future=_TurnFuture, ThreadPoolExecutor=lambda *_: self.current, warn=warn),
+            replace(process_peer, Future=_TurnFuture, ThreadPoolExecutor=lambda *_: self.current.lifecycle, **shared),
+            replace(channels, ThreadPoolExecutor=lambda *_: _TurnExecutor(self.current), time=clock, **shared),
+            replace(channels, peer_for=lambda _: self.current.adapter),
+            replace(channels, Mailboxes=partial(mailboxes.Mailboxes, seconds=clock.monotonic)),
+            replace(mailboxes, **shared),
             replace(site_node, Network=make_network, always_use_standard_log=lambda: None),
             replace(site_node, thread_of=lambda network: network, lifecycle_of=lambda network: network),
         ]
@@ -502,7 +631,13 @@ class Site(VersionedWorld):
         process.run(process.receive)
         return process
 
-    def job(self, host=0, messages=1, end="close", receives_after=None, version=None):
+    def reader(self, host=0, version=None):
+        """Start a process that reads the named channel, as `runworker` does."""
+        process = self.process("reader", host, version)
+        process.run(process.read_tasks)
+        return process
+
+    def job(self, host=0, messages=1, end="close", receives_after=None, version=None, call=Call.GROUP_SEND):
         """Start a process that sends and ends.
 
         Args:
@@ -514,7 +649,7 @@ class Site(VersionedWorld):
             for number in range(messages):
                 if number == receives_after:
                     await process.receive()
-                await process.send()
+                await process.send(call)
             if end == "close":
                 await process.close()
             (process.exit if end == "exit" else process.kill)()
@@ -524,13 +659,14 @@ class Site(VersionedWorld):
         return process
 
     def missing(self):
-        """Return each send that has returned, with each running process that was ready before it and lacks it."""
-        receivers = [each for each in self.processes if each.ready_at and not (each.ended_at or each.is_exiting)]
+        """Return each broadcast that has returned, with each running consumer that was ready before it and lacks it."""
+        receivers = [each for each in self.processes if each.ready_at and not each.is_exiting]
         received = {each: set(each.received) for each in receivers}
         return [
             (send, receiver)
             for send in self.sends
             for receiver in receivers
             if send.returned_at and receiver.ready_at <= send.began_at
+            if send.call is Call.GROUP_SEND or (send.call is Call.SEND and send.target is receiver)
             if receiver is not send.sender and send not in received[receiver]
         ]

@@ -144,6 +144,19 @@ def test_stalled_worker_blocks_no_send_and_later_gets_the_messages_of_a_dead_sen
     assert received(listener, 50) == [*range(50)]
 
 
+@pytest.mark.parametrize("api", ["channels", pytest.param("socketio", marks=nightly)])
+def test_first_client_of_a_worker_that_has_sent_gets_no_earlier_message(peers, api, redis):
+    site = Site(peers, api, redis)
+    worker = site.start("send(0)\nprint('sent', file=sys.stderr)\ninput()\ntime.sleep(1)\nlisten()")
+    worker.wait_for(lambda: "sent" in worker.stderr, "the worker's send")
+    task = site.start("send(1)\nprint('sent')\ninput()\nsend(2)\nclose()")
+    task.wait_for(lambda: "sent" in task.stdout, "the task's send")
+    worker.say("")
+    worker.wait_for(lambda: "ready" in worker.stdout, "the listener")
+    task.say("")
+    assert received(worker, 1) == [2]
+
+
 MANY_FILES = """
 import resource
 resource.setrlimit(resource.RLIMIT_NOFILE, (2_000, 2_000))
