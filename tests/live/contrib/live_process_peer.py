@@ -144,18 +144,22 @@ async def test_single_message_does_not_overtake_a_burst_in_the_callback_thread(p
 @in_loop
 async def test_unresponsive_reader_fails_the_queued_sends_together_but_not_later_ones(process_options, monkeypatch):
     sender, reader = ChannelLayer(**process_options()), ChannelLayer(**process_options())
-    reading, are_queued, attempts = await reader_of(reader, "jobs"), threading.Event(), []
+    reading, attempts = await reader_of(reader, "jobs"), []
+    has_begun, are_queued = threading.Event(), threading.Event()
 
     def time_out(*arguments, **options):
+        has_begun.set()
         attempts.append(are_queued.wait(TIMEOUT))
         raise NoAnswer
 
     with monkeypatch.context() as patches:
-        patches.setattr(site_of(sender).network, "ask_any", time_out)
-        sends = asyncio.gather(*(sender.send("jobs", {}) for _ in range(3)), return_exceptions=True)
+        patches.setattr(site_of(sender), "ask_any", time_out)
+        first = asyncio.ensure_future(sender.send("jobs", {}))
+        await asyncio.to_thread(has_begun.wait, TIMEOUT)
+        sends = asyncio.gather(first, *(sender.send("jobs", {}) for _ in range(3)), return_exceptions=True)
         await asyncio.sleep(0)
         are_queued.set()
-        assert ([type(each) for each in await sends], attempts) == ([sender.ChannelFull] * 3, [True])
+        assert ([type(each) for each in await sends], attempts) == ([sender.ChannelFull] * 4, [True, True])
     await sender.send("jobs", {"n": 1})
     assert await reading == {"n": 1}
 
