@@ -104,3 +104,12 @@ class WaitTests(WaitCase):
         self.assertEqual((self.network.result(first), self.held), ([], 1))
         self.ann.unshare(self.descriptor)
         self.assertEqual(self.network.result(second, 1), ["project"])
+
+
+class TwoCallerTests(WaitCase):
+    def test_caller_gets_a_version_that_another_caller_has_looked_up_during_its_pause(self) -> None:
+        following = []
+        for target in ("first", "second"):
+            following.append(self.bob.fetch(f"project@{self.ann.id}", self.root / target, newer_than=0))
+            self.network.advance(0.4)
+        self.check_update(*following, limit=30)
