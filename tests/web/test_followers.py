@@ -32,10 +32,10 @@ class FollowerStatusTests(FollowerCase):
     def test_current_copy_is_shown_with_its_version_and_confirmation(self):
         version = self.share()["version"]
         self.follow()
-        line = re.escape(f"project@{self.ann.peer[:32]} in {self.target}: version {version}, confirmed ")
+        line = re.escape(f"project@{self.ann.peer[:32]} in {self.target}: published ")
         for command in ("status", "doctor"):
             self.assertEqual(self.run_p2p(command), 0)
-            self.assertRegex(self.printed(), rf"{line}[3-6] s ago\n")
+            self.assertRegex(self.printed(), rf"{line}[3-6] s ago, confirmed [3-6] s ago\n")
         self.assertIn(f'p2p_follow_version{{entry="1"}} {float(version)!r}\n', self.metrics())
         self.assertRegex(self.metrics(), r'p2p_follow_unconfirmed_seconds\{entry="1"\} [2-6]\.')
         self.assertNotRegex(self.metrics(), r"p2p_follow_problem.* 1\.0|project")

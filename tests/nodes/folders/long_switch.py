@@ -8,7 +8,9 @@ from itertools import count
 
 from tests.nodes.folders.disturbed import play_disturbed
 from tests.nodes.folders.histories import InjectedCrash, crashing
+from tests.nodes.folders.mirrors import play_mirror
 from tests.nodes.folders.small_disks import without_hard_links
+from tests.nodes.folders.test_interference import needs_links
 from tests.nodes.folders.test_switch import SwitchCase
 from tests.nodes.folders.trees import read_files
 from tests.scale import sized
@@ -36,3 +38,10 @@ class DisturbanceTests(SwitchCase):
     def test_disturbed_updates_lose_no_local_edit_and_replace_nothing_during_a_download(self) -> None:
         seen = sum((play_disturbed(seed) for seed in range(sized(15, 100))), Counter[str]())
         self.assertEqual({*seen}, {"check", "edit", "version", "kill", "full disk", "lacked room", "incomplete"})
+
+    @needs_links
+    def test_doctor_passes_only_for_a_right_mirror_and_the_mirror_recovers(self) -> None:
+        seen = sum((play_mirror(seed) for seed in range(sized(12, 100))), Counter[str]())
+        self.assertEqual(
+            {*seen}, {"emptied", "restored", "deleted", "edited", "reported", "unreadable", "fitted", "full"}
+        )

@@ -32,7 +32,7 @@ def follower_text(follower: Mapping[str, Any]) -> str:
     """Describe an item of the status field `followed`."""
     group = f" of the group {follower['group']}" if follower["group"] else ""
     target = f" in {follower['target']}" if "target" in follower else ""
-    parts = [f"version {follower['version']}" if follower["version"] else "no version yet"]
+    parts = [_publication_text(follower) if follower["version"] else "no version yet"]
     if follower["confirmed"] is not None:
         parts.append(f"confirmed {span_text(follower['confirmed_ago'])} ago")
     elif follower["version"]:
@@ -41,6 +41,12 @@ def follower_text(follower: Mapping[str, Any]) -> str:
         parts.append("updating")
     text = f"{follower['name']}@{follower['publisher'][:PUBLISHER_DIGITS]}{group}{target}: {', '.join(parts)}"
     return f"{text}. {follower['error']}" if follower["error"] else text
+
+
+def _publication_text(follower: Mapping[str, Any]) -> str:
+    if "published_ago" not in follower:  # Older peers omit this field.
+        return f"version {follower['version']}"
+    return f"published {span_text(follower['published_ago'])} ago"
 
 
 def conflict_text(path: str, copy: str, is_dry_run: bool = False) -> str:

@@ -89,6 +89,7 @@ class LocalContent:
             self.plan.deletes
             and file in tracked.written_ids
             and self.plan.is_obsolete(tracked.path, is_directory=False)
+            and not self.deletions.is_in_use(tracked.path)
         )
 
     def _is_replaced(self, tracked: TrackedFile) -> bool:

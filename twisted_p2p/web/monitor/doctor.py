@@ -32,7 +32,7 @@ CHECKS = {
     "keys": ("no-key", "key-copied", "wrong-key"),
     "members": ("list-not-enforced", "list-lost"),
     "groups": ("group-failed", "group-split", "group-unhealthy"),
-    "folders": ("folder-paused",),
+    "folders": ("folder-paused", "folder-incomplete"),
     "follow": ("folder-stale",),
 }
 """The warning codes that each check covers."""

@@ -55,7 +55,7 @@ function fetchRow(each) {
 }
 
 function followerRow(each) {
-  const parts = [each.version ? `version ${each.version}` : "no version yet"];
+  const parts = [each.version ? `published ${formatDuration(each.published_ago)} ago` : "no version yet"];
   if (each.confirmed_ago !== null) parts.push(`confirmed ${formatDuration(each.confirmed_ago)} ago`);
   else if (each.version) parts.push("never confirmed");
   if (each.fetching) parts.push("updating");
