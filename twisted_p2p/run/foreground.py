@@ -18,7 +18,6 @@ from twisted.logger import (
     LogLevel,
     formatEvent,
     globalLogBeginner,
-    textFileLogObserver,
 )
 from twisted.python import usage
 from zope.interface import implementer
@@ -26,7 +25,7 @@ from zope.interface import implementer
 from twisted_p2p.net.reactor_selection import install_reactor
 from twisted_p2p.nodes.user_text import sanitise_text
 from twisted_p2p.run.exit_codes import EXIT_USAGE
-from twisted_p2p.run.log_stream import non_blocking, without_port_notices
+from twisted_p2p.run.log_stream import error_line, non_blocking, text_log
 from twisted_p2p.run.startup_messages import greeting, has_console
 from twisted_p2p.run.startup_signals import hold_signals
 from twisted_p2p.run.twistd_service import Options, PeerProcess, makeService
@@ -71,7 +70,7 @@ def read_options(options: Options, words: Sequence[str], usage_line: str) -> boo
     try:
         options.parseOptions([*words])
     except usage.UsageError as error:
-        print(f"p2p: {error} (Options: p2p {usage_line.split()[0]} --help)", file=sys.stderr)
+        print(error_line(f"{error} (Options: p2p {usage_line.split()[0]} --help)", sys.stderr), file=sys.stderr)
         return False
     return True
 
@@ -83,8 +82,7 @@ def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], o
         is_plain: Log through `PlainLog` instead of Twisted's text format.
         attach: Called with the service once it has started.
     """
-    stream = non_blocking(sys.stderr)
-    observer = PlainLog(stream) if is_plain else without_port_notices(textFileLogObserver(stream))
+    observer = PlainLog(non_blocking(sys.stderr)) if is_plain else text_log(sys.stderr)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)
     machine.raise_open_files_limit()
     install_reactor()

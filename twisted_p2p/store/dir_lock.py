@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -35,3 +37,11 @@ def acquire_lock(lock: int, wait: Callable[[float], object] = time.sleep) -> Non
     except BlockingIOError:
         wait(_PROBE_SECONDS)
         disk.lock(lock)
+
+
+def is_foreign(folder: Path) -> bool:
+    """Return whether a directory belongs to a user other than this process's and root."""
+    if sys.platform != "win32":
+        with contextlib.suppress(OSError):
+            return folder.stat().st_uid not in (0, os.geteuid())
+    return False
