@@ -15,7 +15,7 @@ FIRST_TASKS = {
     "backup": "manual/live_recipes.py::test_restored_peer_keeps_its_id",
     "blockchain": "manual/live_guides.py::test_blockchain_peers",
     "concepts": "manual/live_recipes.py::test_examples_of_the_concepts",
-    "deployment": "manual/live_systemd.py::test_units_command_uses_only_permitted_system_calls",
+    "deployment": "manual/live_booted.py::test_deployment_guide_yields",
     "dictionary": "manual/live_guides.py::test_dictionary_changes",
     "faq": _PROGRAM,
     "files": "manual/live_guides.py::test_files_command",
@@ -43,8 +43,8 @@ FIRST_TASKS = {
 }
 """Each guide's test in `tests/live`, by the start of its name.
 
-The commands of `deployment` and `installation` change the machine, so their tests run the unit's command and install
-the built packages instead. The other tests take the steps from the page.
+The commands of `installation` change the machine, so its test installs the built packages instead. The other tests take
+the steps from the page.
 """
 BACKUPS = {
     "archive: Backups and disk usage": FIRST_TASKS["archive"],

@@ -11,8 +11,8 @@ from itertools import permutations
 
 import pytest
 
-from tests.live.manual.live_recipes import DOCS, finish, shown
-from tests.live.manual.live_systemd import INSTALLED, UNIT, analyze, setting
+from tests.live.manual.live_recipes import finish, shown
+from tests.live.manual.live_systemd import INSTALLED, UNIT, setting
 from tests.live.netlab import Lab, available
 from tests.live.processes import twisted_command, wait_until
 from tests.live.web.live_proxy import NGINX, NGINX_TEMPLATE
@@ -137,17 +137,7 @@ def test_mirror_stays_readable_while_its_machines_reboot_during_updates(machines
 
     for each in followers:
         wait_until(lambda each=each: not each.status()["followed"][0]["fetching"], "the end of the update")
-        assert re.search(r"ok +follow +releases@.*: version \d+, confirmed", each.p2p("doctor").wait_output("follow"))
+        assert re.search(
+            r"ok +follow +releases@.*: published .* ago, confirmed", each.p2p("doctor").wait_output("follow")
+        )
     assert [reader.popen.poll() for reader in readers] == [None, None]
-
-
-def test_drop_in_is_valid_and_keeps_the_options_of_the_unit(tmp_path):
-    (unit := tmp_path / UNIT.name).write_text(
-        f"{UNIT.read_text()}\n{drop_in()}".replace(INSTALLED, twisted_command("twistd")[0])
-    )
-    original, _, changed = map(str.split, setting("ExecStart", unit))
-    assert changed == [*original, "--config", "/etc/twisted-p2p.toml"]
-    (user,) = setting("User", unit)
-    assert f"install -d -o {user} /srv/releases" in (DOCS / "guides/folders.md").read_text(encoding="utf-8")
-    done = analyze("verify", unit)
-    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
