@@ -20,13 +20,15 @@ from unittest import mock
 
 from tests.nodes.folders.histories import FolderHistory, InjectedCrash, crashing
 from tests.nodes.folders.small_disks import SmallDisks, bytes_used, without_hard_links
-from tests.nodes.folders.trees import LINK, read_files
+from tests.nodes.folders.trees import LINK, finish, read_files
 from twisted_p2p import FileError, FolderIncomplete
 from twisted_p2p.core.folders.manifest import FolderEntry
 from twisted_p2p.nodes.folders import update_run
 from twisted_p2p.nodes.folders.content_download import FolderTransfer
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.store.folders import file_updates, staging, staging_room, target_state
 from twisted_p2p.store.folders.apply_manifest import FolderUpdate
+from twisted_p2p.store.folders.copy_audit import CopyAudit
 from twisted_p2p.store.folders.file_updates import TargetEditor
 from twisted_p2p.system import disk
 
@@ -62,6 +64,7 @@ class DisturbedHistory(FolderHistory):
                 self._check_no_edit_is_lost()
                 self._check_trees_are_equal()
                 self._check_files_are_separate()
+                self._check_a_follower_would_find_no_difference()
 
     def _release(self, number: int) -> None:
         """Rename a directory, change some of its files, and redirect a link to it."""
@@ -207,6 +210,12 @@ class DisturbedHistory(FolderHistory):
             files = read_files(self.target)
             changed = [path for path, content in self.old_files.items() if files.get(path) != content]
             assert not changed, f"changed during the download: {changed}"
+
+    def _check_a_follower_would_find_no_difference(self) -> None:
+        """A stamp that the update has left outdated would make a healthy mirror report a problem."""
+        held = internals_of(self.receiver).serving.folders.current[os.path.realpath(self.target), False]
+        path = finish(CopyAudit.of(held.root, held.manifest, held.files).find_difference())
+        assert not path, f"{path} seems to have changed"
 
     def _check_files_are_separate(self) -> None:
         for path in read_files(self.source).keys() & read_files(self.target).keys():
