@@ -70,7 +70,7 @@ def test_files_tab_shows_each_followed_folder_without_its_path(peers, tmp_path: 
     (source := tmp_path / "source").mkdir()
     (source / "file").write_bytes(b"content")
     with Network(genesis=True) as publisher, Browser(tmp_path) as browser:
-        version = publisher.share(source, MARKUP)["version"]
+        publisher.share(source, MARKUP)
         (file := tmp_path / "peer.toml").write_text(
             f'''join = "127.0.0.1:{publisher.port}"
             follow = [
@@ -81,6 +81,6 @@ def test_files_tab_shows_each_followed_folder_without_its_path(peers, tmp_path: 
         )
         page = browser.open(page_of(peers.peer("--config", str(file), "--web", "0", "--port", "0")), width=390)
         page.run("document.getElementById('tab-files').click()")
-        page.wait(rf"/version {version} · confirmed \d+ s ago/.test(document.getElementById('followed').textContent)")
+        page.wait(r"/published .+ ago · confirmed \d+ s ago/.test(document.getElementById('followed').textContent)")
         assert all(text in page.text for text in (MARKUP, "no version yet", "its disk is not available")), page.text
         assert ("private-" in page.text, page.run(FITS), page.logged_errors) == (False, True, [])
