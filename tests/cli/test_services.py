@@ -5,6 +5,7 @@ import os
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import mock
 
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
@@ -60,6 +61,19 @@ class PeerViewTests(CommandCase):
         with peer_view.checked_target(self.peer_root, str(self.root / "volume/new/copy")):
             pass
 
+    def test_second_mount_of_a_volume_is_accepted_but_not_another_disk_with_the_same_inode_number(self):
+        def check(device, modified):
+            def stat(path):
+                is_theirs = path.startswith(self.peer_root)
+                return SimpleNamespace(st_ino=2, st_dev=device * is_theirs, st_mtime_ns=modified * is_theirs + 10**18)
+
+            with mock.patch.object(os, "stat", stat):
+                peer_view.check_source(self.peer_root, str(self.root))
+
+        check(device=1, modified=0)
+        check(device=0, modified=1)
+        self.assertRaises(RequestRejected, check, device=1, modified=1)
+
     def test_links_are_followed_in_the_mounts_of_the_peer(self):
         for each in (self.root, self.theirs):
             (each / "absolute").symlink_to(self.root / "private")
@@ -106,9 +120,11 @@ class OtherUserTests(SynchronousTestCase):
         self.patch(os, "environ", {})
         self.assertIn(f"--data-dir {self.data}.", str(self.assertRaises(PeerUnavailable, client.find_peer, None, None)))
 
-    def test_peer_that_is_not_running_has_no_root_directory(self):
-        self.patch(peer_view, "process_in", lambda folder: 0)
-        self.assertIsNone(peer_view.root_of(ControlClient(self.data)))
+    def test_only_a_known_process_in_another_mount_namespace_has_a_root_directory(self):
+        for pid, is_same, root in ((0, False, None), (7, True, None), (7, False, "/proc/7/root")):
+            self.patch(peer_view, "process_in", lambda folder, pid=pid: pid)
+            with mock.patch.object(os.path, "samefile", return_value=is_same):
+                self.assertEqual(peer_view.root_of(ControlClient(self.data)), root)
 
     def test_root_is_warned_in_the_directory_of_another_user(self):
         for user, is_foreign, warnings in ((0, True, 1), (0, False, 0), (7, True, 0)):
