@@ -1,4 +1,4 @@
-"""The field `after` of `POST /api/messages`, and `p2p send --after`."""
+"""The field `after` of `POST /api/messages`, `p2p send --after`, and the health of a peer while a reply waits."""
 
 import json
 from urllib.parse import quote
@@ -7,8 +7,10 @@ from tests.cli.test_entrypoint import CommandCase
 from tests.web.test_routing_table import ApiCase
 from twisted_p2p.cli.client import RequestRejected
 from twisted_p2p.cli.stdio import CommandLineError
+from twisted_p2p.core.actions import offset_after, stream_key
 from twisted_p2p.core.wire import dependencies_of, read_bundle
 from twisted_p2p.nodes.event_json import events_of
+from twisted_p2p.web.monitor.overview import NodeOverview
 
 
 class Questions:
@@ -74,3 +76,31 @@ class OptionTests(Questions, CommandCase):
                 self.run_p2p("send", "--after", after, "answer")
         self.assertRaises(RequestRejected, self.run_p2p, "send", "--after", "{}", "--to", "bob", "answer")
         self.assertEqual(self.named_seqs(), [])
+
+
+class FalseNameTests(ApiCase):
+    """Bob names a message that does not exist."""
+
+    def send_false_name(self):
+        stream = stream_key(self.other.peer, int(self.network.world.now * 1000))
+        self.bob.broadcast("answer", after={stream: offset_after(1)})
+
+    def test_restarted_peer_becomes_ready_during_the_wait(self):
+        self.network.kill(self.ann)
+        self.send_false_name()
+        self.network.advance(1)
+        restarted = self.network.restart(self.ann)
+        self.network.advance(2)  # The first check must already see the reply.
+        self.overview = NodeOverview(restarted, self.network.world.seconds)
+        self.overview.start()
+        self.network.advance(15)
+        self.assertEqual(
+            (self.overview.findings.is_ready, self.request("GET", "/api/status").json["behind"]), (True, 1)
+        )
+
+    def test_warning_names_the_sender_instead_of_blaming_this_machine(self):
+        self.send_false_name()
+        self.network.advance(45)
+        [warning] = self.request("GET", "/api/status").json["warnings"]
+        self.assertEqual(warning["code"], "behind")
+        self.assertIn("A message of peer bob waits", warning["do"])
