@@ -72,7 +72,9 @@ class LocalContent:
                     if is_renamed and (yield from self.renames.add(file, tracked)):
                         break
                     # A file that is replaced is moved only for lack of space, because its path is empty meanwhile.
-                    must_move = not is_holding and (is_deleted or (is_replaced and size > spare_bytes))
+                    must_move = not is_holding and (
+                        not self.deletions.is_linked(tracked.path) if is_deleted else is_replaced and size > spare_bytes
+                    )
                     hashed = (yield from self._move_to_staging(tracked, file)) if must_move else None
                     if hashed is None and (not staged or self._has_room_to_copy(file, size)):
                         yield from self.staging.copy(file, self.plan.editor.locate(tracked.path))
@@ -84,12 +86,14 @@ class LocalContent:
         return [*staged.values()]
 
     def _is_deleted(self, tracked: TrackedFile, file: str) -> bool:
-        """Return whether this update deletes a tracked file, provided that it has the content `file`."""
+        """Return whether this update deletes a tracked file and can take its content, provided that this is `file`."""
         return (
             self.plan.deletes
             and file in tracked.written_ids
             and self.plan.is_obsolete(tracked.path, is_directory=False)
             and not self.deletions.is_in_use(tracked.path)
+            # Only content for a single path can be renamed during the switch.
+            and not (len(self.plan.missing.get(file, ())) > 1 and self.deletions.is_linked(tracked.path))
         )
 
     def _is_replaced(self, tracked: TrackedFile) -> bool:
@@ -105,9 +109,9 @@ class LocalContent:
         return not usage.total or size <= usage.free - staging_room.HEADROOM
 
     def _waits_freely(self, tracked: TrackedFile, file: str) -> bool:
-        """Return whether a renamed file neither takes space nor is in the way while it keeps its old name."""
+        """Return whether a renamed file keeps its old name: it is not in the way, and takes no space or has readers."""
         is_new_path = self.plan.entries_with(file)[0].path in self.plan.absent
-        return is_new_path and not self.deletions.is_obstacle(tracked.path)
+        return (is_new_path or self.deletions.is_linked(tracked.path)) and not self.deletions.is_obstacle(tracked.path)
 
     def _may_move(self, file: str) -> bool:
         return all(self._is_writable(entry.path) for entry in self.plan.entries_with(file))
