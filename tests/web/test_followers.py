@@ -71,6 +71,12 @@ class FollowerStatusTests(FollowerCase):
             self.assertRaisesRegex(RequestRejected, r"Remove that \[\[follow", self.run_p2p, "unshare", word)
         self.assertEqual([each["path"] for each in self.bob.shared_folders], [str(self.target)])
 
+    def test_schema_accepts_the_entry_of_an_older_peer(self):
+        self.follow()
+        (entry,) = self.overview.status()["followed"]
+        del entry["published_ago"]
+        self.assertIsNone(msgspec.convert(entry, FollowedFolder).published_ago)
+
     def test_each_problem_has_advice_and_is_in_the_schema(self):
         (field,) = [each for each in msgspec.structs.fields(FollowedFolder) if each.name == "problem"]
         self.assertEqual(
