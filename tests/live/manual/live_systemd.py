@@ -14,8 +14,10 @@ import pytest
 
 from tests.live.manual.live_recipes import shown
 from tests.live.processes import ROOT, Host, Peers, twisted_command
+from twisted_p2p.cli.entrypoint import make_parser
 from twisted_p2p.nodes.tunnels.manager import STOP_TIMEOUT
 from twisted_p2p.run.archive_command import ArchiveOptions
+from twisted_p2p.run.options import Options
 
 UNIT = ROOT / "docs" / "twisted-p2p.service"
 ARCHIVE = UNIT.with_name("twisted-p2p-archive.service")
@@ -63,6 +65,18 @@ def test_unit_exposure_score_is_within_the_limit(unit: Path) -> None:
     assert found is not None, done.stdout + done.stderr
     print(found[0])
     assert float(found[1]) <= MAX_EXPOSURE
+
+
+@pytest.mark.parametrize("file", [UNIT, ARCHIVE], ids=["peer", "archive"])
+def test_start_and_reload_have_valid_options_and_the_same_data_directory(file: Path) -> None:
+    """The booted machines run only every night, and need root."""
+    start, reload = (
+        shlex.split(setting(name, file)[0].replace("${STATE_DIRECTORY}", "/state"))
+        for name in ("ExecStart", "ExecReload")
+    )
+    options, command = (Options(), "p2p") if file == UNIT else (ArchiveOptions(), "archive")
+    options.parseOptions(start[start.index(command) + 1 :])
+    assert options["data-dir"] == make_parser().parse_args(reload[1:]).data_dir == "/state/data"
 
 
 def test_drop_in_of_the_mirror_keeps_the_options_of_the_unit(tmp_path: Path) -> None:
