@@ -14,6 +14,7 @@ from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.nodes.files.fetching import FileDownload
 from twisted_p2p.nodes.files.piece_requests import DiskBacklog
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
+from twisted_p2p.store.folders.apply_manifest import FolderUpdate
 from twisted_p2p.store.folders.staging_room import StagingRoom
 
 
@@ -113,6 +114,8 @@ class SwarmFuzzTests(SynchronousTestCase):
         plan = attrs.evolve(generate_plan(2), peers=3, steps=(FaultStep(0.0, SMALL_DISKS, 0),))
         self.assertEqual(self.checks_that_fail(plan), set())
         self.patch(StagingRoom, "reserve", lambda room, file: True)
+        # Otherwise the fetch deletes the obsolete files, and its second attempt completes the copy.
+        self.patch(FolderUpdate, "delete_for_room", lambda update, lacking: iter(()))
         self.assertIn("incomplete", self.checks_that_fail(plan))
 
     def test_checker_reports_content_that_is_downloaded_twice(self) -> None:
