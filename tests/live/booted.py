@@ -26,7 +26,7 @@ BASE = Path.home() / ".cache" / f"p2p-debian-{hashlib.sha256(PACKAGES.encode()).
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 USER = "ann"
 """The ordinary user of each machine, who may use sudo."""
-PATIENCE = 300
+TIMEOUT = 300
 """Seconds for a boot or an installation."""
 _SOURCES = "twisted_p2p", "twisted", "docs", "setup.cfg", "setup.py", "pyproject.toml", "README.md", "LICENSE"
 _REBOOTED = 133
@@ -129,10 +129,10 @@ class Machine:
         self._nspawn = subprocess.Popen(
             [*self.switch.enter, "sh", "-ec", script], stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL
         )
-        wait_until(lambda: self._nspawn.poll() is not None or self._init(), "the start of systemd", PATIENCE)
+        wait_until(lambda: self._nspawn.poll() is not None or self._init(), "the start of systemd", TIMEOUT)
         assert self._nspawn.poll() is None, "systemd-nspawn has failed"
         state = "systemctl is-system-running --wait"
-        wait_until(lambda: self.run(state).stdout.strip() in ("running", "degraded"), "the boot", PATIENCE)
+        wait_until(lambda: self.run(state).stdout.strip() in ("running", "degraded"), "the boot", TIMEOUT)
 
     def _init(self) -> int:
         found = subprocess.run(["pgrep", "-x", "-P", str(self._nspawn.pid), "systemd"], capture_output=True)
@@ -142,7 +142,7 @@ class Machine:
         """Run a shell script as root, with a text as its input."""
         enter = "nsenter", "--all", "--target", str(self._init()), "env", "-i", f"PATH={PATH}", "HOME=/root"
         command = [*enter, "LANG=C.UTF-8", "sh", "-ec", f"umask 022; cd; {script}"]
-        return subprocess.run(command, input=text, capture_output=True, encoding="utf-8", timeout=PATIENCE)
+        return subprocess.run(command, input=text, capture_output=True, encoding="utf-8", timeout=TIMEOUT)
 
     def must(self, script: str, text: str = "") -> str:
         """Like `run`, but return the output, and fail unless the script succeeds."""
@@ -160,7 +160,7 @@ class Machine:
 
     def reboot(self) -> None:
         self.run("systemctl reboot")
-        assert self._nspawn.wait(PATIENCE) == _REBOOTED
+        assert self._nspawn.wait(TIMEOUT) == _REBOOTED
         self.cut_power()
         self.boot()
 
@@ -169,7 +169,7 @@ class Machine:
         if self._nspawn is not None and self._nspawn.poll() is None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._init() or self._nspawn.pid, signal.SIGKILL)
-            self._nspawn.wait(PATIENCE)
+            self._nspawn.wait(TIMEOUT)
         for root in self._cgroups:
             for directory, _, _ in os.walk(root, topdown=False):
                 os.rmdir(directory)

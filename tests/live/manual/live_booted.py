@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tests.live import booted
-from tests.live.booted import PATIENCE, Machine, Switch
+from tests.live.booted import TIMEOUT, Machine, Switch
 from tests.live.manual.live_recipes import DOCS, shown
 from tests.live.processes import wait_until
 from twisted_p2p.core.actions import Banned
@@ -170,23 +170,23 @@ def test_mirror_recipe_serves_only_whole_releases_through_a_kill_a_reboot_and_a_
     follower.must(f"systemctl daemon-reload\n{shown('folders', 'useradd')}")
     follower.write("/etc/nginx/sites-available/default", shown("folders", "listen 80"))
     assert follower.must("systemctl reload nginx; systemd-analyze verify twisted-p2p.service 2>&1") == ""
-    wait_until(lambda: served() == "1.0", "the first release", PATIENCE)
+    wait_until(lambda: served() == "1.0", "the first release", TIMEOUT)
 
     follower.must("systemctl reload twisted-p2p; systemctl kill -s KILL twisted-p2p")
     publisher.must("chmod 700 build")
     publish("1.1")
     wait_until(lambda: "folder-incomplete" in warnings(publisher), "the publisher's warning")
-    wait_until(lambda: "has skipped" in p2p(follower, "doctor").stdout, "the follower's problem", PATIENCE)
+    wait_until(lambda: "has skipped" in p2p(follower, "doctor").stdout, "the follower's problem", TIMEOUT)
     wait_until(lambda: "folder-stale" in warnings(follower), "the follower's warning")
     assert served() == "1.0"
     publisher.must("chmod 755 build /srv/releases/1.1")
-    wait_until(lambda: served() == "1.1", "the readable release", PATIENCE)
+    wait_until(lambda: served() == "1.1", "the readable release", TIMEOUT)
 
     follower.cut_power()
     publisher.reboot()
     publish("1.2")
     follower.boot()
-    wait_until(lambda: served() == "1.2", "the release after the reboots", PATIENCE)
+    wait_until(lambda: served() == "1.2", "the release after the reboots", TIMEOUT)
     for machine in (publisher, follower):
         wait_until(lambda machine=machine: p2p(machine, "doctor").returncode == 0, f"the health of {machine.name}")
     for machine in (publisher, follower):
@@ -209,7 +209,7 @@ def test_tunnel_guide_gives_ssh_access_that_returns_after_reboots_without_a_logi
     def wait_for_login():
         # A session would start the user's units, and hide that they do not start at boot.
         ssh = f"runuser -u {booted.USER} -- ssh -o BatchMode=yes -o StrictHostKeyChecking=no home hostname"
-        wait_until(lambda: laptop.run(ssh).stdout == "home\n", "a login", PATIENCE)
+        wait_until(lambda: laptop.run(ssh).stdout == "home\n", "a login", TIMEOUT)
 
     start(relay, shown("tunnels", "genesis = true"))
     invitations = relay.as_user(shown("tunnels", "invite home")).split()
