@@ -75,6 +75,8 @@ class Run:
         """The bundles that their sender has lost."""
         self.witnesses = dict[Gap, int]()
         """The value of `established` when each gap was reported."""
+        self.unproved = set[Gap]()
+        """Archive guide, "Limits of offsets": "A gap can then cover bundles that the archive is still catching up on"."""
         self.established = 0
         """How many archives have had a second to join. A reader cannot wait for one that is not a member yet."""
         self.topic = rng.choice([None, "entry"])
@@ -270,6 +272,8 @@ class Run:
             self.check_reply(item, self.named[item.id])
         if isinstance(item, Gap):
             self.witnesses[item] = self.established
+            if any(each.hides_catch_up((item.origin, item.epoch)) for each in self.archives):
+                self.unproved.add(item)
             self.counts[f"{item.reason} gaps"] += 1
 
     # --- checks
@@ -322,19 +326,23 @@ class Run:
         newest = dict[str, int]()
         for row in rows:
             is_overtaken = row.epoch < newest.setdefault(row.origin, row.epoch)
-            if is_overtaken and not (row.late and self.may_arrive_late(row, in_gaps)):
+            if is_overtaken and not (row.late and self.may_arrive_late(row)):
                 self.violations.append(f"{row} is out of its sender's order")
             newest[row.origin] = max(row.epoch, newest[row.origin])
 
-    def may_arrive_late(self, row: Message, in_gaps: set[BundlePosition]) -> bool:
-        """Return whether its sender has lost a message, or neither the sender nor all archives can vouch for its place.
+    def may_arrive_late(self, row: Message) -> bool:
+        """Return whether its sender has lost a message, or neither it nor all archives can vouch for its place."""
+        return (row.origin, row.epoch, row.seq) in self.may_be_late or self.is_end_unproved(row)
 
-        Only the first bundle of the next stream names it, and an archive of release 1.10.0 reports no progress.
+    def is_end_unproved(self, row: Message) -> bool:
+        """Return whether the first bundle of the sender's next stream is lost, beside an archive of release 1.10.0.
+
+        Archive guide, "Limits of offsets": "the stream's end can be `late`, and a reply to it `early`".
         """
-        if (row.origin, row.epoch, row.seq) in self.may_be_late:
-            return True
-        successor = min(epoch for origin, epoch, _ in self.sent if origin == row.origin and epoch > row.epoch)
-        return (row.origin, successor, 1) in in_gaps and any(archive.is_released for archive in self.archives)
+        later = [epoch for origin, epoch, _ in self.sent if origin == row.origin and epoch > row.epoch]
+        first = row.origin, min(later, default=0), 1
+        is_lost = any((gap.origin, gap.epoch, gap.first) == first for gap in self.witnesses)
+        return is_lost and any(archive.is_released for archive in self.archives)
 
     def check_reply(self, reply: Message, question: Message) -> None:
         """The named message or its gap comes first. A reply is early only if no reachable archive has that."""
@@ -344,7 +352,8 @@ class Run:
         if is_wanted and not reply.early and self.indexer.offsets.get(question.stream, 0) < question.offset:
             self.violations.append(f"{reply} precedes the message that it names, {question}")
         is_calm = not self.repairs and self.network.world.now > self.repaired_at + REDISCOVERY
-        if reply.early and is_calm and any(position in each.positions() for each in self.archives):
+        is_archived = any(position in each.positions() for each in self.archives) if reply.early else False
+        if is_calm and is_archived and not self.is_end_unproved(question):
             self.violations.append(f"{reply} is early, although an archive has {question}")
 
     def check_gaps(self) -> None:
@@ -357,7 +366,7 @@ class Run:
                 is_invalid = any(each.value == INVALID for each in self.sent.get(position, ()))
                 if gap.reason != "lost" and not (gap.reason == "rejected" and is_invalid):
                     self.violations.append(f"{gap} has the wrong reason")
-                if gap.reason == "lost" and position in fillable:
+                if gap.reason == "lost" and position in fillable and gap not in self.unproved:
                     self.violations.append(f"{gap} is false: an archive has seq {position[2]}")
 
 

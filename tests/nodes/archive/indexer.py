@@ -9,6 +9,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, execute
 
 from twisted_p2p import Gap, Message, Node, P2PError
+from twisted_p2p.core.queries import is_catching_up
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
@@ -141,6 +142,10 @@ class LaggingArchive:
     def close(self) -> None:
         self.writer.stop()
         self.database.close()
+
+    def hides_catch_up(self, stream: tuple[str, int]) -> bool:
+        """Return whether it is requesting bundles of a stream from its neighbours, and cannot tell its readers."""
+        return self.is_released and is_catching_up(self.node.shell.core, stream)
 
     def positions(self) -> set[tuple[str, int, int]]:
         """Return the origin, epoch and seq of each stored bundle."""
