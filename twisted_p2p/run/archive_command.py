@@ -15,6 +15,7 @@ from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.trunks.naming import network_of
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import DataDirError
+from twisted_p2p.nodes.archive.damage import DamageLog
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, open_database, open_sqlite
 from twisted_p2p.nodes.archive.database_thread import DatabaseWorker
 from twisted_p2p.nodes.archive.page_server import ARCHIVE, ROLES, TOPIC, PageServer
@@ -90,6 +91,7 @@ def archive(words: Sequence[str]) -> int:
                 reading.call,
                 writer.is_withheld,
                 progress_of=writer.progress_of,
+                on_suspect=DamageLog(node).check,
             )
             pages.compresses = options.protocol.compression > 0
             node.directs.set_internal_handler(TOPIC, pages.answer)

@@ -2,10 +2,13 @@
 
     python -m tests.nodes.archive.fuzz_indexer [--first 0] [--seeds 1000] [--verbose]
 
-Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart and
-start late, cuts the power of senders, and broadcasts invalid messages and replies. At the end, the indexer must have
-each archived message once, in its sender's order and after the message that it names, and no gap that an archive could
-have filled. A livelock fails its seed.
+Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart, break
+and start late, cuts the power of senders, and broadcasts invalid messages and replies. Some seeds have long round
+trips, and a sender that never pauses. At the end, the indexer must have each archived message once, in its sender's
+order and after the message that it names, and no gap that an archive could have filled. It must also follow a steady
+feed promptly, beside a broken replica and without any archive. A livelock fails its seed.
+
+Each case that the checks accept cites the sentence of the archive guide that tells the user.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.logger import globalLogBeginner
 
-from tests.nodes.archive.indexer import Indexer, LaggingArchive, StepBudget
+from tests.nodes.archive.indexer import Feed, Indexer, LaggingArchive, StepBudget
 from twisted_p2p import LAN, Gap, History, Message, Node
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.queries import positions_of
@@ -43,6 +46,10 @@ FINAL_WAIT = 1_500
 REDISCOVERY = 15
 """Seconds after a repair in which the indexer may not reach an archive yet."""
 INVALID = "invalid"
+DISTANT, FEED_RATE = (0.08, 0.09), 8
+"""A latency in seconds, and messages per second, at which no page of an archive is empty."""
+STALL_MAX = 5.0
+"""Seconds for which a broken replica may delay a message."""
 
 
 class Run:
@@ -54,8 +61,10 @@ class Run:
         config = attrs.evolve(LAN, retention_count=rng.choice([5, 5, 20, 1000]), ban_time=5.0, ban_max=10.0)
         if self.is_forgetful:
             config = attrs.evolve(config, retention_age=60.0, departed_keep=120.0)
-        self.network = MemoryNetwork(seed, config=config)
-        StepBudget(self.network)
+        self.feed_rng = random.Random(f"feed {seed}")
+        self.has_feed = self.feed_rng.random() < 0.3
+        self.network = MemoryNetwork(seed, config=config, **({"latency": DISTANT} if self.has_feed else {}))
+        StepBudget(self.network, limit=30_000 if self.has_feed else 10_000)
         self.hub = self.network.node()
         self.senders = [self.hub, self.network.node()]
         self.nodes = [*self.senders]
@@ -76,9 +85,9 @@ class Run:
         self.witnesses = dict[Gap, int]()
         """The value of `established` when each gap was reported."""
         self.unproved = set[Gap]()
-        """Archive guide, "Limits of offsets": "A gap can then cover bundles that the archive is still catching up on"."""
+        """Archive guide: "A gap can then cover bundles that the archive is still catching up on"."""
         self.established = 0
-        """How many archives have had a second to join. A reader cannot wait for one that is not a member yet."""
+        """How many archives have had time to join. A reader cannot wait for one that is not a member yet."""
         self.topic = rng.choice([None, "entry"])
         self.indexer = Indexer(self.network, own=True, topic=self.topic)
         self.indexer.on_item = self._on_item
@@ -99,12 +108,23 @@ class Run:
                 if self.rng.random() < 0.35:
                     self.repair(subject)
             self.rng.choice(faults)()
+            if self.has_feed and self.feed_rng.random() < 0.15:
+                self.break_archive()
             self.send()
-            seconds = LONG_PAUSE if step == long_step else self.rng.choice(PAUSES)
-            self.schedule.append(f"wait {seconds}")
-            self.network.advance(seconds)
+            self.wait(LONG_PAUSE if step == long_step else self.rng.choice(PAUSES))
         self.finish()
+        if self.has_feed and not self.violations:
+            self.check_feed()
         return self.violations
+
+    def wait(self, seconds: float) -> None:
+        is_fed = self.has_feed and seconds <= 8 and self.feed_rng.random() < 0.5
+        self.schedule.append(f"wait {seconds}{' beside a feed' * is_fed}")
+        count = int(seconds * FEED_RATE) if is_fed and self.hub in self.recorded else 0
+        for _ in range(count):
+            self.hub.broadcast(self.feed_rng.getrandbits(60), "entry")
+            self.network.advance(1 / FEED_RATE)
+        self.network.advance(seconds - count / FEED_RATE)
 
     def close(self) -> None:
         for archive in self.archives:
@@ -203,12 +223,12 @@ class Run:
     # --- archives
 
     def add_archive(self) -> None:
-        # Peers with short limits would forget an archive that is down, and rightly not wait for it.
+        # A reader does not wait for an archive that is down once peers "forget it after `departed_keep`".
         if len(self.archives) < (1 if self.is_forgetful else 2):
             self.note("late archive" if self.sent else "archive")
             node = self.new_node(about={"roles": "archive"}, history=self.rng.choice([History(), History(), None]))
             self.archives.append(LaggingArchive(self.network, node, is_released=self.rng.random() < 0.4))
-            self.network.advance(1)
+            self.network.advance(4 if self.has_feed else 1)
             self.established += 1
 
     def healthy_archive(self) -> int | None:
@@ -219,6 +239,12 @@ class Run:
             self.note("lagging archive")
             self.archives[number].lag()
             self.repairs[number] = self.archives[number].catch_up
+
+    def break_archive(self) -> None:
+        if (number := self.healthy_archive()) is not None:
+            self.note("broken archive")
+            self.archives[number].fault = self.feed_rng.choice(["refused", "hanging"])
+            self.repairs[number] = self.archives[number].recover
 
     def kill_archive(self) -> None:
         if (number := self.healthy_archive()) is not None:
@@ -295,8 +321,38 @@ class Run:
         self.check_gaps()
         self.counts.update(type(error).__name__ for error in self.indexer.errors)
 
+    def check_feed(self) -> None:
+        """After a restart, the indexer follows a steady feed beside a broken replica, and then without any archive."""
+        indexer = self.indexer
+        self.network.advance(REDISCOVERY)
+        # "A hole needs the response of every archive", so the indexer must have passed all holes that are known.
+        self.hub.broadcast(0, "entry")
+        self.network.advance(REDISCOVERY)
+        self.network.kill(indexer.node)
+        if len(self.archives) > 1:
+            self.note("broken replica")
+            self.feed_rng.choice(self.archives).fault = self.feed_rng.choice(["refused", "hanging"])
+        self.start_indexer(self.restart(indexer.node, start=False))
+        feed = Feed(self.network, self.hub, FEED_RATE, "entry")
+        self.network.result(indexer.node.when_ready())
+        began, delays = self.network.world.now, list[tuple[float, float]]()
+        indexer.on_item = lambda item: isinstance(item, Message) and delays.append((item.time, self.network.world.now))
+        self.network.advance(16)
+        stalled = max((now - max(sent, began) for sent, now in delays), default=16)
+        if max(stalled, self.network.world.now - delays[-1][1] if delays else 0) > STALL_MAX + 1:
+            self.violations.append("a broken replica has stalled the indexer")
+        for archive in self.archives:
+            archive.kill()
+        self.network.advance(STALL_MAX + 1)
+        feed.stop()
+        if not delays or self.network.world.now - delays[-1][0] > STALL_MAX:
+            self.violations.append("beside a steady feed, the indexer has never switched to its log")
+
     def unprocessed(self) -> set[BundlePosition]:
-        """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost."""
+        """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost.
+
+        A released archive cannot: it "does not report its progress, and lacks the last messages of a sender".
+        """
         due = set[BundlePosition]().union(*(archive.positions() for archive in self.archives))
         if not any(archive.is_released for archive in self.archives):
             positions = positions_of(self.indexer.node.shell.core)
@@ -331,7 +387,10 @@ class Run:
             newest[row.origin] = max(row.epoch, newest[row.origin])
 
     def may_arrive_late(self, row: Message) -> bool:
-        """Return whether its sender has lost a message, or neither it nor all archives can vouch for its place."""
+        """Return whether its sender has lost a message, or neither it nor all archives can vouch for its place.
+
+        "Each sender's messages arrive in order, unless they are marked `late`", which links to the causes.
+        """
         return (row.origin, row.epoch, row.seq) in self.may_be_late or self.is_end_unproved(row)
 
     def is_end_unproved(self, row: Message) -> bool:
@@ -345,7 +404,10 @@ class Run:
         return is_lost and any(archive.is_released for archive in self.archives)
 
     def check_reply(self, reply: Message, question: Message) -> None:
-        """The named message or its gap comes first. A reply is early only if no reachable archive has that."""
+        """The named message or its gap comes first.
+
+        A reply is "`early` only if neither the log nor a reachable archive has what it names".
+        """
         self.counts["early replies" if reply.early else "replies"] += 1
         position = question.origin, question.epoch, question.seq
         is_wanted = self.topic in (None, question.topic)
@@ -360,7 +422,7 @@ class Run:
         """A gap has the right reason, and no archive that existed at the time ever stores a lost bundle."""
         stored = [archive.positions() for archive in self.archives]
         for gap, count in self.witnesses.items():
-            # A later archive may find bundles in a log, and the others then copy them.
+            # "A stored gap is final: you never get those messages, even if an archive that joins later has them."
             fillable = set[BundlePosition]().union(*stored[:count]).difference(*stored[count:])
             for position in ((gap.origin, gap.epoch, seq) for seq in range(gap.first, gap.last + 1)):
                 is_invalid = any(each.value == INVALID for each in self.sent.get(position, ()))

@@ -6,12 +6,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Any
 
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, execute, fail
+from twisted.internet.task import LoopingCall, deferLater
 
 from twisted_p2p import Gap, Message, Node, P2PError
 from twisted_p2p.core.queries import is_catching_up
 from twisted_p2p.core.wire import read_bundle
-from twisted_p2p.nodes.archive.database import open_sqlite
+from twisted_p2p.nodes.archive.damage import DamageLog
+from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_sqlite
 from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.waiters import pause
@@ -57,6 +59,8 @@ class Indexer:
         self._network, self._options = network, options
         self.items, self.errors = list[Message | Gap](), list[P2PError]()
         self.offsets = dict[str, int]()
+        self.longest_delay = 0.0
+        """The longest time that a message has taken from its sender to here."""
         self.delay, self.budget = 0.0, float("inf")
         self.on_item: Callable[[Any], object] | None = None
         self.done: Any = None
@@ -90,9 +94,23 @@ class Indexer:
         self.budget -= 1
         if self.on_item is not None:
             self.on_item(item)
+        if isinstance(item, Message):
+            self.longest_delay = max(self.longest_delay, self._network.world.now - item.time)
         if isinstance(item, Message | Gap):
             self.items.append(item)
         self.offsets[item.stream] = item.offset
+
+
+class Feed:
+    """Broadcasts the current time `rate` times per second."""
+
+    def __init__(self, network: MemoryNetwork, node: Node, rate: float, topic: str = "tick") -> None:
+        self._loop = LoopingCall(lambda: node.broadcast(network.world.now, topic) and None)
+        self._loop.clock = network.clock(node)
+        self._loop.start(1 / rate)
+
+    def stop(self) -> None:
+        self._loop.stop()
 
 
 class LaggingArchive:
@@ -105,13 +123,20 @@ class LaggingArchive:
     def __init__(self, network: MemoryNetwork, node: Node, is_released: bool = False) -> None:
         self._network, self.is_released = network, is_released
         self.database = open_sqlite(":memory:", "p2p")
+        self.fault = ""
+        """What is wrong with the readers' connection to the database: "refused" or "hanging"."""
+        self.delay = 0.0
+        """The seconds that each query of a reader takes."""
+        self.requests = 0
+        self._hanging = list[Deferred[Any]]()
         self._start(node)
 
     def _start(self, node: Node) -> None:
         self.node, self._held = node, None
         self.writer = ArchiveWriter(node, self.database, self._network.world, self._call, print)
         progress_of = None if self.is_released else self.writer.progress_of
-        server = PageServer(self.database, execute, lambda: self.writer.is_filling, progress_of=progress_of)
+        server = PageServer(self.database, self._read, lambda: self.writer.is_filling, progress_of=progress_of)
+        server.on_suspect = DamageLog(node).check
         node.directs.set_internal_handler(TOPIC, server.answer)
         self.writer.start()
 
@@ -120,6 +145,25 @@ class LaggingArchive:
             return execute(function)
         self._held.append(Deferred().addCallback(lambda _: function()))
         return self._held[-1]
+
+    def _read(self, function: Callable[[], Any]) -> Deferred[Any]:
+        self.requests += 1
+        if self.fault == "refused":
+            return fail(DatabaseUnavailable("connection refused"))
+        if self.fault == "hanging":
+            self._hanging.append(Deferred().addCallback(lambda _: function()))
+            return self._hanging[-1]
+        return deferLater(self._network.world, self.delay, function) if self.delay else execute(function)
+
+    def recover(self) -> None:
+        """End the `fault`."""
+        self.fault, hanging, self._hanging = "", self._hanging, []
+        for query in hanging:
+            query.callback(None)
+
+    def sql(self, statement: str, *values: object) -> list[Any]:
+        with self.database._writing():
+            return self.database._execute(statement, *values)
 
     def lag(self) -> None:
         """Hold up the writer's calls of the database."""

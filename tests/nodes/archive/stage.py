@@ -92,10 +92,10 @@ class Reading:
 class ArchiveCase(SynchronousTestCase):
     """One sender broadcasts the numbers from 0, each in its own bundle. The logs keep five of them."""
 
-    def begin(self, seed: int = 0, config: Any = CONFIG) -> None:
+    def begin(self, seed: int = 0, config: Any = CONFIG, **options: Any) -> None:
         """Start a new network."""
         self.patch(page_server, "PAGE_BYTES", 2_000)
-        self.network = MemoryNetwork(seed, config=config)
+        self.network = MemoryNetwork(seed, config=config, **options)
         self.sender, self.sent = self.network.node(), 0
         self.history = open_sqlite(":memory:", "p2p")
         """All that was sent, for the mock archives."""

@@ -1,0 +1,108 @@
+"""A loss that the archives have recorded reaches a reader as a gap, also if no peer remembers the stream."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.logs import logged, texts
+from tests.nodes.archive.stage import dialect_of
+from tests.nodes.archive.test_offsets import OffsetCase, values
+from twisted_p2p import Gap
+from twisted_p2p.nodes.archive import client, database, losses
+from twisted_p2p.nodes.archive.database import open_sqlite
+
+JOB = "f" * 64
+
+
+def gaps(items: list[Any]) -> list[tuple[Any, ...]]:
+    return [(each.origin, each.epoch, each.first, each.last, each.reason) for each in items if isinstance(each, Gap)]
+
+
+class LostEndTests(OffsetCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.send(2)
+        self.history.add([Gap(JOB, 7, 1, 3)])
+
+    def replica(self, *lost: Gap) -> Any:
+        copy = open_sqlite(":memory:", "p2p")
+        self.addCleanup(copy.close)
+        copy.add([*self.stored_lines(), *lost])
+        return self.mock(dialect_of(copy).honest)
+
+    def test_each_kind_of_reader_gets_the_gap_and_stored_offsets_pass_it(self) -> None:
+        self.mock()
+        self.assertEqual(gaps(self.drain(self.network.node().all_messages())), [(JOB, 7, 1, 3, "")])
+        items = self.rest([])
+        self.assertEqual(gaps(items), [(JOB, 7, 1, 3, "lost")])
+        self.assertEqual(self.rest(items), [])
+
+    def test_new_archive_records_the_loss_too(self) -> None:
+        self.mock()
+        archive = self.archive()
+        self.network.advance(10)
+        self.assertEqual(archive.writer.database.lost_ends(("", 0)), [(JOB, 7, 3)])
+
+    def test_gap_ends_where_all_archives_agree(self) -> None:
+        self.mock()
+        self.replica(Gap(JOB, 7, 1, 2))
+        self.assertEqual(gaps(self.rest([])), [(JOB, 7, 1, 2, "lost")])
+
+    def test_claim_that_another_archive_does_not_make_is_only_logged(self) -> None:
+        self.mock()
+        self.replica()
+        events = logged(self)
+        self.assertEqual(values(self.rest([])), [0, 1])
+        self.assertIn("compare their p2p_gaps", " ".join(texts(events)))
+
+    def test_reader_with_offsets_needs_a_departed_archive_too(self) -> None:
+        self.mock()
+        replica, node = self.replica(Gap(JOB, 7, 1, 3)), self.network.node()
+        self.network.settle()
+        self.network.result(replica.stopService())
+        self.network.advance(1)
+        self.assertEqual(gaps(self.rest([], node)), [])
+        self.assertEqual(gaps(self.drain(node.all_messages())), [(JOB, 7, 1, 3, "")])
+
+    def test_claim_about_a_live_stream_suppresses_nothing(self) -> None:
+        [(origin, epoch, _, _)] = self.history.inventory(("", 0, 0))
+        self.history.add([Gap(origin, epoch, 3, 1_000)])
+        self.mock()
+        reader = self.network.node().all_messages(after={})
+        self.assertEqual(gaps(self.drain(reader)), [(JOB, 7, 1, 3, "lost")])
+        self.send(1)
+        self.assertEqual(values(self.drain(reader)), [2])
+
+    def test_only_gaps_that_no_bundle_follows_are_listed(self) -> None:
+        first, second = self.stored_lines()
+        self.replace_history([second])
+        self.assertEqual(self.history.lost_ends(("", 0)), [])
+        self.history.add([Gap(first.origin, first.epoch, 3, 4), Gap(first.origin, first.epoch, 5, 6)])
+        self.assertEqual(self.history.lost_ends(("", 0)), [(first.origin, first.epoch, 6)])
+        self.assertEqual(self.history.lost_ends((first.origin, first.epoch)), [])
+
+    def test_long_list_is_read_in_batches_and_over_several_starts(self) -> None:
+        for module in client, database:
+            self.patch(module, "MAX_INVENTORY_RANGES", 2)
+        self.patch(losses, "LOST_ENDS_MAX", 4)
+        self.history.add([Gap(JOB, epoch, 1, 1) for epoch in range(1, 6)])
+        self.mock()
+        items = self.rest([])
+        self.assertEqual([each[1] for each in gaps(items)], [1, 2, 3, 4])
+        self.assertEqual([each[1] for each in gaps(self.rest(items))], [5, 7])
+
+    def test_archive_whose_list_is_endless_or_out_of_order_is_skipped(self) -> None:
+        self.patch(client, "MAX_INVENTORY_RANGES", 2)
+        self.patch(losses, "LISTED_ENDS_MAX", 10)
+        for steps, reason in ((1, 2), "more than 10 lost streams"), ((2, 1), "out of order"):
+            self.setUp()
+            honest = dialect_of(self.history).honest
+
+            def reply(request: Any, steps: Any = steps, honest: Any = honest) -> Any:
+                if "lost_behind" not in request:
+                    return honest(request)
+                return {"lost": [[JOB, request["lost_behind"][1] + step, 0] for step in steps]}
+
+            archive, reader = self.mock(reply), self.network.node().all_messages(after={})
+            self.assertEqual(values(self.drain(reader)), [0, 1])
+            self.assertIn(reason, reader.skipped[archive.peer])
