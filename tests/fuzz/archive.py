@@ -21,6 +21,7 @@ from twisted_p2p.nodes.archive.page_server import (
     PACKED_MAX,
     PAGE_BYTES,
     TOPIC,
+    LossReply,
     PageServer,
     read_block,
     read_inventory,
@@ -36,6 +37,9 @@ REQUESTS = (
     f'{{"ranges":[[{PEER},7,1,9],["{BOB}",7,2,9223372036854775807]],"begin":0}}',
     f'{{"behind":[{PEER},7,2]}}',
     '{"behind":["",0,0]}',
+    f'{{"lost_behind":[{PEER},7]}}',
+    '{"after":0,"suspect":7}',
+    f'{{"ranges":[[{PEER},7,1,9]],"suspect":0}}',
 )
 NUMBERS = ("0", "-1", "9223372036854775807", "9223372036854775808", "1e400", "null", '"1"', "[]", "1.5", "true")
 
@@ -71,6 +75,10 @@ def fuzz_archive(data: bytes) -> None:
         if answer is not None and "held" in answer:
             answer = msgspec.json.decode(msgspec.json.encode(answer))
             assert read_inventory(answer, tuple(value["behind"])) == [*map(tuple, answer["held"])]
+        elif answer is not None and "lost" in answer:
+            msgspec.convert(answer, LossReply)
+        elif answer == {}:
+            assert "suspect" in value
         elif answer is not None:
             read, packed = read_block(answer)
             assert len(packed) <= read.size < PAGE_BYTES

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shutil
 import signal
 import sqlite3
@@ -13,8 +14,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.live.data.live_archive import start_archive
+from tests.live.netlab import Lab, available
 from tests.live.postgres import Postgres
 from tests.live.processes import ROOT, Peers, Process, wait_until
+from twisted_p2p.nodes.archive.database import open_database
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
@@ -94,3 +97,93 @@ def test_offsets_of_a_group_pass_from_the_blocking_api_to_the_asyncio_api(peers:
     assert reader.wait_end() == 0, reader.output
     assert reader.stdout.split() == ["rest:", "2", "rest:", "rejected", "rest:", "4"]
     assert reader.output.count("autojoin=False") == 1
+
+
+FEED = """
+import sys, time
+from twisted_p2p import Network
+
+with Network() as peer:
+    peer.join_network(sys.argv[1])
+    for number in range(20):
+        peer.broadcast(number, topic="order")
+    print("feeding", flush=True)
+    while True:
+        peer.broadcast(time.time(), topic="tick")
+        time.sleep(1 / 50)
+"""
+
+FEED_READER = """
+import sys
+from twisted_p2p import Message, Network
+
+with Network() as peer:
+    peer.join_network(sys.argv[1])
+    orders = peer.all_messages(topic="order", timeout=1)
+    print("orders:", sum(isinstance(item, Message) for item in orders), flush=True)
+    for item in peer.all_messages(after={}):
+        if isinstance(item, Message) and item.topic == "tick":
+            print("from the log" if item.cursor else "archived", item.seq, flush=True)
+"""
+
+
+def test_distant_reader_leaves_a_postgresql_archive_beside_a_steady_feed(peers: Peers) -> None:
+    if why_not := available():
+        pytest.skip(why_not)
+    with contextlib.ExitStack() as stack:
+        server = Postgres()
+        stack.callback(server.destroy)
+        near, far = stack.enter_context(Lab(hosts=2, delay=0.05)).hosts
+        stack.callback(peers.destroy)
+        address = peers.genesis(host=near).address
+        words = ["archive", server.address, "--data-dir", "archive.data", "--join", address, *near.options]
+        archive = peers.process(*near.command, sys.executable, "-m", "twisted_p2p", *words)
+        archive.wait_output("Archiving all messages")
+        peers.process(*near.command, sys.executable, "-c", FEED, address).wait_output("feeding")
+        reader = peers.process(*far.command, sys.executable, "-c", FEED_READER, address)
+        reader.wait_output("orders: 20\n")
+        reader.wait_output("from the log")
+        archive.stop(signal.SIGKILL)
+        count = reader.stdout.count("from the log")
+        wait_until(lambda: reader.stdout.count("from the log") > count + 100, "ticks without the archive")
+        seqs = [int(line.split()[-1]) for line in reader.stdout.split("\n")[1:-1]]
+        assert sorted({*seqs}) == [*range(seqs[0], seqs[-1] + 1)]
+        assert seqs == sorted(seqs)
+
+
+DAMAGE_READER = """
+import sys
+from twisted_p2p import Gap, Network
+
+with Network() as peer:
+    peer.join_network(sys.argv[1])
+    for item in peer.all_messages(after={}, timeout=1):
+        print(item.reason if isinstance(item, Gap) else item.value)
+"""
+
+
+def test_archive_logs_the_statements_that_remove_a_damaged_row(peers: Peers, database: str) -> None:
+    genesis = peers.genesis()
+    archive = start_archive(peers, genesis, database)
+    archive.wait_output("Archiving all messages")
+    stored = open_database(database.replace("///archive", f"///{peers.folder}/archive"), "p2p")
+
+    def execute(statement: str) -> list[object]:
+        with stored._writing():
+            return stored._execute(statement)
+
+    with contextlib.closing(stored):
+        for count, word in enumerate(["one", "two", "three"], 1):
+            genesis.say(word)
+            wait_until(lambda: len(execute("SELECT seq FROM p2p_bundles")) == count, "the row")  # noqa: B023
+        execute("UPDATE p2p_bundles SET line = 'damaged' WHERE seq = 2")
+        reader = peers.process(sys.executable, "-c", DAMAGE_READER, genesis.address)
+        assert reader.wait_end() == 1
+        assert f"the bundle after origin {genesis.peer[:8]}" in reader.stderr
+        archive.wait_output("DELETE FROM p2p_bundles")
+        for statement in re.findall("DELETE[^;]*", archive.output):
+            execute(statement)
+        execute(f"INSERT INTO p2p_gaps VALUES ('{'f' * 64}', 1, 1, 2)")
+    reader = peers.process(sys.executable, "-c", DAMAGE_READER, genesis.address)
+    assert reader.wait_end() == 0, reader.output
+    assert reader.stdout.split() == ["one", "lost", "three", "lost"]

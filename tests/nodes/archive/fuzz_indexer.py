@@ -63,6 +63,8 @@ class Run:
             config = attrs.evolve(config, retention_age=60.0, departed_keep=120.0)
         self.feed_rng = random.Random(f"feed {seed}")
         self.has_feed = self.feed_rng.random() < 0.3
+        if self.has_feed:  # The send window of a smaller log would pause the feed.
+            config = attrs.evolve(config, retention_count=max(60, config.retention_count))
         self.network = MemoryNetwork(seed, config=config, **({"latency": DISTANT} if self.has_feed else {}))
         StepBudget(self.network, limit=30_000 if self.has_feed else 10_000)
         self.hub = self.network.node()

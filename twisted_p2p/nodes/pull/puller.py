@@ -79,6 +79,10 @@ class Puller:
         """Return whether a peer is a member that has neither left nor failed."""
         return directory_of(self._shell.core).is_alive(peer)
 
+    def ask_once(self, peer: str, request: Any, topic: str, timeout: float) -> Deferred[bytes]:
+        """Send one request outside any job, so that its failure counts against no job and no source."""
+        return self._context.directs.ask_raw(peer, request, topic, timeout)
+
     def first(
         self,
         job: PullJob,
