@@ -335,7 +335,7 @@ class Run:
             self.note("broken replica")
             self.feed_rng.choice(self.archives).fault = self.feed_rng.choice(["refused", "hanging"])
         self.start_indexer(self.restart(indexer.node, start=False))
-        feed = Feed(self.network, self.hub, FEED_RATE, "entry")
+        feed = Feed(self.network, self.hub, self.feed_rng.choice([1, FEED_RATE]), "entry")
         self.network.result(indexer.node.when_ready())
         began, delays = self.network.world.now, list[tuple[float, float]]()
         indexer.on_item = lambda item: isinstance(item, Message) and delays.append((item.time, self.network.world.now))
