@@ -21,6 +21,7 @@ def test_readme_program_prints_the_results_in_its_comments(peers: Peers) -> None
     program = peers.process(sys.executable, "-c", source)
     assert program.wait_end() == 0, program.output
     assert program.stdout.splitlines() == re.findall(r"print\(.*  # (.*?)(?:, from .*)?$", source, re.MULTILINE) != []
+    assert {each.name for each in peers.folder.iterdir() if each.is_dir()} <= {"state"}  # the user's XDG_STATE_HOME
 
 
 def twistd_in_terminal(peers: Peers, options: str, shell_line: str = "exec {}") -> Process:

@@ -8,7 +8,8 @@ trips, and a sender that never pauses. At the end, the indexer must have each ar
 order and after the message that it names, and no gap that an archive could have filled. It must also follow a steady
 feed promptly, beside a broken replica and without any archive. A livelock fails its seed.
 
-Each case that the checks accept cites the sentence of the archive guide that tells the user.
+Each case that the checks accept cites the sentence that tells the user. It is in the archive guide, or for an archive
+of release 1.10.0 in the changelog's "Networks with older peers", to which the guide links.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class Run:
         self.witnesses = dict[Gap, int]()
         """The value of `established` when each gap was reported."""
         self.unproved = set[Gap]()
-        """Archive guide: "A gap can then cover bundles that the archive is still catching up on"."""
+        """"A gap can cover bundles that the archive is still catching up on", says the changelog."""
         self.established = 0
         """How many archives have had time to join. A reader cannot wait for one that is not a member yet."""
         self.topic = rng.choice([None, "entry"])
@@ -330,6 +331,8 @@ class Run:
         # "A hole needs the response of every archive", so the indexer must have passed all holes that are known.
         self.hub.broadcast(0, "entry")
         self.network.advance(REDISCOVERY)
+        if indexer.reader._waiting and any(each.is_released for each in self.archives):
+            return  # It "cannot declare the last messages of a silent sender lost", and a reply names one of them.
         self.network.kill(indexer.node)
         if len(self.archives) > 1:
             self.note("broken replica")
@@ -353,7 +356,7 @@ class Run:
     def unprocessed(self) -> set[BundlePosition]:
         """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost.
 
-        A released archive cannot: it "does not report its progress, and lacks the last messages of a sender".
+        A released archive cannot: it "cannot declare the last messages of a silent sender lost".
         """
         due = set[BundlePosition]().union(*(archive.positions() for archive in self.archives))
         if not any(archive.is_released for archive in self.archives):
@@ -398,7 +401,7 @@ class Run:
     def is_end_unproved(self, row: Message) -> bool:
         """Return whether the first bundle of the sender's next stream is lost, beside an archive of release 1.10.0.
 
-        Archive guide, "Limits of offsets": "the stream's end can be `late`, and a reply to it `early`".
+        The changelog says that "the stream's end can be `late`, and a reply to it `early`".
         """
         later = [epoch for origin, epoch, _ in self.sent if origin == row.origin and epoch > row.epoch]
         first = row.origin, min(later, default=0), 1
