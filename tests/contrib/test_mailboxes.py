@@ -29,6 +29,16 @@ class MailboxTests(SynchronousTestCase):
         self.assertTrue(self.mailboxes.put("a", b"new"))
         self.assertEqual(self.take("a"), b"new")
 
+    def test_borrowed_message_returns_to_the_front_unless_the_mailboxes_were_cleared(self) -> None:
+        self.mailboxes.put("a", b"first")
+        with self.mailboxes.borrow("a"):
+            self.assertEqual(self.mailboxes.count("a"), 0)
+            self.mailboxes.put("a", b"second")
+        self.assertEqual(self.take("a"), b"first")
+        with self.mailboxes.borrow("a"):
+            self.mailboxes.clear()
+        self.assertEqual(self.mailboxes.count("a"), 0)
+
     def test_membership_expires_after_the_latest_add(self) -> None:
         for channel in "a", "b":
             self.mailboxes.add("room", channel)

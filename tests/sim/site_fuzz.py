@@ -177,7 +177,7 @@ class Player:
         for reader in old:
             (reader.kill if self.has_faults and rng.random() < 0.3 else reader.exit)()
         for _ in range(rng.choice((1, 1, 2))):
-            self.later(rng.choice((0.0, 0.5, 3.0)), start)
+            self.later(rng.choice((0.0, 0.5, 3.0, 3.0, 12.0)), start)
 
     def admin(self, rng):
         """Let a process send to single consumers, and make calls that the receivers confirm."""
@@ -214,7 +214,12 @@ class Player:
 
     def is_unsettled(self) -> bool:
         jobs = (each for each in self.site.processes if each.name.startswith("job") or each.is_exiting)
-        return any(each.ended_at is None for each in jobs) or self.is_sending() or bool(self.site.missing())
+        is_waiting = self.is_sending() or self.is_holding() or bool(self.site.missing())
+        return any(each.ended_at is None for each in jobs) or is_waiting
+
+    def is_holding(self) -> bool:
+        held = (each for each in self.site.sends if site_model.was_held(each) and not each.sender.is_exiting)
+        return any(not each.arrivals and self.site.now < each.returned_at + SETTLE_LIMIT for each in held)
 
     def is_sending(self) -> bool:
         return any(not (each.returned_at or each.sender.is_exiting) for each in self.site.sends)

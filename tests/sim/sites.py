@@ -239,7 +239,7 @@ class _SiteShell(SimProcess):
 class _SimNetwork:
     """Stands for a `Network`, its `ThreadedPeer`, its `NodeThread` and its `ReactorThread`."""
 
-    make_node = intercept = None
+    make_node = intercept = _on_change = None
     has_ended = False
 
     def __init__(self, process, interface, **settings):
@@ -249,6 +249,9 @@ class _SimNetwork:
 
     def on_gap(self, callback):
         self._on_gap = callback
+
+    def on_change(self, callback):
+        self._on_change = callback
 
     def on_messages(self, callback):
         def deliver(messages):
@@ -266,6 +269,8 @@ class _SimNetwork:
         self._joins = module_of(process.version, "threaded.joining").JoinTracker(self.node, process)
         self.node.on_change(self._joins.on_change)
         self.node.on_gap(self._on_gap)
+        if self._on_change:
+            self.node.on_change(self._on_change)
         self.node.startService()
 
     def call(self, function):
@@ -350,7 +355,7 @@ class Process:
         self.world, self.name, self.host, self.version = world, name, host, version
         self.started_at, self.ready_at, self.ended_at = world.now, None, None
         self.opened_at = self.reading_at = self.exiting_at = None
-        self.was_killed, self.dials = False, 0
+        self.was_killed, self.dials, self.exit_hooks = False, 0, []
         self.received, self.warnings, self.linked_at, self.stalls, self.executors = [], [], [], [], []
         self.peer = self.network = self.channel = None
         self._held, self._paused_until = [], 0.0
@@ -492,6 +497,8 @@ class Process:
         """End normally: the exit handler stops the peer."""
 
         def stop():
+            for hook in self.exit_hooks:
+                hook()
             if self.network is not None:
                 self.network.stop()
             self.callLater(0, self.kill)
@@ -583,6 +590,7 @@ class Site(VersionedWorld):
         patches = [
             replace(process_peer, Future=_TurnFuture, ThreadPoolExecutor=lambda *_: self.current.lifecycle, **shared),
             replace(channels, ThreadPoolExecutor=lambda *_: _TurnExecutor(self.current), time=clock, **shared),
+            replace(channels, call_at_exit=lambda hook: self.current.exit_hooks.append(hook)),
             replace(channels, peer_for=lambda _: self.current.adapter),
             replace(channels, Mailboxes=partial(mailboxes.Mailboxes, seconds=clock.monotonic)),
             replace(mailboxes, **shared),

@@ -244,11 +244,9 @@ async def test_only_redis_tells_the_sender_that_a_remote_channel_is_full(make_la
 
 @nightly
 @in_loop
-async def test_only_redis_keeps_a_message_for_a_later_reader(make_layer, redis):
+async def test_named_channel_keeps_a_message_for_a_later_reader(make_layer):
     await make_layer().send("jobs", {"is_early": True})
-    reading = await reader_of(make_layer(), "jobs")
-    await make_layer().send("jobs", {"is_early": False})
-    assert await reading == {"is_early": bool(redis)}
+    assert await make_layer().receive("jobs") == {"is_early": True}
 
 
 @nightly
