@@ -40,7 +40,7 @@ class SearchCase(SynchronousTestCase):
         self.clock.callFromThread = lambda function, *arguments: function(*arguments)
         self.contact_until = self.dialling_until = -inf
         self.neighbours, self.found, self.searches, self.has_met_peers = [], [], [], False
-        self.shell = Mock(clock=self.clock, config=WORKERS, address=(*NO_ADDRESS[:1], NO_ADDRESS[1]))
+        self.shell = Mock(clock=self.clock, config=WORKERS, address=(*NO_ADDRESS,))
         self.shell.look_around, self.shell.run = lambda: succeed([OTHER]), self.run_in_core
         self.node = Mock(shell=self.shell, peers=[], id="a1", settings=SimpleNamespace(join=[]))
         self.node.when_written.side_effect = lambda: succeed(None)
@@ -105,15 +105,18 @@ class StartTests(SearchCase):
 
     def test_default_address_is_skipped_only_with_a_derived_key_and_any_port(self) -> None:
         skip = self.internals.contacts.search.skip_default_address
+        skip.assert_called_once_with()
         self.start(port=5050)
         self.start(None, key_file="site.key", network="site")
         skip.assert_called_once_with()
 
     def test_join_that_finds_a_peer_goes_on_to_those_that_are_not_linked(self) -> None:
         self.node.peers = [peer("b", ADDRESS[0], is_neighbour=True), peer("c")]
-        self.node.settings.join = [ADDRESS, OTHER]
-        self.start()
-        self.shell.core.meet_all.assert_called_once_with([OTHER], 100)
+        self.node.settings.join = [ADDRESS, OTHER, seed := ("10.0.0.3", 5051)]
+        site = self.start()
+        self.shell.core.meet_all.assert_called_once_with([OTHER, seed], 100)
+        self.finish(site.when_written())  # No search has failed, so there is no pause.
+        self.assertEqual(self.searches, [100, 100])
 
     def test_failed_join_counts_as_a_search_for_a_moment(self) -> None:
         site = self.start()
@@ -281,8 +284,9 @@ class RequestTests(SearchCase):
         self.assertEqual(len(self.searches), 3)
 
     def test_probe_tells_which_requests_were_handled(self) -> None:
-        self.node.ask_any.side_effect = [fail(NoHandler()), succeed("b")]
+        self.node.ask_any.side_effect = [failed := fail(NoHandler()), succeed("b")]
         self.assertEqual(self.finish(self.site.probe([("a", b"1"), ("b", b"2")], 1)), [False, True])
+        self.successResultOf(failed)  # Otherwise Twisted would log the error.
         self.assertEqual(self.node.ask_any.call_args_list, [call(b"1", "a", 1), call(b"2", "b", 1)])
 
     def test_delayed_call_runs_only_while_the_peer_does(self) -> None:

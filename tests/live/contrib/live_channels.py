@@ -98,6 +98,14 @@ async def test_named_channel_gives_each_message_to_one_reader_that_is_still_read
 
 
 @in_loop
+async def test_named_channel_holds_messages_for_its_first_reader(process_options):
+    sender, reader = ChannelLayer(**process_options()), ChannelLayer(**process_options())
+    for n in range(3):
+        await sender.send("jobs", {"n": n})
+    assert [(await reader.receive("jobs"))["n"] for _ in range(3)] == [0, 1, 2]
+
+
+@in_loop
 async def test_full_channel_refuses_a_send_but_not_a_group_send(process_options, caplog):
     layer = ChannelLayer(
         capacity="1", channel_capacity={"big*": "2"}, expiry="600", group_expiry="", **process_options()
