@@ -35,9 +35,16 @@ class MailboxTests(SynchronousTestCase):
             self.assertEqual(self.mailboxes.count("a"), 0)
             self.mailboxes.put("a", b"second")
         self.assertEqual(self.take("a"), b"first")
-        with self.mailboxes.borrow("a"):
+        with self.mailboxes.borrow("a") as queue:
+            self.assertEqual([message for _, message in queue], [b"second"])
             self.mailboxes.clear()
         self.assertEqual(self.mailboxes.count("a"), 0)
+
+    def test_expired_message_is_not_borrowed(self) -> None:
+        self.mailboxes.put("a", b"old")
+        self.clock.advance(2)
+        with self.mailboxes.borrow("a") as queue:
+            self.assertFalse(queue)
 
     def test_membership_expires_after_the_latest_add(self) -> None:
         for channel in "a", "b":
