@@ -23,7 +23,7 @@ START_PAGE = DOCS / "index.myst"
 TEMPORARY = DOCS / "repository"
 LINK = re.compile(r"(?<=\]\()[^)\s#:]+(?=[)#])")
 """Matches the path of a relative link."""
-OUTSIDE_SEARCH = ("development/", "older-releases", "repository/CONTRIBUTING", "repository/docs/newsfragments/")
+OUTSIDE_SEARCH = ("development/", "repository/CONTRIBUTING", "repository/docs/newsfragments/")
 """The pages, by the start of their names, that are linked but not indexed."""
 OUTSIDE_SIDEBAR = ("internals/", "repository/", *OUTSIDE_SEARCH)
 """The pages that need no entry in the sidebar. For any other page, a missing entry causes a warning."""
