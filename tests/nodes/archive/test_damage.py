@@ -27,6 +27,15 @@ class DamageTests(OffsetCase):
     def reports(self) -> list[str]:
         return [text for text in texts(self.events) if "row of the archive is damaged" in text]
 
+    def repair(self) -> None:
+        for statement in re.findall("(?:INSERT|DELETE)[^;]*", self.reports()[0]):
+            self.stored.sql(statement)
+
+    def damage_and_read(self, seq: int) -> None:
+        self.stored.sql(f"UPDATE p2p_bundles SET line = x'00' WHERE seq = {seq}")
+        Indexer(self.network).start(self.network.node())
+        self.network.advance(5)
+
     def check_repair(self, edit: str, named: str) -> None:
         self.stored.sql(f"UPDATE p2p_bundles SET line = {edit} WHERE seq = 4")
         indexer = Indexer(self.network).start(self.network.node())
@@ -36,8 +45,7 @@ class DamageTests(OffsetCase):
         self.assertGreater(len(indexer.errors), 1)
         [report] = self.reports()
         self.assertIn(f"({stream}, seq 4)", report)
-        for statement in re.findall("DELETE[^;]*", report):
-            self.stored.sql(statement)
+        self.repair()
         self.network.advance(10)
         self.assertEqual(indexer.values, [0, 1, 2, (4, 4, "lost"), *range(4, 12)])
 
@@ -46,6 +54,18 @@ class DamageTests(OffsetCase):
 
     def test_unreadable_line(self) -> None:
         self.check_repair("x'00ff0a00'", "(the bundle after {}, seq 3)")
+
+    def test_repair_of_a_last_bundle_records_the_loss_once(self) -> None:
+        """No later bundle proves this gap, so it would be silent once the peers have forgotten the sender."""
+        self.damage_and_read(12)
+        self.repair()
+        self.repair()
+        self.assertEqual(self.stored.database.lost_ends(("", 0)), [(*self.range[:2], 12)])
+
+    def test_report_names_the_database(self) -> None:
+        """In the database of another group, the same statements would delete an intact row."""
+        self.damage_and_read(4)
+        self.assertIn(f"in {self.stored.database.name}:", self.reports()[0])
 
     def test_report_about_an_intact_or_absent_row_is_not_logged(self) -> None:
         node = self.network.node()

@@ -40,8 +40,8 @@ class DamageLog:
     _node: LocalNode
     _repeats: RepeatFilter = attrs.field(factory=lambda: RepeatFilter(REPEAT_INTERVAL), init=False)
 
-    def check(self, row: StoredRow) -> None:
-        """Verify a row, and log how to repair it if that fails."""
+    def check(self, row: StoredRow, database: str) -> None:
+        """Verify a row of the database with this name, and log how to repair it if that fails."""
         shell = self._node.shell
         try:
             if is_authentic(shell.core, decode_bundle(row.line)):
@@ -49,9 +49,13 @@ class DamageLog:
         except BadFrame:
             pass
         if self._repeats.count(row.number, shell.clock.seconds()):
+            # Without the recorded gap, readers would not notice the loss of a stream's last bundle.
             _log.error(
-                "A row of the archive is damaged ({name}), and readers cannot get past it. Remove it with: "
+                "A row of the archive is damaged ({name}), and readers cannot get past it. To remove it, run this in "
+                "{database}: INSERT INTO p2p_gaps SELECT origin, epoch, seq, seq FROM p2p_bundles "
+                "WHERE number = {number}; "
                 "DELETE FROM p2p_messages WHERE bundle = {number}; DELETE FROM p2p_bundles WHERE number = {number};",
                 name=name_of(row.origin, row.epoch, row.seq),
+                database=database,
                 number=row.number,
             )
