@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from twisted.logger import LogLevel
+
 from tests.logs import logged, texts
 from tests.nodes.archive.stage import dialect_of
 from tests.nodes.archive.test_offsets import OffsetCase, values
@@ -48,12 +50,13 @@ class LostEndTests(OffsetCase):
         self.replica(Gap(JOB, 7, 1, 2))
         self.assertEqual(gaps(self.rest([])), [(JOB, 7, 1, 2, "lost")])
 
-    def test_claim_that_another_archive_does_not_make_is_only_logged(self) -> None:
+    def test_claim_that_another_archive_does_not_make_is_only_a_warning(self) -> None:
         self.mock()
         self.replica()
         events = logged(self)
         self.assertEqual(values(self.rest([])), [0, 1])
-        self.assertIn("compare their p2p_gaps", " ".join(texts(events)))
+        warnings = [event for event in events if event["log_level"] is LogLevel.warn]
+        self.assertIn("compare their p2p_gaps", " ".join(texts(warnings)))
 
     def test_reader_with_offsets_needs_a_departed_archive_too(self) -> None:
         self.mock()
