@@ -28,7 +28,7 @@ from twisted.internet.defer import Deferred
 from twisted.logger import globalLogBeginner
 
 from tests.nodes.archive.indexer import Feed, Indexer, LaggingArchive, StepBudget
-from twisted_p2p import LAN, Gap, History, Message, Node
+from twisted_p2p import LAN, ArchiveBehind, Gap, History, Message, Node
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.queries import positions_of
 from twisted_p2p.core.wire import read_bundle
@@ -316,13 +316,25 @@ class Run:
         for _ in range(FINAL_WAIT // 5):
             if not self.unprocessed():
                 break
+            known = len(self.indexer.errors)
             self.network.advance(5)
+            for error in self.indexer.errors[known:]:
+                if isinstance(error, ArchiveBehind) and any(each.is_released for each in self.archives):
+                    self.give_up(error)
         self.violations += [f"{each} was never processed" for each in sorted(self.unprocessed())[:3]]
         if self.indexer.done.called:
             self.violations.append(f"the loop has ended: {self.indexer.done.result}")
         self.check_rows()
         self.check_gaps()
         self.counts.update(type(error).__name__ for error in self.indexer.errors)
+
+    def give_up(self, error: ArchiveBehind) -> None:
+        """Follow the guide: "store the offsets of the `gaps` of `ArchiveBehind`, and create a new reader"."""
+        self.note("abandoned wait")
+        self.indexer.reader.close()
+        for gap in error.gaps:
+            self.indexer._apply(gap)
+        self.indexer.start(self.indexer.node)
 
     def check_feed(self) -> None:
         """After a restart, the indexer follows a steady feed beside a broken replica, and then without any archive."""
