@@ -1,4 +1,7 @@
-"""The oracle of the join fuzzer: the sections on a peer's first messages in guarantees.md and delivery.md."""
+"""The oracle of the join fuzzer: the sections on a peer's first messages in guarantees.md and delivery.md.
+
+Each case that a check accepts quotes the sentence that tells the user, with its page. A case without one is a fault.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +19,12 @@ SELF_LISTED = "list", "name", "range"
 JOINERS = "address", "invitation"
 GROUP_MEMBER = "group"
 BEFORE_RULE = {release.name for release in RELEASES if version_of(release) < (1, 10)}
-MAX_MESH = 5
-"""In a network of up to this size, a new host asks all other hosts for history."""
+BEFORE_AGES = {release.name for release in RELEASES if version_of(release) < (1, 11)}
 MINUTE = 60.0
 TRANSIT = 1.5
 """The seconds around each time in the table within which a message may count for either side."""
+ASKING = 10.0
+"""The seconds after its start within which a host has asked for its history, if nothing fails."""
 OLD = 2.0
 """A message is old if it was sent this many seconds before a host's start."""
 SEARCH = 30.0
@@ -67,7 +71,11 @@ class Host:
 
     @property
     def new_from(self) -> float:
-        """The time from which no message may be marked. The API does not show when a search for peers ends."""
+        """The time from which no message may be marked. The API does not show when a search for peers ends.
+
+        delivery.md: "At the latest, when its search for other peers ends", and "If it requests history, the start may
+        count as up to 0.25 s later".
+        """
         if self.way in (GROUP_MEMBER, "discovery"):
             return self.ready_at
         return self.started_at + (JOIN_ALLOWANCE if self.history not in ("", "none") else 0.0)
@@ -119,7 +127,10 @@ class Ledger:
     # --- replies
 
     def check_replies(self) -> list[str]:
-        """Check that no reply precedes the message that it names unless it is marked, and that a mark needs a fault."""
+        """Check that no reply precedes the message that it names unless it is marked, and that a mark needs a fault.
+
+        guarantees.md: "If the wait for them times out, it is marked `early`."
+        """
         found = []
         for host in self.checked if self.named else ():
             places = {message.value[0]: place for place, (message, _) in enumerate(host.messages)}
@@ -135,7 +146,11 @@ class Ledger:
     # --- the rule
 
     def check_rule(self) -> list[str]:
-        """Check that each host has what was sent after it was ready, or a gap; once, and in its sender's order."""
+        """Check that each host has what was sent after it was ready, or a gap; once, and in its sender's order.
+
+        A message is not due if it has ended with its sender. delivery.md: "A sender fails before any other peer has
+        its message: Without a data directory, the message is lost."
+        """
         hosts, found = [*self.current.values()], []
         surviving = {value: message for host in hosts for value, message in host.values.items()}
         for host in (host for host in hosts if host.version == self.version):
@@ -144,7 +159,7 @@ class Ledger:
             has = host.values
             for value, (sender, at) in enumerate(self.sent):
                 is_due = host.ready_at < at < inf and sender is not host and (sender in hosts or value in surviving)
-                is_lost = is_due and value not in has and not self.has_gap(host, sender, surviving.get(value))
+                is_lost = is_due and value not in has and not self.has_gap(host, value, surviving.get(value))
                 if is_lost and not self.is_hidden_by_old_release(host, value):
                     found.append(f"{host} lacks what {sender} sent {at - host.ready_at:.3f} s after it was ready")
             for sender in self.hosts:
@@ -153,14 +168,27 @@ class Ledger:
                     found.append(f"{host} has the messages of {sender} twice, or out of order")
         return found
 
-    def has_gap(self, host: Host, sender: Host, copy: Any) -> bool:
-        gaps = [gap for gap in host.gaps if gap.origin == sender.peer.peer]
-        return any(copy is None or (gap.epoch == copy.epoch and gap.first <= copy.seq <= gap.last) for gap in gaps)
+    def has_gap(self, host: Host, value: int, copy: Any) -> bool:
+        """Return whether a gap covers a message. Without a `copy`, it must lie between the adjacent deliveries.
+
+        guarantees.md: "If no peer has a message any longer, the application gets a gap."
+        """
+        origin = self.sent[value][0].peer.peer
+        gaps = [gap for gap in host.gaps if gap.origin == origin]
+        if copy is not None:
+            return any(gap.epoch == copy.epoch and gap.first <= copy.seq <= gap.last for gap in gaps)
+        places = {other: (each.epoch, each.seq) for other, each in host.values.items() if each.origin == origin}
+        before = max((place for other, place in places.items() if other < value), default=(0, 0))
+        after = min((place for other, place in places.items() if other > value), default=(inf, inf))
+        return any(before < (gap.epoch, gap.first) < after for gap in gaps)
 
     def is_hidden_by_old_release(self, host: Host, value: int) -> bool:
         """Return whether a peer of a release before the rule was running, and takes the message for an earlier one.
 
         It does so if it has skipped or marked the message, or has dropped it before the host's first link.
+
+        changelog.md, on 1.9.0: "As a genesis, it can miss a broadcast from after its start without a gap. So can a
+        newer genesis that has it among its first neighbours, if it has skipped that broadcast or no longer retains it."
         """
         sender, at = self.sent[value]
         was_cut_off = any(
@@ -183,7 +211,12 @@ class Ledger:
     # --- losses
 
     def on_gap(self, host: Host, gap: Any) -> None:
-        """Record a gap, and check at once that a loss explains it: no host that the search could reach has it all."""
+        """Record a gap, and check at once that a loss explains it: no host that the search could reach has it all.
+
+        delivery.md accepts a gap after a fault, if "no peer with the earlier ones is reachable for the gap timeout",
+        and in doubt: "If no reachable peer can tell a genesis whether a message preceded its start, it fetches that
+        message too, or gets a gap if it wants no history."
+        """
         host.gaps.append(gap)
         now, stream = self.world.now, (gap.origin, gap.epoch)
         holders = [each for each in self.current.values() if each.peer.log.read(stream, gap.first, 1)]
@@ -193,7 +226,11 @@ class Ledger:
             self.false_gaps.append(f"{host} has a gap from {gap.first} to {gap.last}, although {holders[0]} has that")
 
     def check_senders(self) -> list[str]:
-        """Check that a sender's own log drops no message before a healthy neighbour has it, even at a stop."""
+        """Check that a sender's own log drops no message before a healthy neighbour has it, even at a stop.
+
+        After a fault, the receivers still need a gap; see `check_rule`. delivery.md: "A sender fails before any other
+        peer has its message: Without a data directory, the message is lost."
+        """
         delivered, found = {value for host in self.hosts for value in host.values}, []
         for value in sorted(self.accompanied - delivered):
             sender, at = self.sent[value]
@@ -225,10 +262,19 @@ class Ledger:
         return found
 
     def has_older_peer(self, host: Host, until: float) -> bool:
-        return any(each.version != host.version and each.started_at < until for each in self.hosts)
+        """Return whether a peer that reports no ages has started. The API does not show the path of a message.
+
+        changelog.md, on 1.10.0: "It reports no ages, so an old message that passes it can lack the mark `replayed`. As
+        a peer's first neighbour, it can also cause that mark on a new message."
+        """
+        return any(each.version in BEFORE_AGES - {host.version} and each.started_at < until for each in self.hosts)
 
     def case_of_unmarked(self, host: Host, message: Any, delivered_at: float) -> str:
-        """Return the documented case in which an old message may lack the mark, or ""."""
+        """Return the documented case in which an old message may lack the mark, or "".
+
+        Each is a row of the table in delivery.md under "Unless the baseline covers it, an earlier message stays
+        unmarked in these cases".
+        """
         _, at = self.sent[message.value[0]]
         reboots = [each for each in self.outages if each.is_reboot and at < each.ended <= delivered_at]
         if self.has_older_peer(host, delivered_at):
@@ -262,17 +308,34 @@ class Ledger:
                         found.append(f"{host} {'has' if value in has else 'lacks'} {what}")
         return found
 
+    def check_history(self) -> list[str]:
+        """Check that each host has the history that it has requested. The first host retains every message."""
+        found = []
+        for host in self.hosts:
+            has = host.values
+            for value, (sender, at) in enumerate(self.sent):
+                if sender is not host and value not in has and at < inf and self.has_requested(host, value):
+                    found.append(f"{host} lacks the history that {sender} sent at {at - host.started_at:+.1f} s")
+        return found
+
+    def has_requested(self, host: Host, value: int) -> bool:
+        """Return whether a message is within a host's `history`, whenever the host has asked for that."""
+        (_, at), asked_by = self.sent[value], host.started_at + ASKING
+        if host.history == "newest":
+            return sum(at - TRANSIT < other < asked_by for _, other in self.sent) == 1 and at < asked_by
+        return host.history == "all" or (host.history == "minute" and at > asked_by - MINUTE)
+
     def expects(self, host: Host, value: int, margin: float) -> bool:
-        """Return whether the table gives a host an earlier message, with each period longer by `margin`."""
+        """Return whether the table gives a host an earlier message, with each period longer by `margin`.
+
+        The table is that of "Earlier messages" in delivery.md.
+        """
         sender, _ = self.sent[value]
-        if host.history == "all" and margin < 0 and len(self.hosts) > MAX_MESH:
-            # It asks only four neighbours, which may all have joined after the message.
-            earlier = self.hosts[: self.hosts.index(host)]
-            return all(each is sender or value in each.values for each in earlier)
         if host.history in ("none", "all"):
             return host.history == "all"
         if host.history and margin > 0:
-            return True  # A limited history counts by arrival at a neighbour, which the API does not show.
+            # delivery.md: "Each member applies `age` and `count` to its own arrivals, so the peer may get more."
+            return True
         if host.way in JOINERS:
             return False
         first, second = self.hosts[:2]

@@ -2,7 +2,8 @@
 
 The oracle is `join_checks`. It checks the rule, the mark `replayed` and each gap in every plan. The table of earlier
 messages describes a peer that finds one network, so it is checked in the *orderly* plans: those in which the hosts
-start one after another, without faults.
+start one after another, without faults. In a *grown* plan, most hosts join through the youngest one without history, so
+that the neighbours of the last hosts lack the history that those request.
 """
 
 from __future__ import annotations
@@ -29,6 +30,9 @@ WAYS = (*SELF_LISTED, *JOINERS, "discovery", "seeded genesis")
 FAULTS = "cut", "cut", "unplug", "stall", "reboot", "restart", "replace", "stop"
 """A restart keeps the data directory and the boot id, and a reboot only the former. A stop is graceful."""
 HISTORIES = {"none": (0, 0), "all": (None, None), "newest": (None, 1), "seconds": (2, None)}
+LATE_HISTORIES = {"all": (None, None), "minute": (60, None)}
+"""The histories of the last hosts of a grown plan."""
+MAX_HOSTS, MAX_GROWN_HOSTS, LATE_HOSTS = 12, 24, 3
 PORT = 5051
 SMALL_LOG, BURST, BURST_BYTES = 20, 30, 30_000
 """The bundles that a small log retains; and the number and size of the messages that are then sent before a stop."""
@@ -58,10 +62,14 @@ class Conditions:
         )
 
 
-def generate_plan(seed: int) -> FaultPlan:
+def generate_plan(seed: int, may_grow: bool = True) -> FaultPlan:
     """Draw a plan. A step is "NUMBER WAY" for the start of a host, or "NUMBER FAULT"."""
     rng, is_orderly = random.Random(f"joins {seed}"), Conditions.of(seed).is_orderly
-    count = rng.randint(3, 5) if rng.random() < 0.88 else rng.randint(6, 12)
+    count = rng.randint(3, 5) if rng.random() < 0.88 else rng.randint(6, MAX_HOSTS)
+    # Grown plans mostly replace other large ones, so that they add little time.
+    share = (1.0 if count > 5 else 0.1) if is_orderly else 0.25 * (count > 5)
+    if may_grow and random.Random(f"growth {seed}").random() < share:
+        return generate_grown_plan(seed)
     fleet = rng.choice([*SELF_LISTED, "discovery", "seeded genesis", "", "", "", "", ""])
     ways = [fleet or rng.choice(WAYS) for _ in range(count)]
     if fleet in ("", "seeded genesis"):
@@ -79,6 +87,22 @@ def generate_plan(seed: int) -> FaultPlan:
     return FaultPlan(seed, count, LAN, rng.choice([(0.0005, 0.005), (0.01, 0.05)]), 0.0, 0.0, tuple(steps))
 
 
+def generate_grown_plan(seed: int) -> FaultPlan:
+    """Draw a plan in which two hosts start early, and up to 22 follow in quick succession."""
+    rng, is_orderly = random.Random(f"grown {seed}"), Conditions.of(seed).is_orderly
+    count, at, steps = rng.randint(MAX_HOSTS + 1, MAX_GROWN_HOSTS), 0.0, []
+    for number in range(count):
+        is_late = number >= count - LATE_HOSTS
+        way = rng.choice([*JOINERS, *["seeded genesis"] * is_late]) if number else "genesis"
+        steps.append(FaultStep(at, f"{number} {way}", rng.randrange(10**6)))
+        if is_late and not is_orderly:
+            fault = f"{rng.choice([0, 1, number, rng.randrange(count)])} {rng.choice(FAULTS)}"
+            steps.append(FaultStep(at + rng.uniform(-2, 2), fault, rng.randrange(10**6)))
+        at += (3 if number < 2 or is_late else 0.6) * rng.uniform(0.9, 1.1)
+    steps.sort(key=lambda step: step.at)
+    return FaultPlan(seed, count, LAN, rng.choice([(0.0005, 0.005), (0.01, 0.05)]), 0.0, 0.0, tuple(steps))
+
+
 class Fleet:
     """Plays a plan, and records it in a ledger for the main network and in one for the group."""
 
@@ -92,7 +116,7 @@ class Fleet:
         self.world.names["fleet.example"] = [address for address, _ in self.addresses]
         self.outages: list[Outage] = []
         self.main, self.group = (Ledger(self.world, version, self.outages) for _ in range(2))
-        self.natted = self.draw_natted()
+        self.natted, self.is_grown = self.draw_natted(), plan.peers > MAX_HOSTS
         self.quiet_at = self.world.now + max((step.at for step in plan.steps), default=0) + 10
 
     def draw_natted(self) -> set[int]:
@@ -117,13 +141,15 @@ class Fleet:
 
     def check_rule(self) -> list[str]:
         if len(self.main.current) < self.plan.peers:
-            return []  # A shrunk plan may lack the host that connects the others.
+            return []  # A shrunk plan may lack the host that connects the others. A drawn plan starts them all.
         return self.main.check_rule() + self.group.check_rule()
 
     # --- the hosts
 
     def start(self, number: int, way: str, rng: random.Random) -> None:
         version, history = self.version, rng.choice(["", "", "", "", "none", *HISTORIES])
+        if self.is_grown:
+            history = rng.choice([*LATE_HISTORIES] if number >= self.plan.peers - LATE_HOSTS else ["", "", "none"])
         may_be_older = self.conditions.has_older_releases and way in ("genesis", "list", "address", "discovery")
         if may_be_older and rng.random() < 0.5:
             version = rng.choice(MINOR_RELEASES[-2:]).name
@@ -136,17 +162,21 @@ class Fleet:
         peer.boot = 1
         peer.near = [address for address in self.addresses if address != peer.address] if way == "discovery" else []
         if history:
-            peer.history = module_of(version, "core.wire").History(*HISTORIES[history])
+            peer.history = module_of(version, "core.wire").History(*(HISTORIES | LATE_HISTORIES)[history])
         if self.conditions.has_wrong_clocks:
             peer.clock_error = rng.choice([0, 3, 100, 4000]) * rng.uniform(-1, 1)
         calls_join = way == "discovery" or (way != "genesis" and rng.random() < 0.5)
-        contact = rng.choice([each for each in range(number or 1) if each not in self.natted])
+        contacts = [each for each in range(number or 1) if each not in self.natted]
+        contact = contacts[-1] if self.is_grown else rng.choice(contacts)
         host = Host(number, way, version, history, calls_join, contact, peer, self.world.now)
         self.main.hosts.append(host)
         self.main.current[number] = host
         self.group.current.pop(number, None)
         self.launch(host)
-        self.world.callLater(rng.choice([0, 0.5, 12]), self.chatter, host, rng)
+        if not self.is_grown:
+            self.world.callLater(rng.choice([0, 0.5, 12]), self.chatter, host, rng)
+        elif number < 2 or rng.random() < 0.1:  # Many senders would be slow to simulate.
+            self.world.callLater(0, self.chatter, host, rng)
 
     def launch(self, host: Host) -> None:
         contact, inviter = [self.addresses[host.contact]], self.main.current.get(host.contact)
@@ -326,10 +356,11 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
     fleet.play()
     violations = fleet.check_rule()
     if fleet.conditions.is_orderly and len(fleet.main.hosts) == plan.peers:
-        violations += fleet.main.check_table()
+        violations += fleet.main.check_table() + fleet.main.check_history() + fleet.group.check_history()
     happened = Counter(step.what.split(" ", 1)[1] for step in plan.steps)
     happened.update({name: 1 for name, is_drawn in attrs.asdict(fleet.conditions).items() if is_drawn})
     happened.update({"behind NAT": len(fleet.natted), "over five hosts": int(plan.peers > 5)})
+    happened["grown"] = int(fleet.is_grown)
     for ledger in fleet.main, fleet.group:
         violations += ledger.check_marks(happened) + ledger.false_gaps + ledger.check_senders() + ledger.check_replies()
         for host in ledger.hosts:

@@ -1,6 +1,6 @@
 """Counts the wrong and the missing marks `replayed` in the join fuzzer's plans, for the checkout and for a release.
 
-All hosts of a plan run the same version, so the plans with older releases are left out.
+All hosts of a plan run the same version, so the plans with older releases are left out. No plan is a grown one.
 """
 
 import argparse
@@ -18,7 +18,7 @@ def measure(seeds: list[int], version: str) -> Counter[str]:
     """Return the counts of these plans. The old messages count only in plans with right clocks, in all and by case."""
     total = Counter[str]()
     for seed in seeds:
-        happened = play(generate_plan(seed), version).happened
+        happened = play(generate_plan(seed, may_grow=False), version).happened
         total.update({name: happened[name] for name in (DELIVERIES, NEW_MARKED)})
         if not Conditions.of(seed).has_wrong_clocks:
             cases = {name: number for name, number in happened.items() if name.startswith(OLD_UNMARKED)}

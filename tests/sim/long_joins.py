@@ -4,7 +4,7 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from tests.sim.join_fuzz import Conditions, generate_plan, play
+from tests.sim.join_fuzz import MAX_HOSTS, Conditions, generate_plan, play
 from twisted_p2p.sim.fault_plan import FaultStep
 
 
@@ -15,7 +15,8 @@ class JoinFuzzTests(SynchronousTestCase):
 
     def assert_found(self, release, text, first=0):
         seeds = range(first, first + 100)
-        self.assertTrue(any(text in each for seed in seeds for each in play(generate_plan(seed), release).violations))
+        plans = (generate_plan(seed, may_grow=False) for seed in seeds)
+        self.assertTrue(any(text in each for plan in plans for each in play(plan, release).violations))
 
     def test_oracle_finds_the_silent_losses_of_release_1_9(self):
         self.assert_found("1.9.0", "after it was ready")
@@ -25,6 +26,10 @@ class JoinFuzzTests(SynchronousTestCase):
 
     def test_oracle_finds_the_old_messages_that_release_1_10_does_not_mark(self):
         self.assert_found("1.10.0", "has not marked", first=3)
+
+    def test_oracle_finds_the_history_that_release_1_11_misses_in_a_grown_network(self):
+        plans = (plan for plan in map(generate_plan, range(0, 200, 4)) if plan.peers > MAX_HOSTS)
+        self.assertTrue(any("lacks the history" in each for plan in plans for each in play(plan, "1.11.1").violations))
 
     def test_oracle_finds_that_release_1_10_overruns_a_small_log(self):
         seed = next(seed for seed in range(2, 400, 4) if Conditions.of(seed).has_small_logs)
