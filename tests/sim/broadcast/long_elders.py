@@ -86,6 +86,13 @@ class FoundTests(GrownCase):
         self.grow()
         self.assert_complete(self.join(), 12)
 
+    def test_contacted_hub_in_a_network_with_partial_directories(self):
+        hub = self.start(max_known=8)
+        self.send(hub)
+        self.old, self.young = [hub], [self.start(max_known=8) for _ in range(14)]
+        self.world.run(3)
+        self.assert_complete(self.join(hub, max_known=8))
+
     def test_only_holder_has_a_full_view(self):
         hub = self.start(active_target=2, active_max=2, active_drawn=1)
         self.send(sender := self.start())
