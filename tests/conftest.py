@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from tests import scale
+from tests import scale, withheld
 from tests.seeding.hooks import is_seeded
 from tests.seeding.seed import reproduction_hint
 
@@ -79,6 +79,12 @@ def _private_working_directory(request: pytest.FixtureRequest, _process_folder: 
             patch.chdir(_process_folder)
             # Child processes must still import this tree if it is not installed.
             patch.setenv("PYTHONPATH", str(request.config.rootpath), prepend=os.pathsep)
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _no_withheld_frames() -> Iterator[None]:
+    with withheld.forbidden():
         yield
 
 

@@ -16,6 +16,7 @@ from twisted.trial import _synctest
 from twisted.trial.itrial import IReporter
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import withheld
 from tests.seeding.seed import SEED, reproduction_hint
 from tests.seeding.sources import seeded
 
@@ -59,6 +60,8 @@ def is_seeded(case: type | None) -> bool:
 
 
 def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
+    withheld.watch()
+    test.addCleanup(withheld.check)
     if not is_seeded(type(test)):
         _run_unseeded(test, result)
         return

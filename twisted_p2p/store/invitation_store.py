@@ -48,6 +48,8 @@ class InvitationStore:
         """Store the invitation with which this peer joined. After a DataDirError it is held in memory only."""
         is_new, self.invitation = invitation != self.invitation, invitation
         if is_new and self._folder is not None:
+            if not invitation.is_readable():  # The file would prevent the next start.
+                raise DataDirError("The invitation is too long, or has an invalid field. Ask for a new one.")
             with data_dir_errors(self._folder):
                 write_file(self._folder / _INVITATION, f"{invitation.line()}\n", 0o600)
 

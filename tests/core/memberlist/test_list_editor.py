@@ -25,6 +25,14 @@ class EditorCase(SynchronousTestCase):
         return [entry and entry.kind for entry in map(self.roster.entry, PEERS)]
 
 
+class ValidationTests(EditorCase):
+    def test_list_with_an_invalid_entry_is_not_signed(self):
+        self.assertRaises(MembershipError, self.founder.sign, lambda editor: editor.add_members({ANN: "x" * 65}))
+
+    def test_list_with_an_invalid_head_is_not_signed(self):
+        self.assertRaises(MembershipError, self.founder.sign, lambda editor: setattr(editor, "version", 2**52))
+
+
 class FullListTests(EditorCase):
     def setUp(self):
         super().setUp()

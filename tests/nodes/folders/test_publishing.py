@@ -18,12 +18,30 @@ from tests.nodes.folders.trees import finish, read_files, read_tree, write_tree
 from tests.systems import posix_only
 from twisted_p2p import FileAbsent, FileError
 from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.nodes.folders import publishing
 from twisted_p2p.nodes.folders.publishing import ShareOptions, watch_pause
 from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.exclusions import ExcludePatterns
 from twisted_p2p.store.folders.file_hashing import hash_path
 from twisted_p2p.store.folders.scanning import FolderScan
 from twisted_p2p.store.folders.served_folders import HeldFolderStore, SourceSettings
+
+
+class ValidationTests(FolderCase):
+    """A publisher signs only what its followers accept."""
+
+    def assert_refused(self, text: str, owner: object, name: str, defect: object) -> None:
+        first = self.share()
+        write_tree(self.source, {"new": b"x"})
+        self.patch(owner, name, defect)
+        self.assertRaisesRegex(FileError, text, self.share)
+        self.assertEqual([each["folder"] for each in self.ann.shared_folders], [first["folder"]])
+
+    def test_invalid_manifest_fails_the_call_and_the_previous_version_stays_current(self) -> None:
+        self.assert_refused("Cannot share .* manifest is invalid", scanning, "privacy_of", lambda mode: 1)
+
+    def test_invalid_version_fails_the_call_and_the_previous_version_stays_current(self) -> None:
+        self.assert_refused("would reject its version", publishing, "MAX_VERSION", 0)
 
 
 class ExclusionTests(FolderCase):

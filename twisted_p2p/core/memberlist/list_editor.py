@@ -24,7 +24,7 @@ from twisted_p2p.core.memberlist.entry_kinds import (
 )
 from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.core.memberlist.signed_list import MemberList
-from twisted_p2p.core.wire import LIST_ENTRIES_MAX, ListEntry
+from twisted_p2p.core.wire import LIST_ENTRIES_MAX, ListEntry, ListHead, find_defect
 from twisted_p2p.errors import MembershipError
 
 _SPARE_ENTRIES = 1_000
@@ -34,6 +34,14 @@ _SPARE_ENTRIES = 1_000
 def invitation_seed(founder_key: ISigner, name: str, serial: int) -> bytes:
     """Derive the secret of an invitation. Ed25519 signatures are deterministic, and this one is never published."""
     return sha256(founder_key.sign(f"p2p invitation secret\n{serial}\n{name}".encode()).encode()).digest()
+
+
+def _refuse_defect(defect: str) -> None:
+    if defect:
+        raise MembershipError(
+            f"The member list was not changed, because other peers would reject the new one: {defect}. Report this as "
+            "a bug."
+        )
 
 
 class ListEditor:
@@ -110,13 +118,19 @@ class ListEditor:
                 self._put(replace(entry, kind=REVOKED))
 
     def sign(self) -> MemberList:
-        """Return the draft as a signed list."""
+        """Return the draft as a signed list. Raises MembershipError if its readers would reject it."""
         floor = max((each.head.floor for each in self._roster.lists), default=0)
         if len(self.entries) > LIST_ENTRIES_MAX:
             inactive = sorted(entry.version for entry in self.entries.values() if entry.kind in INACTIVE_KINDS)
             floor = max([floor, *inactive[: len(self.entries) - LIST_ENTRIES_MAX + _SPARE_ENTRIES]])
         network = self._roster.enrolment.network
-        return MemberList.sign(self._key, network, self.version, floor, self._base, self._changed.values())
+        # Members ban a peer that sends an invalid list, and the founder could neither load nor replace it. The
+        # unchanged entries have passed this check, or a decoder.
+        changes = [*self._changed.values()]
+        _refuse_defect(find_defect(changes, list[ListEntry]))
+        signed = MemberList.sign(self._key, network, self.version, floor, self._base, changes)
+        _refuse_defect(find_defect(signed.head, ListHead))
+        return signed
 
     def _put(self, entry: ListEntry) -> None:
         before = self.entries.get(entry.key)
