@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 
 import attrs
 
+from tests import withheld
 from tests.live.nursery import Child, can_fork, nursery
 
 TIMEOUT = 60.0  # seconds; turns a hang into a failure
@@ -396,5 +397,9 @@ class Peers:
         return self._all[-1]
 
     def destroy(self) -> None:
+        """Kill all processes, and fail if one of them has logged that it withheld a frame."""
         for process in self._all:
             process.destroy()
+        for process in self._all:
+            with contextlib.suppress(OSError):  # The test may have removed the files.
+                assert withheld.WARNING not in process.output, f"{process.name} has built an invalid frame"

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
+from tests import withheld
 from twisted_p2p.core.links.compression import MIN_BYTES
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.fault_plan import FaultPlan, describe
@@ -44,7 +45,8 @@ def run_seeds(
     occurred, bad = Counter[str](), 0
     for seed in range(options.first, options.first + options.seeds):
         try:
-            result = play(generate_plan(seed))
+            with withheld.forbidden():
+                result = play(generate_plan(seed))
         except Exception:
             print(f"seed {seed} has raised an exception", flush=True)
             raise

@@ -11,6 +11,7 @@ import sys
 from collections import Counter
 from functools import partial
 
+from tests import withheld
 from tests.sim import site_model
 from tests.sim.conditions.versions import CHECKOUT
 from tests.sim.sites import PORTLESS_RELEASE, RELEASE, Call, Site
@@ -247,7 +248,8 @@ def main() -> int:
     run, occurred, bad = partial(play, version=options.release or CHECKOUT), Counter(), 0
     for seed in range(options.first, options.first + options.seeds):
         try:
-            result = run(generate_plan(seed))
+            with withheld.forbidden():
+                result = run(generate_plan(seed))
         except Exception as error:  # noqa: BLE001  # the other seeds still run
             result = FuzzResult(generate_plan(seed), [f"raised {error!r}"], Counter(), 0)
         occurred.update(what for what, times in result.happened.items() if times)

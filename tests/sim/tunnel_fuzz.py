@@ -16,6 +16,7 @@ import attrs
 from twisted.internet.error import ConnectionLost
 from twisted.internet.protocol import Factory
 
+from tests import withheld
 from tests.nodes.tunnels.case import Recorder
 from tests.sim.group_hosts import HostWorld
 from twisted_p2p import LAN, METERED, WAN, TunnelClientEndpoint, TunnelServerEndpoint
@@ -144,7 +145,8 @@ def failing_seeds(first: int, count: int) -> list[int]:
     failed = []
     for seed in range(first, first + count):
         try:
-            play(plan := generate_plan(seed))
+            with withheld.forbidden():
+                play(plan := generate_plan(seed))
         except Exception as error:  # noqa: BLE001  # reported, so that the remaining seeds still run
             failed.append(seed)
             cause = error if isinstance(error, AssertionError) else traceback.format_exc()

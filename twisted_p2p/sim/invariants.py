@@ -12,6 +12,7 @@ from twisted_p2p.sim.core_checks import (
     lines_drained,
     links_agreed,
     members_known,
+    no_frame_withheld,
     no_honest_peer_penalised,
     positions_equal,
     queues_drained,
@@ -33,7 +34,15 @@ from twisted_p2p.sim.world import World
 
 Check = Callable[[World, Sequence[SimPeer]], list[str]]
 
-ALWAYS: Sequence[Check] = (integrity, fifo, named_first, no_silent_loss, receipts_accurate, no_honest_peer_penalised)
+ALWAYS: Sequence[Check] = (
+    integrity,
+    fifo,
+    named_first,
+    no_silent_loss,
+    receipts_accurate,
+    no_honest_peer_penalised,
+    no_frame_withheld,
+)
 AT_REST: Sequence[Check] = (
     validity,
     agreement,
