@@ -19,9 +19,10 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 
 import psutil
 
@@ -37,6 +38,8 @@ from tests.live.roaming import RoamingNetwork
 from twisted_p2p.system.loopback import reset_on_close
 
 SERVER, TUNNEL, SSH = 9000, 9001, 9002
+RESTART_DELAYS = 0.0, 0.5, 1.0, 1.5
+"""Seconds that are added to the relay's downtime. They cover the period of the dials, whose phase decides a pause."""
 PROFILES = "lan", "wan", "metered"
 STALLED, SLOW_RATE = 500, 1e6
 SERVER_PROGRAM = f"""
@@ -212,18 +215,20 @@ def pauses(profile: str, outage: float) -> dict[str, float]:
         network = RoamingNetwork(peers, lab, changes)
         network.running["laptop"].wait_output("not publicly reachable")
         stack.enter_context(on_host(network.hosts["laptop"]))
-        sock, found = stack.enter_context(connect(TUNNEL, b"e")), {}
-        events: dict[str, Callable[[], None]] = {
-            "a new address of the client": network.change_wifi,
-            "a new address of the server": network.renumber,
-            "a restart of the relay": network.restart_relay,
-            f"an outage of {outage:g} s": lambda: network.outage(outage),
+        sock = stack.enter_context(connect(TUNNEL, b"e"))
+        events: dict[str, list[Callable[[], None]]] = {
+            "a new address of the client": [network.change_wifi],
+            "a new address of the server": [network.renumber],
+            "a restart of the relay": [partial(network.restart_relay, delay) for delay in RESTART_DELAYS],
+            f"an outage of {outage:g} s": [lambda: network.outage(outage)],
         }
-        for title, event in events.items():
+
+        def pause_after(event: Callable[[], None]) -> float:
             median_ms(lambda: echo(sock), 30, pause=0.1)
             event()
-            found[title] = median_ms(lambda: echo(sock), 1) / 1e3
-        return found
+            return median_ms(lambda: echo(sock), 1) / 1e3
+
+        return {title: fmean(map(pause_after, variants)) for title, variants in events.items()}
 
 
 def moves(options: argparse.Namespace) -> Iterator[str]:

@@ -102,8 +102,10 @@ class RoamingNetwork:
         self.running[who].stop(signal.SIGKILL)
         self._shell(router, f"nft flush {chain}")
 
-    def restart_relay(self) -> None:
+    def restart_relay(self, delay: float = 0.0) -> None:
+        """Stop the relay, and start it again after `delay` seconds."""
         self.running["relay"].stop()
+        time.sleep(delay)
         self.boot("relay")
 
     def outage(self, seconds: float = 35) -> None:
