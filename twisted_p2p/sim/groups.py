@@ -63,7 +63,7 @@ class _ChannelLink:
         *lines, self._tail = (self._tail + data).split(b"\n")
         self._member.traffic.bytes_in += len(data)
         if lines:
-            self._member.receive(self._number, lines)
+            self._member.receive_within_limits(self._number, lines, sum(map(len, lines)))
 
     def on_congested(self) -> None:
         self._member.world.callLater(0, self._member.set_congested, self._number, True)

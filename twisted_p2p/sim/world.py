@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from hashlib import blake2b
 from heapq import heappop, heappush
-from itertools import chain, count, takewhile
+from itertools import chain, count
 from typing import Any, Protocol
 
 from twisted_p2p.core.actions import Actions, Dial, OpenCircuit, PauseReading, Reason, WriteLines
@@ -547,10 +547,7 @@ class World:
         pipe.unread -= size
         reader.traffic.lines_in += len(lines)
         reader.traffic.bytes_in += size
-        if size > reader.config.line_max and pipe.number not in reader.circuits:
-            self._receive_within_limit(reader, pipe.number, lines)
-        else:
-            reader.receive(pipe.number, lines)
+        reader.receive_within_limits(pipe.number, lines, size)
         self._drain(connection, pipe, writer)
 
     def _drain(self, connection: SimConnection[SimPeer], pipe: SimPipe[SimPeer], writer: SimPeer) -> None:
@@ -559,14 +556,6 @@ class World:
             pipe.congested = False
             back = connection.out_of(pipe.number).number
             writer.set_congested(back, False)
-
-    def _receive_within_limit(self, reader: SimPeer, link: int, lines: list[bytes]) -> None:
-        """Pass on the lines up to the first that is too long, which closes the link as it does on a socket."""
-        accepted = [*takewhile(lambda line: len(line) <= reader.core.line_limit(line), lines)]
-        if accepted:
-            reader.receive(link, accepted)
-        if len(accepted) < len(lines):
-            reader.do(lambda now: reader.core.link_fault(link, Reason.LINE_TOO_LONG, now))
 
     def close(self, connection: SimConnection[SimPeer], peer: SimPeer, link: int) -> None:
         """Close a link. The other end receives the earlier writes and then EOF, and its own later writes are lost."""
