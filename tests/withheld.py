@@ -1,6 +1,6 @@
 """Fails a test or a fuzzer's seed in which a core has withheld a frame, so that the guard hides no bug.
 
-A test that needs an invalid frame on the wire writes it with `turn.write`. A test of the guard calls `take`.
+A test that needs an invalid frame on the wire calls `disable_guard`. A test of the guard calls `take`.
 """
 
 from __future__ import annotations
@@ -9,6 +9,12 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from twisted.python.monkey import MonkeyPatcher
+
+from twisted_p2p.core import wire
+from twisted_p2p.core.links.link_manager import LinkManager
+from twisted_p2p.core.links.link_state import Link
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.turn_context import TurnContext
 
 WARNING = "was withheld, because it exceeds line_max"
@@ -20,6 +26,19 @@ _stacks: list[str] = []
 def _record(turn: TurnContext, peer: str) -> None:
     _stacks.append("".join(traceback.format_stack(limit=6)[:-1]))
     _report(turn, peer)
+
+
+class _UnguardedLinks(LinkManager):
+    __slots__ = ()
+
+    def send(self, link: Link, frame: wire.Frame) -> None:
+        with MonkeyPatcher((wire, "is_acceptable", lambda line, line_max: True)):
+            super().send(link, frame)
+
+
+def disable_guard(core: PeerCore) -> None:
+    """Let the core of a misbehaving peer send invalid frames."""
+    core.links.__class__ = _UnguardedLinks
 
 
 def watch() -> None:

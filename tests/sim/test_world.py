@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hashlib import sha256
+from types import SimpleNamespace
 
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -29,6 +30,7 @@ class FakeCore:
         self.world = world
         self.seen: list[tuple[float, str, object]] = []
         self.links: list[int] = []
+        self.turn = SimpleNamespace(counts={})
 
     def is_outdated(self, now: float) -> bool:
         return False

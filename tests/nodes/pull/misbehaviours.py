@@ -15,6 +15,7 @@ import attrs
 import msgspec
 from twisted.internet.defer import Deferred, maybeDeferred
 
+from tests import withheld
 from twisted_p2p import AskError, Node
 from twisted_p2p.core.direct.request_server import BUSY
 from twisted_p2p.testing import MemoryNetwork
@@ -66,8 +67,9 @@ class FaultyPeer:
             self.requests.append(direct.message)
             return self.behaviour.reply(self, direct.message)
 
-        # The node's own encoder would refuse the replies that are out of range.
+        # The node's own encoder and guard would refuse the replies that are out of range.
         self.node.directs._encode = lambda value, topic: msgspec.json.encode(value)
+        withheld.disable_guard(self.node.shell.core)
         self.node.directs.set_internal_handler(self.dialect.topic, answer)
 
     def honest(self, request: Any) -> Deferred[Any]:
