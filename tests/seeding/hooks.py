@@ -16,7 +16,6 @@ from twisted.trial import _synctest
 from twisted.trial.itrial import IReporter
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests import withheld
 from tests.seeding.seed import SEED, reproduction_hint
 from tests.seeding.sources import seeded
 
@@ -60,6 +59,8 @@ def is_seeded(case: type | None) -> bool:
 
 
 def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
+    from tests import withheld  # imported late, because `tests.mutation` must be the first to import the package
+
     withheld.watch()
     test.addCleanup(withheld.check)
     if not is_seeded(type(test)):
