@@ -14,6 +14,7 @@ from twisted_p2p.core.overlay.reachability_check import ReachabilityMonitor
 from twisted_p2p.core.trunks.pool import TrunkPool
 from twisted_p2p.net import link
 from twisted_p2p.net.groups import attach_trunk
+from twisted_p2p.net.tls import record_write_result
 
 
 def inner_factory(protocol):
@@ -61,6 +62,13 @@ class TrunkEndingTests(SynchronousTestCase):
             trunk = self.start()
             self.end_socket(self.local, error)
             self.assertEqual((trunk.is_closed, trunk.abandoned_at is not None), (True, error is ConnectionDone))
+
+    def test_end_of_file_after_a_failed_direct_write_may_have_been_a_reset(self):
+        trunk = self.start()
+        for each in self.local.connections.links.values():
+            record_write_result(each.transport.transport, ConnectionLost())
+        self.end_socket(self.local, ConnectionDone)
+        self.assertEqual((trunk.is_closed, trunk.abandoned_at), (True, None))
 
     def test_reset_on_this_machine_comes_from_the_remote_peer_but_an_abort_does_not(self):
         self.patch(link, "is_this_machine", lambda host: True)

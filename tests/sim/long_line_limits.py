@@ -68,6 +68,15 @@ class LineLimitTests(SynchronousTestCase):
             network.advance(2)
             self.assertEqual(refusals(receiver), expected)
 
+    def test_line_with_messages_has_the_limit_of_a_long_line(self) -> None:
+        for size, expected in (wire.LONG_LINE_MAX, 0), (wire.LONG_LINE_MAX + 1, 1):
+            network = MemoryNetwork()
+            network.node(), network.node()
+            network.settle()
+            receiver = network.world.peers[0]
+            receiver.receive_within_limits(next(iter(receiver.connections)), [wire.LETTER_PREFIX.ljust(size)], size)
+            self.assertEqual(refusals(receiver), expected)
+
     def test_restored_member_accepts_a_hello_with_contacts_that_have_full_metadata(self) -> None:
         club, sizes = Club(), list[int]()
         club.add("bob", *(f"member{number}" for number in range(5)))
