@@ -59,6 +59,10 @@ def is_seeded(case: type | None) -> bool:
 
 
 def _run_seeded(test: SynchronousTestCase, result: Any) -> None:
+    from tests import withheld  # imported late, because `tests.mutation` must be the first to import the package
+
+    withheld.watch()
+    test.addCleanup(withheld.check)
     if not is_seeded(type(test)):
         _run_unseeded(test, result)
         return
