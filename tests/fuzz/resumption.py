@@ -1,5 +1,9 @@
 """Fuzzes tunnel connections whose trunks are cut at any byte, stall, and overtake each other.
 
+Applications write, pause, half-close, close and reset at random meanwhile. Each application must see what it would on
+one unbroken trunk, and all state must be released. The command continues after a failure, and then prints the failed
+seeds.
+
 python -m tests.fuzz.resumption [SEEDS [FIRST]]
 """
 

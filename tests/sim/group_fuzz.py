@@ -1,11 +1,37 @@
 """Fuzz three overlapping groups, one of them private, with one fault plan per seed.
 
-Every third plan also has an ephemeral group. A second phase adds the namesakes and restores of `group_secrecy`.
+Each plan has five peers in three overlapping groups, one of them private. Its limits, latency and NAT are those of the
+`fuzz` plan with the same seed. It injects three to eight faults: crashes, pauses, power failures, restores, partitions,
+leaving and rejoining, joins without an invitation, and expulsions from the private group or from the network. The
+members of a public group may create it simultaneously. Every third plan has a fourth, ephemeral group, whose members
+keep broadcasting during the faults.
 
-    python -m tests.sim.group_fuzz --seeds 2000
-    python -m tests.sim.group_fuzz --first 7 --seeds 1 --shrink
+Three quarters of the plans have a second phase, with up to three further faults: a public or private namesake
+(docs/internals/protocol/groups.md), also after an absence of three days; an invitation to a member of a namesake; a
+moved archive; a founder that is restored into a namesake; and a restore of the private group's directory from an old
+copy, without its log, or with only its log, only its keys or nothing. These faults delete data, so the delivery and
+split checks precede them.
 
-The command exits with 1 if a plan violates the contract. Standard output depends only on the arguments.
+The command exits with 1 if a check fails:
+
+- Delivery: The contract holds in the main network, and in each group from the return of `join_network`.
+- Leaks: No connection carries a group's messages to a non-member, except through it as a relay. An expelled peer
+  receives nothing that was sent after all members knew of its expulsion.
+- Secrecy: Each message, dictionary value, `about` and member name of a private group has a marker of its founder. No
+  uninvited peer receives one on any connection, and none is logged. No peer's log, dictionaries, directory or archive
+  has the markers of two groups, or of another group than the one that it serves. A marked file, shared at the end of
+  the second phase, cannot be fetched in a namesake or in the main network.
+- Lock-outs: After the second phase, each peer with a confirmed member list has resumed its group.
+- Splits: Within 150 s after the faults, every member has joined, and lists exactly the other members.
+- Ephemeral group: The checks above hold, with each return as a new member that starts a new stream. After the faults, a
+  broadcast reaches every member without a gap. Five seconds later, each log has only the newest bundle of each stream.
+  The group has no data directory and no files.
+- Exceptions: No failure is logged, and `join_network` fails only with its documented errors.
+
+A plan rolls back at most one member list, because several old lists confirm each other. `PlantedLeakTests` disables
+each protection in turn, and shows that the secrecy check then fails.
+
+Standard output depends only on the arguments.
 """
 
 from __future__ import annotations

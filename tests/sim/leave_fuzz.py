@@ -3,6 +3,10 @@
 The leavers sit on one to three hosts, each with one line. Some plans have peers behind NAT, peers of release 1.5.0
 among those that stay, a newcomer, or a line that fails. In others, all peers leave, or those that
 stay restart at that moment.
+
+The remaining peers must get every message that no warning counts. Without a fault there may be no warning. If all peers
+leave, they must stop within nine seconds, unless no peer gives up its wait: then the lines were merely slow. A
+neighbour crashes only before the broadcasts, because it could otherwise take the only copy with it.
 """
 
 from __future__ import annotations

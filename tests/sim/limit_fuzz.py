@@ -1,7 +1,9 @@
 """Checks that neighbours accept whatever a peer sends, if its application uses values at the documented limits.
 
-A seed selects one feature of `limit_cases`, and draws a topology, the settings of each peer, and the values. The
-feature must work, and no peer may log an error, withhold a frame, reject one, or ban another peer.
+Each seed uses one feature of `limit_cases` through the public API, with the largest values that it accepts, and with
+text that grows when it is normalised or escaped. The peers have different settings, and are public, behind symmetric
+NAT, cut off from each other, or beside a core of release 1.10.0. The feature must work, and no peer may log an error,
+withhold or reject a frame, or ban another peer. `tests/sim/long_limits.py` plays each feature once.
 """
 
 from __future__ import annotations
@@ -97,7 +99,9 @@ def failing_seeds(seeds: Sequence[int]) -> list[int]:
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command line, and return the exit code."""
     names = [feature.__name__ for feature in FEATURES]
-    parser = argparse.ArgumentParser(prog="python -m tests.sim.limit_fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.sim.limit_fuzz", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--seeds", type=int, default=200, help="number of cases to run (default: 200)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
     parser.add_argument("--features", nargs="+", choices=names, default=names, help="skip the seeds of the others")

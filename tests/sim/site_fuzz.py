@@ -1,6 +1,24 @@
 """Plays random web sites: workers, task workers, pools, jobs and readers, through pauses, deploys and quiet hours.
 
-`site_model` compares each run with what Redis would do.
+It runs the channel layer in virtual time, and replaces only the blocking `Network`, the event loop and the sockets. It
+draws one or two hosts, `advertise`, wrong clocks, web workers of the checkout or of release 1.10.0 or 1.11.1, task
+workers, pools, jobs that also receive, readers of a named channel, rolling and full restarts, and deploys after which
+workers send for up to two hours before their first client. Three plans in five also have pauses of up to 10 s, and
+kills.
+
+`site_model` lists each difference between a run and what Redis would do:
+
+- What must arrive: A message reaches every consumer that stays up, and a task one reader, once and in order.
+- What must not: No process gets a message from before its first consumer.
+- Duration: Each call returns within a second.
+- Warnings: There are none.
+
+A difference fails the run unless it cites a row of the tables in the guide (docs/guides/web-workers.md), and that row's
+case has occurred. A loss also needs its warning: the sender's notice of an unreachable receiver, between its last new
+link and the send's return; the receiver's gap for that bundle; or a notice of discarded messages from a process that
+had the message. The summary counts the seeds for each row. No peer may dial a process without a port.
+
+With `--release 1.10.0` or `--release 1.11.1`, all processes run that release, and many seeds fail.
 """
 
 from __future__ import annotations
@@ -244,7 +262,9 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
 
 def main() -> int:
     """Run the command line, and return the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m tests.sim.site_fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.sim.site_fuzz", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
     parser.add_argument("--release", choices=(RELEASE, PORTLESS_RELEASE), help="run all processes with this release")

@@ -1,8 +1,21 @@
 """Distribute a file, a folder or an update of a folder, while holders are slow, leave, restart or lie.
 
-A peer leaves or starts to lie only once the honest peers that stay have all content between them, so every fetch must
-succeed, unless the content disappears for good: then it must end. In an update, the receivers start with different
-older versions.
+A plan distributes a file, a folder, or an update to receivers with different older versions, among three to seven
+peers. Peers slow down to 64 kbit/s, restart, change their address, leave or vanish. Holders corrupt or withhold the
+data that they read, and any peer may garble or stall its piece links. A peer leaves or lies only once the remaining
+honest peers together have every block on their disks, except in plans in which the content disappears for good. Some
+plans have a holder with a low upload limit, or a slow disk, or apply the rules for crowds to their few peers. Disks
+pause, receivers sleep for longer than their timeout, and some content is compressible. In some updates, the receivers'
+disks have room for only one or two files.
+
+- Wrong bytes: After a successful fetch, every file is right. After any other, each file is right, old or missing.
+- Incomplete: Every fetch succeeds with the default timeout, unless the content has disappeared. The time limit follows
+  from the lines and the faults.
+- Endless: Once the content has disappeared, each fetch ends within its timeout plus 45 s after its last progress.
+- Disk backlog: The data that waits for a slow disk stays within the node's limit, plus what was already requested.
+- Duplicates: On average, a receiver downloads at most what it lacked plus 10 %, 256 KiB, 512 KiB per fault, and 1 kB/s
+  of other traffic. Corrupting holders may cost one more copy, because they are rejected per file.
+- Exceptions: No failure is logged.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Takes the ends of a tunnel connection offline in every way that the simulator knows.
 
-The connection must outlast each outage, lose and repeat no byte, and be reset after a kill.
+A plan takes either end of a connection offline for up to 100 s: silently, without a route, without an address, behind a
+router that sends ICMP errors or resets, and behind a login page. It draws two or three peers, the profile, the NAT,
+idle and busy programs, and a return to the same or another network. The connection must survive, deliver every byte
+within 30 s of the return, and be reset after a kill.
 """
 
 from __future__ import annotations
@@ -156,7 +159,11 @@ def failing_seeds(first: int, count: int) -> list[int]:
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.sim.tunnel_fuzz", description=__doc__)
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.sim.tunnel_fuzz",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
     options = parser.parse_args(argv)

@@ -4,9 +4,11 @@
 
 Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart, break
 and start late, cuts the power of senders, and broadcasts invalid messages and replies. Some seeds have long round
-trips, and a sender that never pauses. At the end, the indexer must have each archived message once, in its sender's
-order and after the message that it names, and no gap that an archive could have filled. It must also follow a steady
-feed promptly, beside a broken replica and without any archive. A livelock fails its seed.
+trips, a sender that never pauses, or archives that respond like release 1.10.0.
+
+At the end, the indexer must have each archived message once, in its sender's order and after the message that it names,
+and no gap that an archive could have filled. It must also follow a steady feed promptly, beside a broken replica and
+without any archive. A livelock fails its seed.
 
 Each case that the checks accept cites the sentence that tells the user. It is in the archive guide, or for an archive
 of release 1.10.0 in the changelog's "Networks with older peers", to which the guide links.

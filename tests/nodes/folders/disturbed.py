@@ -2,6 +2,7 @@
 
 The disturbances are kills, full disks, local edits and newer versions. No local edit may be lost, and as long as the
 disk has room, no file may be replaced or removed before the download of its version has ended.
+Every third history has no hard links.
 """
 
 from __future__ import annotations
