@@ -4,7 +4,7 @@
 
 Messages have 100 bytes, and all bundles are signed. The new peer reads with `all_messages`, and checks that each
 message arrives once and in order. The other peer broadcasts 20 messages a second, whose latency is measured in
-`on_message`.
+`on_message`. Use `--messages 200000 --bundle 1` for single messages, which are much slower to read.
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@ about 100 s on two cores. Exits with 1 if a message was lost or out of order, or
 its rounds differ too much.
 
 Requires `nats-server` (Debian) and `nats-py` (in the dev extra). The table `delay` puts each peer on an emulated host,
-and is skipped without root. Zenoh gets a column if `eclipse-zenoh` (PyPI) is installed. Linux only.
+and is skipped without root. Zenoh gets a column if `eclipse-zenoh` (PyPI) is installed; its results vary too much on
+a shared machine to be published. Linux only.
 """
 
 from __future__ import annotations

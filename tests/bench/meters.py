@@ -61,7 +61,7 @@ def machine() -> str:
     cores = len(os.sched_getaffinity(0))
     model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
     processor = model[1] if model else os.uname().machine
-    return f"{cores} cores ({processor}), Python {sys.version.split()[0]}, Linux {os.uname().release}"
+    return f"{cores} cores ({processor}), Python {sys.version.split()[0]}"
 
 
 def commit(folder: Path) -> str:

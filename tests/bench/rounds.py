@@ -4,6 +4,8 @@
 
 The results depend only on the code, not on the machine or its load. Nearly all of the real time and memory go into
 building the network, and both grow with the square of `--peers`: every peer receives and stores every member's record.
+With 1,000 peers, that takes 7.5 CPU minutes and 2.5 GB. The rounds are `when_complete` and `when_caught_up` on a new
+peer, with 10 holders and 10 to 50 ms of latency, without TLS.
 """
 
 from __future__ import annotations
