@@ -2,6 +2,8 @@
 
 Each change is made as far as the user's privileges and the file system allow. Windows files keep the access that they
 were created with.
+
+If the group cannot be kept, the new group gets no more access than other users.
 """
 
 from __future__ import annotations

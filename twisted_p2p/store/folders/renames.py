@@ -2,6 +2,16 @@
 
 Until the switch, a renamed file has only its old name, so that no edit can reach the new one. During the switch it has
 both names, as hard links. On a file system without hard links, it is moved.
+
+Only an update with `--delete` renames. The file is hashed when the download ends; if it was edited by then, the
+published content is downloaded after all. It loses its old name after the links have been redirected.
+
+- The file is copied if a link still leads to its old name, if it has other hard links, or if the version has its
+  content at several new paths. If the disk lacks the room, the last kind is moved before the download, and so is a file
+  that replaces another one or is in the way. A file that a remaining link leads to is never moved that early.
+- If the file is edited during the switch, the edit stays under the old name, and the new path fails.
+- If the process ends during the switch, both names may be one file until the next fetch with `--delete` ends. An edit
+  then shows under both, and becomes a conflict copy.
 """
 
 from __future__ import annotations
