@@ -66,7 +66,7 @@ def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> N
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not installed")
 @pytest.mark.parametrize(("table", "case"), [("layers", "--megabytes=10"), ("layer-cpu", "--workers=2")])
 def test_channel_layer_benchmark_writes_its_table(tmp_path: Path, table: str, case: str) -> None:
-    page = Path(shutil.copy(ROOT / "docs/guides/web-workers.md", tmp_path))
+    page = Path(shutil.copy(ROOT / "docs/reference/performance.md", tmp_path))
     command = [sys.executable, "-m", "tests.bench.channel_layers", "--rounds", "1", "--messages", "20"]
     command += [case, "--write", f"{page}:{table}", *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
