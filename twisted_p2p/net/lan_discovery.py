@@ -4,6 +4,8 @@ Queries and replies are authenticated with the network key. Other hosts on the s
 peer, and get no reply that reveals one. docs/internals/protocol/core.md specifies both messages.
 
 `GroupMemberships` keeps the socket's multicast memberships in line with the machine's interfaces.
+
+Discovery runs on every IPv4 interface that is up, and checks for changes every 5 seconds.
 """
 
 from __future__ import annotations
