@@ -2,6 +2,9 @@
 
 Python runs a signal's handler in the next Python code of the main thread. If that is a finalizer or a weak reference's
 callback, such as pyOpenSSL has for each connection, the KeyboardInterrupt is printed and discarded.
+
+The `p2p` command detects that with `sys.unraisablehook`, and raises the exception again at the next Python function
+call. The library leaves that process-wide hook to the application.
 """
 
 from __future__ import annotations

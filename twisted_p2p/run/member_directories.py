@@ -3,6 +3,13 @@
 The invitation is bound to the first key that uses it, so that key must survive Ctrl-C and crashes. Each invitation has
 its own directory, which a second run with the same invitation finds again. The directory also has the
 options of the last start, so that resuming the member does not change its behaviour.
+
+- A plain `p2p run` resumes the peer. If several such peers are stopped, it asks the user to select one. It resumes none
+  with a fixed port or `--ephemeral`, or if `--join HOST:PORT`, `--genesis`, `--network-key-file`, `--app` or `--config`
+  differs from the last start.
+- After a key rotation, `p2p run --join -` with an invitation without a name resumes the stopped member of that network
+  and founder.
+- Each start prints the stored options. The peer refuses their file if it belongs to another user.
 """
 
 from __future__ import annotations
