@@ -2,6 +2,10 @@
 
 Both have one network name, so each accepts the other's signatures. The handshake keeps their links apart (see
 `core.links.namesakes`). The rules here keep one data directory from serving first one of them and then the other.
+
+No message, dictionary write, file or metadata passes between the two. Members resume their group after an absence of
+any length, and list the namesake's peers in `unreachable`. A peer that has met members of a namesake, or has broadcast
+in one, refuses an invitation.
 """
 
 from __future__ import annotations
