@@ -2,6 +2,11 @@
 
 Pydantic's own JSON does not always restore the value: it writes bytes as UTF-8 text and NaN as null, and it may read
 other aliases than it writes. We therefore compile a corrected copy of the model's core schema.
+
+Models are written with their serialization aliases, which `type=` accepts in addition to the validation aliases. Extra
+fields arrive as plain JSON. Unvalidated fields, as after `model_copy(update=...)` or `model_construct`, are sent too,
+and so are the rows of a SQLModel table. A bytes field with its own serializer, and a model that sets `val_json_bytes`
+or defines `__init__`, keep their own format.
 """
 
 from __future__ import annotations
