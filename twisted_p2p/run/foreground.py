@@ -2,9 +2,6 @@
 
 twistd instead exits by the signal that stopped it (status 143), which systemd, Docker and Kubernetes report as an
 error.
-
-If an option is invalid, the port is in use, or the data directory is unusable, the peer prints a one-line error and
-does not start.
 """
 
 from __future__ import annotations

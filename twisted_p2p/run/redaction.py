@@ -2,8 +2,6 @@
 
 Errors quote arguments in many forms: escaped, cut at "=", joined, or as part of a path. So `redact` does not edit a
 message. It replaces a message that contains any part of a secret.
-
-Error messages of the commands omit arguments that may contain an invitation or a database password.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from twisted_p2p.core.trunks.tunnel_channel import TunnelChannel
 MAX_CONNECTIONS = 4_000
 SMALL_TUNNEL, RESERVED_CONNECTIONS = 100, 400
 """A tunnel with fewer connections may exceed the limit per peer, and the total by the second number. A hung server,
-whose abandoned connections never end, thus blocks only its own tunnel.
+whose abandoned connections never end, thus blocks only its own tunnel, unless its clients reach `UNREAD_FOR_REFUSAL`.
 """
 UNREAD_FOR_REFUSAL, MAX_UNREAD = 192 * 2**20, 256 * 2**20
 """The unread and retained bytes at which new connections fail, and the unread ones at which a receiver resets."""
