@@ -13,7 +13,7 @@ kills.
 - Duration: Each call returns within a second.
 - Warnings: There are none.
 
-A difference fails the run unless it cites a row of the tables in the guide (docs/guides/web-workers.md), and that row's
+A difference fails the run unless it cites a row of the tables in docs/reference/web-workers.md, and that row's
 case has occurred. A loss also needs its warning: the sender's notice of an unreachable receiver, between its last new
 link and the send's return; the receiver's gap for that bundle; or a notice of discarded messages from a process that
 had the message. The summary counts the seeds for each row. No peer may dial a process without a port.
