@@ -339,6 +339,28 @@ class ApplicationProcessTests(SynchronousTestCase):
         loop.stop()
         self.assertEqual(len(ticks), 3)
 
+    def test_timers_of_a_frozen_node_itself_fire_after_the_thaw_in_order_unless_cancelled(self) -> None:
+        fired, clock = list[int](), self.bob.shell.clock
+        calls = [clock.callLater(delay, fired.append, delay) for delay in (3, 1, 2)]
+        self.network.freeze(self.bob)
+        self.network.advance(4)
+        calls[2].cancel()
+        self.network.thaw(self.bob)
+        self.assertEqual(fired, [])
+        self.network.advance(0.01)
+        self.assertEqual((fired, calls[0].active()), ([1, 3], False))
+
+    def test_reader_of_a_frozen_node_times_out_only_after_the_thaw(self) -> None:
+        batch = Deferred.fromCoroutine(self.wait_for_batch())
+        self.network.freeze(self.bob)
+        self.network.advance(3)
+        self.assertNoResult(batch)
+        self.network.thaw(self.bob)
+        self.assertEqual(self.network.result(batch, 0.1), [])
+
+    async def wait_for_batch(self) -> list[object]:
+        return await self.bob.messages().next_batch(1)
+
     def test_node_that_is_frozen_during_a_dial_until_it_is_forgotten_joins_again(self) -> None:
         network = MemoryNetwork(config=attrs.evolve(LAN, departed_keep=60.0, retention_age=60.0))
         ann, bob = network.node(), network.node()
