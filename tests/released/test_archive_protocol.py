@@ -9,7 +9,6 @@ from twisted.internet.defer import execute
 from tests.nodes.archive.stage import ArchiveCase
 from tests.released import BEFORE_1_2
 from tests.released.peers import released
-from twisted_p2p import AskError
 from twisted_p2p.nodes.archive.backfill import START_DELAY
 from twisted_p2p.nodes.archive.page_server import TOPIC
 from twisted_p2p.nodes.direct_messaging import Direct
@@ -35,10 +34,7 @@ class ReleasedArchiveTests(ArchiveCase):
         server = released(release, "nodes.archive.pages").PageServer(database, execute)
 
         def reply(request: Any) -> Any:
-            try:
-                return server.answer(Direct(request, "a" * 64, TOPIC, 0.0, True))
-            except released(release, "errors").AskError as refusal:
-                raise AskError(str(refusal)) from None
+            return server.answer(Direct(request, "a" * 64, TOPIC, 0.0, True))
 
         self.mock(reply)
 

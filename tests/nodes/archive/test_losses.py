@@ -58,6 +58,12 @@ class LostEndTests(OffsetCase):
         warnings = [event for event in events if event["log_level"] is LogLevel.warn]
         self.assertIn("compare their p2p_gaps", " ".join(texts(warnings)))
 
+    def test_archive_that_does_not_offer_its_losses_is_not_asked_for_them(self) -> None:
+        requests, honest = list[Any](), dialect_of(self.history).honest
+        self.mock(lambda asked: requests.append(asked) or honest(asked).addCallback(lambda to: to | {"losses": False}))
+        self.assertEqual(values(self.rest([])), [0, 1])
+        self.assertEqual([each for each in requests if "lost_behind" in each], [])
+
     def test_reader_with_offsets_needs_a_departed_archive_too(self) -> None:
         self.mock()
         replica, node = self.replica(Gap(JOB, 7, 1, 3)), self.network.node()
