@@ -1,9 +1,9 @@
 """Random faults around a dictionary that some peers never open, some close, and some write once before they leave.
 
-A plan runs crashes, partitions and outages that outlast the logs, while some peers never open the dictionary and
-scripts write once and leave. At the end, its users keep it open, close it or leave. Once the network is quiet, every
-copy must be equal, whether opened or not, and must advertise the root of its entries. After an outage of all peers, one
-that finds no member to rejoin through need only keep the entries that it has confirmed.
+A plan runs crashes, partitions and outages that outlast the logs. At the end, the dictionary's users keep it open,
+close it or leave. Once the network is quiet, every copy must be equal, whether opened or not, and must advertise the
+root of its entries. After an outage of all peers, one that finds no member to rejoin through need only keep the entries
+that it has confirmed.
 
 The invariants of `tests.nodes.dictionary.schedules` apply too.
 """

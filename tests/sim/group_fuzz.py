@@ -1,10 +1,10 @@
 """Fuzz three overlapping groups, one of them private, with one fault plan per seed.
 
-Each plan has five peers in three overlapping groups, one of them private. Its limits, latency and NAT are those of the
-`fuzz` plan with the same seed. It injects three to eight faults: crashes, pauses, power failures, restores, partitions,
-leaving and rejoining, joins without an invitation, and expulsions from the private group or from the network. The
-members of a public group may create it simultaneously. Every third plan has a fourth, ephemeral group, whose members
-keep broadcasting during the faults.
+Each plan has five peers, which are real nodes, because `Node` has the logic that joins and merges groups. Its limits,
+latency and NAT are those of the `fuzz` plan with the same seed. It injects three to eight faults: crashes, pauses,
+power failures, restores, partitions, leaving and rejoining, joins without an invitation, and expulsions from the
+private group or from the network. The members of a public group may create it simultaneously. Every third plan has a
+fourth, ephemeral group, whose members keep broadcasting during the faults.
 
 Three quarters of the plans have a second phase, with up to three further faults: a public or private namesake
 (docs/internals/protocol/groups.md), also after an absence of three days; an invitation to a member of a namesake; a
@@ -31,7 +31,7 @@ The command exits with 1 if a check fails:
 A plan rolls back at most one member list, because several old lists confirm each other. `PlantedLeakTests` disables
 each protection in turn, and shows that the secrecy check then fails.
 
-Standard output depends only on the arguments.
+Standard output depends only on the arguments. The fixed scenarios are in `long_groups.py`.
 """
 
 from __future__ import annotations

@@ -4,18 +4,19 @@ A plan starts three to twelve nodes as a genesis, by address, invitation or disc
 range that includes them. It draws their order, delays and `history`, and for some plans NAT, a group, logs of 20
 bundles, and clock errors that reach `Message.time`. Hosts are cut off, stalled, stopped, restarted or rebooted with
 their data directory, or replaced without it. In a tenth of the plans, the network grows to between 13 and 24 nodes,
-which join through the youngest member, and only the last three request history. The oracle is the contract for a peer's
-first messages (docs/reference/guarantees.md). Every plan checks that no new message is marked `replayed`, that each
-unmarked old one is a documented case (docs/internals/delivery.md), and that a loss, a fault in the last 30 seconds or a
-documented doubt explains each gap. A quarter of the plans have no faults, and also check the table of earlier messages
-(docs/internals/delivery.md) and the requested history. Another quarter include peers of the last two minor versions.
-Wrong marks are excused there once a peer without ages runs, and a missing message only if a peer before 1.10.0 has
-itself taken it for an earlier one. The oracle quotes the manual for each case that it accepts. `python -m
-tests.sim.join_marks` counts the marks.
+which join through the youngest member, and only the last three request history.
 
-The oracle is `join_checks`. The plans without faults, in which the hosts start one after another, are called *orderly*.
-The table of earlier messages describes a peer that finds one network, so it holds only there. In a *grown* plan, the
-neighbours of the last hosts lack the history that those request.
+The oracle, `join_checks`, applies the contract for a peer's first messages (docs/reference/guarantees.md). Every plan
+checks that no new message is marked `replayed`, that each unmarked old one is a documented case
+(docs/internals/delivery.md), and that a loss, a fault in the last 30 seconds or a documented doubt explains each gap. A
+quarter of the plans have no faults, and also check the table of earlier messages (docs/internals/delivery.md) and the
+requested history. Another quarter include peers of the last two minor versions. Wrong marks are excused there once a
+peer without ages runs, and a missing message only if a peer before 1.10.0 has itself taken it for an earlier one. The
+oracle quotes the manual for each case that it accepts. `python -m tests.sim.join_marks` counts the marks.
+
+The plans without faults, in which the hosts start one after another, are called *orderly*. The table of earlier
+messages describes a peer that finds one network, so it holds only there. In a *grown* plan, the neighbours of the last
+hosts lack the history that those request.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Run the fuzzer's plans on hosts with slow and unequal lines, with slow spells and bursts of large messages.
 
-The hosts have lines of 256 kbit/s to 10 Mbit/s, with slow spells at 64 kbit/s. Plans have bursts, and some have
-peers of release 1.4.0, 1.5.0 or 1.6.0. A third of the hosts have fair queueing. In every fifth plan, a peer offers
-bundles and then declines or ignores the requests. Besides the usual contract, every line must drain, and without older
-peers a last burst may take at most 2.5 copies per delivery. Plans with 1.4.0 omit requests, direct messages and
-receipts, because of that release's known faults (docs/changelog.md).
+The hosts have lines of 256 kbit/s to 10 Mbit/s, with slow spells at 64 kbit/s. Some plans have peers of release 1.4.0,
+1.5.0 or 1.6.0. A third of the hosts have fair queueing. In every fifth plan, a peer offers bundles and then declines or
+ignores the requests. Besides the usual contract, every line must drain, and without older peers a last burst may take
+at most 2.5 copies per delivery. Plans with 1.4.0 omit requests, direct messages and receipts, because of that release's
+known faults (docs/changelog.md).
 
 The phases with validators and member lists are left out. Older peers take part if the seed is odd. `P2P_FUZZ_PEERS`
 sets the initial number of peers (default: 8).

@@ -6,17 +6,11 @@ workers, pools, jobs that also receive, readers of a named channel, rolling and 
 workers send for up to two hours before their first client. Three plans in five also have pauses of up to 10 s, and
 kills.
 
-`site_model` lists each difference between a run and what Redis would do:
-
-- What must arrive: A message reaches every consumer that stays up, and a task one reader, once and in order.
-- What must not: No process gets a message from before its first consumer.
-- Duration: Each call returns within a second.
-- Warnings: There are none.
-
-A difference fails the run unless it cites a row of the tables in docs/reference/web-workers.md, and that row's
-case has occurred. A loss also needs its warning: the sender's notice of an unreachable receiver, between its last new
-link and the send's return; the receiver's gap for that bundle; or a notice of discarded messages from a process that
-had the message. The summary counts the seeds for each row. No peer may dial a process without a port.
+`site_model` lists each difference between a run and what Redis would do, which includes any warning and any call that
+takes over a second. A difference fails the run unless it cites a row of the tables in docs/reference/web-workers.md,
+and that row's case has occurred. A loss also needs its warning: the sender's notice of an unreachable receiver, between
+its last new link and the send's return; the receiver's gap for that bundle; or a notice of discarded messages from a
+process that had the message. The summary counts the seeds for each row. No peer may dial a process without a port.
 
 With `--release 1.10.0` or `--release 1.11.1`, all processes run that release, and many seeds fail.
 """

@@ -1,12 +1,14 @@
 """Distribute a file, a folder or an update of a folder, while holders are slow, leave, restart or lie.
 
-A plan distributes a file, a folder, or an update to receivers with different older versions, among three to seven
-peers. Peers slow down to 64 kbit/s, restart, change their address, leave or vanish. Holders corrupt or withhold the
-data that they read, and any peer may garble or stall its piece links. A peer leaves or lies only once the remaining
-honest peers together have every block on their disks, except in plans in which the content disappears for good. Some
-plans have a holder with a low upload limit, or a slow disk, or apply the rules for crowds to their few peers. Disks
-pause, receivers sleep for longer than their timeout, and some content is compressible. In some updates, the receivers'
-disks have room for only one or two files.
+A plan has three to seven peers, and in an update the receivers have different older versions. Peers slow down to 64
+kbit/s, restart, change their address, leave or vanish. Holders corrupt or withhold the data that they read, and any
+peer may garble or stall its piece links. A peer leaves or lies only once the remaining honest peers together have every
+block on their disks, except in plans in which the content disappears for good. Some plans have a holder with a low
+upload limit, or a slow disk, or apply the rules for crowds to their few peers. Disks pause, receivers sleep for longer
+than their timeout, and some content is compressible. In some updates, the receivers' disks have room for only one or
+two files.
+
+The checks are:
 
 - Wrong bytes: After a successful fetch, every file is right. After any other, each file is right, old or missing.
 - Incomplete: Every fetch succeeds with the default timeout, unless the content has disappeared. The time limit follows

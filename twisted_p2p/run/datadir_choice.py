@@ -1,7 +1,8 @@
 """Chooses the data directory of a peer that is started without `--data-dir`.
 
-If the default directory contains no peer, the directory in P2P_DATA_DIR is used, unless another process is using it. If
-the two differ and both contain a peer, the peer does not start, and the user must select one with `--data-dir`.
+If P2P_DATA_DIR is set and the default directory contains no peer, the variable's directory is used, unless another
+process is using it. If the two differ and each contains a peer, the start fails, and the user must select one with
+`--data-dir`.
 """
 
 from __future__ import annotations

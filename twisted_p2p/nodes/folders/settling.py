@@ -1,8 +1,7 @@
 """Decides when the changes in a watched folder have come to rest, so that no half-written file is published.
 
-A steady stream of new files yields one version a minute. A restless path, such as a log, stays so until it has rested
-for ten seconds. A pattern that is added to a pattern file takes effect at the next scan, even if other files are
-changing. One that is removed still applies until a second scan agrees.
+A steady stream of new files yields one version per `MAX_SETTLING`. A pattern that is added to a pattern file takes
+effect at the next scan, even if other files are changing. One that is removed still applies until a second scan agrees.
 """
 
 from __future__ import annotations

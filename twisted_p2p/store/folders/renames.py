@@ -7,8 +7,9 @@ Only an update with `--delete` renames. The file is hashed when the download end
 published content is downloaded after all. It loses its old name after the links have been redirected.
 
 - The file is copied if a link still leads to its old name, if it has other hard links, or if the version has its
-  content at several new paths. If the disk lacks the room, the last kind is moved before the download, and so is a file
-  that replaces another one or is in the way. A file that a remaining link leads to is never moved that early.
+  content at several new paths.
+- If the disk lacks the room, a file whose content has several new paths is moved before the download, and so is one
+  that replaces another file or is in the way. A file that a remaining link leads to is never moved that early.
 - If the file is edited during the switch, the edit stays under the old name, and the new path fails.
 - If the process ends during the switch, both names may be one file until the next fetch with `--delete` ends. An edit
   then shows under both, and becomes a conflict copy.
