@@ -1,6 +1,25 @@
 """Checks the histories of a soak test against the delivery guarantees.
 
-A *rollback* is a power failure or a restore: the peer restarts from a state that is older than its history.
+A *rollback* is a power failure or a restore: the peer restarts from a state that is older than its history. The
+requirements are:
+
+- Order: Each sender's messages are read in order, across all its streams. The only exception is a message that is
+  marked as `late` and was overtaken by messages from after a power failure or restore of its sender. The verdict counts
+  such messages.
+- Loss: Every member and the archive have each message that any peer has read or that its sender has committed, unless
+  power failures may have erased all its copies. There are no gaps.
+- Integrity: A message is read twice only after a power failure or restore of the reader. No message is invented or
+  comes from an expelled peer, and an expelled peer reads no later message. A peer reports a fork only for its own
+  stream, after a power failure or restore.
+- Groups: Order, loss and integrity are checked within each group. Its messages are on the disks of its members, and on
+  no other.
+- Secrecy: The messages, dictionary values, `about` and a shared file in `staff` have a marker. It is in no outsider's
+  history, log or data directory, and `bob` and `dan` search their decrypted traffic for it. `dan` keeps asking for the
+  file by its id, in the main network and in the namesake. Only `dan` stores values of the namesake.
+- Requests: Replies are correct, and no request is handled twice. A tunnel delivers its whole reply, or a reset.
+- Dictionary: All copies converge, and no committed write to a key with one writer is lost.
+- Folder: All copies equal the source, without conflict copies, even after power failures and restores.
+- Processes: No peer exits by itself or logs a traceback. No call exceeds its timeout by more than `--grace` seconds.
 """
 
 from __future__ import annotations
