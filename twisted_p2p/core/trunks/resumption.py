@@ -2,10 +2,10 @@
 
 The rules are specified in docs/internals/protocol/tunnels.md.
 
-For a minute after any traffic, or for 10 s if both ends use the metered profile, the peers exchange a keepalive every
-second. An idle connection has the keepalives of the profile, so the end that is not sending is slower to notice its new
-address. A relayed connection tries a direct path every two minutes. Behind symmetric NAT, the first connection takes
-two seconds longer, for an attempt to punch a hole.
+Keepalives are frequent only for a while after traffic (`trunk.BUSY_PERIOD`). An idle connection has the keepalives of
+the profile, so the end that is not sending is slower to notice its new address. A relayed connection tries a direct
+path every two minutes. Behind symmetric NAT, the first connection takes two seconds longer, for an attempt to punch a
+hole.
 """
 
 from __future__ import annotations
