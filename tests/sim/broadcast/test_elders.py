@@ -93,3 +93,30 @@ class ElderTests(GrownCase):
         for listener in node.shell.listeners:
             listener(HistoryUnreachable("ab" * 32, 3))
         self.assertIn("history may be incomplete: peer abababab and 2 more", formatEvent(events[-1]))
+
+
+class ReturnTests(GrownCase):
+    """A peer with `History()` returns as a new member, while an old member still retains what it has delivered."""
+
+    def assert_no_repetition(self, young):
+        hub = self.start()
+        returner = self.start(history=ALL, retention_age=30.0, departed_keep=30.0)
+        self.world.run(3)
+        self.send(hub)
+        returner.kill()
+        self.grow(young)
+        self.world.run(130)
+        self.send(hub, 3)
+        returner.restart()
+        self.assertTrue(returner.core.baseline.is_returning)
+        if young:
+            self.avoid_old_members(returner)
+        self.world.run(15)
+        self.assertEqual([bundle.seq for bundle in returner.received], [*range(1, MESSAGES + 4)])
+        self.assertEqual((returner.gaps, self.asked(returner)), ([], 0))
+
+    def test_elder_does_not_repeat_delivered_messages(self):
+        self.assert_no_repetition(young=6)
+
+    def test_neighbour_does_not_repeat_delivered_messages(self):
+        self.assert_no_repetition(young=0)
