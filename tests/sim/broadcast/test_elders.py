@@ -86,6 +86,17 @@ class ElderTests(GrownCase):
         self.assert_complete(self.join())
         self.assertLess(self.took, 1.5)
 
+    def test_elder_offers_nothing_that_it_has_dropped_since_a_shared_lookup(self):
+        self.send(hub := self.start(retention_count=5))
+        self.start(retention_count=2)
+        self.young, self.old = [self.start(retention_count=2) for _ in range(8)], [hub]
+        self.world.run(10)
+        first = self.start(self.young[-1], history=ALL, retention_count=2)
+        self.assertTrue(self.world.run_until(lambda: first.member_since is not None, 5))
+        first.leave()
+        broadcast_from([hub], 3)
+        self.assert_complete(self.join(), 5)
+
     def test_warning_is_logged(self):
         node, events = MemoryNetwork(1).node(), []
         globalLogPublisher.addObserver(events.append)
