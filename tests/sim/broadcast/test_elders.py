@@ -86,6 +86,16 @@ class ElderTests(GrownCase):
         self.assert_complete(self.join())
         self.assertLess(self.took, 1.5)
 
+    def test_silent_elder_delays_the_join_briefly_if_an_older_member_has_answered(self):
+        self.start(retention_count=2)
+        silent = self.start(retention_count=2)
+        self.send(sender := self.start(retention_count=2))
+        self.grow(8)
+        self.retire(sender)
+        self.world.unplug(silent)
+        self.assert_complete(self.join(), 2)
+        self.assertLess(self.took, 4)
+
     def test_elder_offers_nothing_that_it_has_dropped_since_a_shared_lookup(self):
         self.send(hub := self.start(retention_count=5))
         self.start(retention_count=2)
@@ -131,3 +141,31 @@ class ReturnTests(GrownCase):
 
     def test_neighbour_does_not_repeat_delivered_messages(self):
         self.assert_no_repetition(young=0)
+
+
+class StopTests(GrownCase):
+    """A peer stops while it waits for the only holder, which is stalled."""
+
+    def setUp(self):
+        super().setUp()
+        self.send(hub := self.start())
+        self.grow(8)
+        hub.freeze()
+        self.new = self.start(self.young[-1], history=ALL)
+        self.avoid_old_members(self.new)
+
+    def stop_during_search(self):
+        self.assertTrue(self.world.run_until(lambda: self.asked(self.new), 5))
+        self.world.run(0.2)
+        core, left = self.new.core, self.new.leave(is_volatile=True)
+        self.assertTrue(self.world.run_until(lambda: left.called, 2))
+        return core
+
+    def test_stop_is_prompt_and_adopts_no_incomplete_baseline(self):
+        self.assertFalse(self.stop_during_search().baseline.is_ready)
+
+    def test_broadcast_from_before_the_join_is_handed_over(self):
+        broadcast_from([self.new])
+        self.stop_during_search()
+        self.world.run(1)
+        self.assertEqual([bundle.origin for bundle in self.young[0].received], [self.new.peer])
