@@ -102,6 +102,43 @@ class FoundTests(GrownCase):
         self.assert_complete(self.join())
 
 
+class ChoiceTests(GrownCase):
+    def test_elders_whose_links_are_opening_are_not_replaced(self):
+        old = [self.start(retention_count=2) for _ in range(MAX_ELDERS)]
+        self.send(old[0])
+        self.grow(6)
+        self.assertEqual(self.asked(self.join()), 3)
+
+    def test_members_behind_nat_do_not_count_as_elders(self):
+        hub = self.start()
+        natted = [self.start(home=f"20.0.{number}.1") for number in range(1, MAX_ELDERS + 1)]
+        self.start()
+        self.send(natted[0])
+        self.grow(8)
+        self.retire(hub)
+        self.assert_complete(new := self.join())
+        self.assertLessEqual(self.asked(new), 3)
+
+    def test_no_elder_is_asked_if_more_than_two_neighbours_cover_the_age(self):
+        self.send(self.start())
+        self.grow(4)
+        self.world.run(10)
+        self.assertEqual(self.asked(self.join(history=History(age=5))), 0)
+
+    def test_origin_is_awaited_although_an_old_neighbour_has_answered(self):
+        hub = self.start(retention_count=2)
+        self.send(sender := self.start())
+        self.old, self.young = [sender], [self.start(retention_count=2)]
+        self.assert_complete(self.join(hub))
+
+    def test_pages_after_the_last_incomplete_origin_are_not_awaited(self):
+        old = [self.start(page=2, retention_count=2) for _ in range(5)]
+        self.send(min(old, key=lambda peer: peer.peer))
+        self.grow(8)
+        self.assert_complete(self.join(), 2)
+        self.assertLess(self.took, 1.5)
+
+
 class UnreachableTests(GrownCase):
     def test_only_holder_behind_nat_causes_a_warning_but_no_delay(self):
         hub, sender = self.start(), self.start(home="20.0.1.1")
