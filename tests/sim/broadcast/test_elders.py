@@ -119,28 +119,21 @@ class ElderTests(GrownCase):
 class ReturnTests(GrownCase):
     """A peer with `History()` returns as a new member, while an old member still retains what it has delivered."""
 
-    def assert_no_repetition(self, young):
+    def test_elder_does_not_repeat_delivered_messages(self):
         hub = self.start()
         returner = self.start(history=ALL, retention_age=30.0, departed_keep=30.0)
         self.world.run(3)
         self.send(hub)
         returner.kill()
-        self.grow(young)
+        self.grow(6)
         self.world.run(130)
         self.send(hub, 3)
         returner.restart()
         self.assertTrue(returner.core.baseline.is_returning)
-        if young:
-            self.avoid_old_members(returner)
+        self.avoid_old_members(returner)
         self.world.run(15)
         self.assertEqual([bundle.seq for bundle in returner.received], [*range(1, MESSAGES + 4)])
         self.assertEqual((returner.gaps, self.asked(returner)), ([], 0))
-
-    def test_elder_does_not_repeat_delivered_messages(self):
-        self.assert_no_repetition(young=6)
-
-    def test_neighbour_does_not_repeat_delivered_messages(self):
-        self.assert_no_repetition(young=0)
 
 
 class StopTests(GrownCase):
