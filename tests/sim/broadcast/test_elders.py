@@ -86,6 +86,27 @@ class ElderTests(GrownCase):
         self.assert_complete(self.join())
         self.assertLess(self.took, 1.5)
 
+    def test_silent_elder_delays_the_join_briefly_if_an_older_member_has_answered(self):
+        self.start(retention_count=2)
+        silent = self.start(retention_count=2)
+        self.send(sender := self.start(retention_count=2))
+        self.grow(8)
+        self.retire(sender)
+        self.world.unplug(silent)
+        self.assert_complete(self.join(), 2)
+        self.assertLess(self.took, 4)
+
+    def test_elder_offers_nothing_that_it_has_dropped_since_a_shared_lookup(self):
+        self.send(hub := self.start(retention_count=5))
+        self.start(retention_count=2)
+        self.young, self.old = [self.start(retention_count=2) for _ in range(8)], [hub]
+        self.world.run(10)
+        first = self.start(self.young[-1], history=ALL, retention_count=2)
+        self.assertTrue(self.world.run_until(lambda: first.member_since is not None, 5))
+        first.leave()
+        broadcast_from([hub], 3)
+        self.assert_complete(self.join(), 5)
+
     def test_warning_is_logged(self):
         node, events = MemoryNetwork(1).node(), []
         globalLogPublisher.addObserver(events.append)
@@ -93,3 +114,51 @@ class ElderTests(GrownCase):
         for listener in node.shell.listeners:
             listener(HistoryUnreachable("ab" * 32, 3))
         self.assertIn("history may be incomplete: peer abababab and 2 more", formatEvent(events[-1]))
+
+
+class ReturnTests(GrownCase):
+    """A peer with `History()` returns as a new member, while an old member still retains what it has delivered."""
+
+    def test_elder_does_not_repeat_delivered_messages(self):
+        hub = self.start()
+        returner = self.start(history=ALL, retention_age=30.0, departed_keep=30.0)
+        self.world.run(3)
+        self.send(hub)
+        returner.kill()
+        self.grow(6)
+        self.world.run(130)
+        self.send(hub, 3)
+        returner.restart()
+        self.assertTrue(returner.core.baseline.is_returning)
+        self.avoid_old_members(returner)
+        self.world.run(15)
+        self.assertEqual([bundle.seq for bundle in returner.received], [*range(1, MESSAGES + 4)])
+        self.assertEqual((returner.gaps, self.asked(returner)), ([], 0))
+
+
+class StopTests(GrownCase):
+    """A peer stops while it waits for the only holder, which is stalled."""
+
+    def setUp(self):
+        super().setUp()
+        self.send(hub := self.start())
+        self.grow(8)
+        hub.freeze()
+        self.new = self.start(self.young[-1], history=ALL)
+        self.avoid_old_members(self.new)
+
+    def stop_during_search(self):
+        self.assertTrue(self.world.run_until(lambda: self.asked(self.new), 5))
+        self.world.run(0.2)
+        core, left = self.new.core, self.new.leave(is_volatile=True)
+        self.assertTrue(self.world.run_until(lambda: left.called, 2))
+        return core
+
+    def test_stop_is_prompt_and_adopts_no_incomplete_baseline(self):
+        self.assertFalse(self.stop_during_search().baseline.is_ready)
+
+    def test_broadcast_from_before_the_join_is_handed_over(self):
+        broadcast_from([self.new])
+        self.stop_during_search()
+        self.world.run(1)
+        self.assertEqual([bundle.origin for bundle in self.young[0].received], [self.new.peer])
