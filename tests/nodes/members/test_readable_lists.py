@@ -75,3 +75,19 @@ class RefusalTests(ClubCase):
         for options in {}, {"name": "bob"}, {"name": "fleet", "multi_use": True}:
             self.assertRaisesRegex(MembershipError, "Cannot create an invitation", self.club["ann"].invite, **options)
         self.assertEqual(self.ann.roster.version, 1)
+
+
+class FirstListTests(ClubCase):
+    def test_members_keep_their_links_to_the_founder(self) -> None:
+        for seed in range(3):  # In some, the list reaches a member through another member first.
+            club = Club(seed)
+            line = club["ann"].invite()
+            for name in "bob", "cat", "dan", "fay":
+                club.start(name, line)
+            club.run(3)
+            links = [*club.peers["ann"].core.overlay.active.values()]
+            club.invite("eve")
+            club.run(1)
+            self.assertEqual([link.end for link in links], [None] * 4)
+            self.assertEqual([peer.refused for peer in club.peers.values()], [[]] * 5)
+            self.assertEqual(len(club.member_names("cat")), 5)
