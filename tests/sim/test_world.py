@@ -17,6 +17,7 @@ from twisted_p2p.sim.hostile import MAX_QUEUED, make_hostile
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.scenarios import SCENARIOS
+from twisted_p2p.sim.sybil import SybilAttacker
 from twisted_p2p.sim.world import START_TIME, WINDOW, World
 
 
@@ -474,3 +475,13 @@ class RepublishTests(SynchronousTestCase):
 
         peer.do(lambda now: peer.core._run_turn(now, renew_twice))
         self.assertEqual(peer.places[message], ((peer.peer, spread.epoch - 1), range(1, 2)))
+
+
+class SybilTests(SynchronousTestCase):
+    def test_stand_in_for_a_peer_completes_a_handshake(self) -> None:
+        """`SybilPeer` is cast to `SimPeer`, so mypy does not report a method that it lacks."""
+        world = World(0)
+        attacker = SybilAttacker(world, 2, 1)
+        attacker.attack(world.genesis())
+        world.run(5)
+        self.assertTrue(any(puppet.neighbours for puppet in attacker.puppets))

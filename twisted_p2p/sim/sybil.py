@@ -108,8 +108,8 @@ class SybilPeer:
     def set_congested(self, link: int, is_congested: bool) -> None:
         """Ignore backpressure."""
 
-    def receive(self, link: int, lines: list[bytes]) -> None:
-        """Handle lines that have arrived on a link, as `SimPeer.receive` does."""
+    def receive_within_limits(self, link: int, lines: list[bytes], size: int) -> None:
+        """Handle lines that have arrived on a link. An attacker accepts lines of any length."""
         self.do(lambda now: self.lines_received(link, lines, now))
 
     def lines_received(self, number: int, lines: Sequence[bytes], now: float) -> Actions:
