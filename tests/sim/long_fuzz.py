@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import attrs
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
@@ -45,6 +46,7 @@ class PlanTests(SynchronousTestCase):
         self.assertEqual(result.happened["sole survivors joined"], 1)
 
 
+@pytest.mark.nightly
 class BrokenCoreTests(BrokenCoreCase):
     """The fuzzer runs a core that drops deliveries."""
 

@@ -7,6 +7,7 @@ import io
 from collections.abc import Callable
 
 import attrs
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
@@ -171,17 +172,20 @@ class GroupFuzzTests(SynchronousTestCase):
     def test_same_seed_gives_the_same_run(self) -> None:
         self.assertEqual(attrs.astuple(play(generate_plan(3))), attrs.astuple(play(generate_plan(3))))
 
+    @pytest.mark.nightly
     def test_groups_that_never_merge_are_printed_with_the_command(self) -> None:
         self.patch(registry, "tags_in", lambda more: [])
         with contextlib.redirect_stdout(io.StringIO()) as output:
             self.assertEqual(group_fuzz.main(["--first", "1", "--seeds", "1"]), 1)
         self.assertRegex(output.getvalue(), r"VIOLATED split(.|\n)*group_fuzz --first 1 --seeds 1")
 
+    @pytest.mark.nightly
     def test_lost_bundles_are_detected(self) -> None:
         write = Channel.write
         self.patch(Channel, "write", lambda self, data: None if b" says " in data else write(self, data))
         self.assertRegex(self.violations("cut"), "p2p-group/video: validity")
 
+    @pytest.mark.nightly
     def test_leaks_to_uninvited_and_expelled_peers_are_detected(self) -> None:
         self.patch(Roster, "admits", lambda self, peer: True)
         self.patch(Roster, "is_removed", lambda self, peer: listing_denial(peer, self.entry) is Denial.EXPELLED)
@@ -189,6 +193,7 @@ class GroupFuzzTests(SynchronousTestCase):
         self.assertIn("leak: the expelled", self.violations("expel from the group", "cut"))
 
 
+@pytest.mark.nightly
 class PlantedLeakTests(SynchronousTestCase):
     """Each test disables one protection, and shows that the secrecy check then fails."""
 
@@ -229,15 +234,18 @@ class EphemeralFuzzTests(SynchronousTestCase):
         for outcome in ("gaps in the ephemeral group", "returns to the ephemeral group"):
             self.assertGreater(result.happened[outcome], 0, outcome)
 
+    @pytest.mark.nightly
     def test_unreported_gaps_are_detected(self) -> None:
         record = SimPeerData._record_event
         self.patch(SimPeerData, "_record_event", lambda self, event: isinstance(event, Gap) or record(self, event))
         self.assertIn("p2p-group/camera: validity", self.violations())
 
+    @pytest.mark.nightly
     def test_backlog_is_detected(self) -> None:
         self.patch(options, "_EPHEMERAL_LIMITS", {})
         self.assertIn("backlog:", self.violations())
 
+    @pytest.mark.nightly
     def test_data_directory_is_detected(self) -> None:
         settings = options.GroupOptions.settings
         self.patch(

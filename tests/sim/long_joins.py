@@ -1,6 +1,7 @@
 """A few plans of the fuzzer for starts and joins."""
 
 import attrs
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
@@ -18,15 +19,19 @@ class JoinFuzzTests(SynchronousTestCase):
         plans = (generate_plan(seed, may_grow=False) for seed in seeds)
         self.assertTrue(any(text in each for plan in plans for each in play(plan, release).violations))
 
+    @pytest.mark.nightly
     def test_oracle_finds_the_silent_losses_of_release_1_9(self):
         self.assert_found("1.9.0", "after it was ready")
 
+    @pytest.mark.nightly
     def test_oracle_finds_the_new_messages_that_release_1_10_marks(self):
         self.assert_found("1.10.0", "after its start", first=26)
 
+    @pytest.mark.nightly
     def test_oracle_finds_the_old_messages_that_release_1_10_does_not_mark(self):
         self.assert_found("1.10.0", "has not marked", first=3)
 
+    @pytest.mark.nightly
     def test_oracle_finds_the_history_that_release_1_11_misses_in_a_grown_network(self):
         plans = (plan for plan in map(generate_plan, range(0, 200, 4)) if plan.peers > MAX_HOSTS)
         self.assertTrue(any("lacks the history" in each for plan in plans for each in play(plan, "1.11.1").violations))

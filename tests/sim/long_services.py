@@ -1,6 +1,7 @@
 """A sample of the services fuzzer's plans, and planted faults that each of its checks must find."""
 
 import attrs
+import pytest
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -49,6 +50,7 @@ class ManyCallersTests(SynchronousTestCase):
         self.assertGreaterEqual(results.count("done"), 0.9 * 30)
 
 
+@pytest.mark.nightly
 class PlantedFaultTests(SynchronousTestCase):
     def assert_found(self, seed, *rules, **changes):
         """Assert that a plan, starting with that of `seed` and with `changes` applied, violates each rule."""

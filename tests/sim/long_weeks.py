@@ -1,6 +1,7 @@
 """Fault plans that span weeks. `python -m tests.sim.weeks_fuzz` runs more of them."""
 
 import attrs
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.weeks_fuzz import DAY, Fleet, generate_plan, play
@@ -25,6 +26,7 @@ class WeeksTests(SynchronousTestCase):
     def test_returning_peer_delivers_nothing_twice_although_its_baseline_is_older_than_its_log(self):
         self.check(26, "returns after being forgotten")
 
+    @pytest.mark.nightly
     def test_checker_notices_a_sender_that_discards_its_backlog(self):
         plan = generate_plan(7)
         result = play(attrs.evolve(plan, config=attrs.evolve(plan.config, keep_unsent=0)))

@@ -1,5 +1,6 @@
 """Peers without a data directory leave with their last messages unsent. `tests.sim.leave_fuzz` runs more plans."""
 
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import HERE
@@ -183,6 +184,7 @@ class PlanTests(SynchronousTestCase):
         for seed in range(sized(12, 60)):
             self.assertEqual(play(generate_plan(seed)).violations, [], seed)
 
+    @pytest.mark.nightly
     def test_checker_notices_leavers_that_rely_on_each_other(self):
         found = (each for seed in range(40) for each in play(generate_plan(seed), ReleasedWorld).violations)
         self.assertTrue(any(each.startswith("silent loss") for each in found))

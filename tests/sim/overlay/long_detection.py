@@ -7,6 +7,7 @@ from collections import Counter
 from statistics import fmean, quantiles
 
 import attrs
+import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
@@ -75,13 +76,19 @@ class TruePositiveTests(SynchronousTestCase):
 class FalsePositiveTests(SynchronousTestCase):
     """Live peers are not declared failed."""
 
-    def test_local_health_prevents_false_positives_while_peers_pause(self) -> None:
-        """A fifth of the peers pause repeatedly. `false_positives` repeats this with 128 members."""
+    def pause_peers(self, health: bool):
+        """Pause a fifth of the peers repeatedly. `false_positives` repeats this with 128 members."""
         members = sized(25, 40)
         pauses = PauseSchedule("stopped", members, members // 5, 16.384, 0.001, lasting=60)
         seeds = range(4, 11)  # Even without local health, a third of the seeds have no false positive.
-        self.assertGreater(sum(failure_detection.pause(seed, pauses, health=False).peers for seed in seeds), 3)
-        self.assertEqual([failure_detection.pause(seed, pauses).false for seed in seeds], [0] * len(seeds))
+        return [failure_detection.pause(seed, pauses, health=health) for seed in seeds]
+
+    def test_local_health_prevents_false_positives_while_peers_pause(self) -> None:
+        self.assertEqual({run.false for run in self.pause_peers(health=True)}, {0})
+
+    @pytest.mark.nightly
+    def test_same_pauses_cause_false_positives_without_local_health(self) -> None:
+        self.assertGreater(sum(run.peers for run in self.pause_peers(health=False)), 3)
 
     def test_ten_percent_packet_loss_causes_no_false_positives(self) -> None:
         """This runs for a minute or two; `losses` runs for ten, and with more loss."""
