@@ -10,6 +10,7 @@ from tests.nodes.archive.long_offsets import FORGETFUL, IndexerCase
 from tests.nodes.archive.stage import CONFIG
 from twisted_p2p import LAN, Message
 from twisted_p2p.nodes.archive.client import ArchiveClient
+from twisted_p2p.nodes.archive.history_reader import ABSENCE
 from twisted_p2p.nodes.archive.probes import RECOVERY_INTERVAL
 from twisted_p2p.nodes.archive.selection import TIMEOUT
 
@@ -116,9 +117,8 @@ class BrokenReplicaTests(IndexerCase):
         self.network.advance(12)
         self.assertEqual(indexer.values[40:], [(1, 1, "lost")])
 
-    def test_loop_with_a_timeout_gets_what_only_a_slow_replica_has(self) -> None:
-        self.begin(config=FORGETFUL)
-        healthy, replica = self.real_archive(), self.real_archive()
+    def send_and_forget(self, lacking) -> None:
+        """Send a message that the peers forget and that these archives lack, and then three others."""
         job = self.network.node()
         self.network.settle()
         job.broadcast("forgotten")
@@ -126,9 +126,57 @@ class BrokenReplicaTests(IndexerCase):
         self.network.result(job.stopService())
         self.send(3)
         self.network.advance(150)
-        healthy.writer.stop()  # Its repair would restore the row.
-        healthy.sql("DELETE FROM p2p_bundles WHERE origin = %s", job.peer)
+        for archive in lacking:
+            archive.writer.stop()  # Its repair would restore the row.
+            archive.sql("DELETE FROM p2p_bundles WHERE origin = %s", job.peer)
+
+    def test_loop_with_a_timeout_gets_what_only_a_slow_replica_has(self) -> None:
+        self.begin(config=FORGETFUL)
+        healthy, replica = self.real_archive(), self.real_archive()
+        self.send_and_forget(lacking=[healthy])
         replica.delay = 6.0
         indexer = self.indexer(timeout=1)
         self.network.result(indexer.done, 60)
         self.assertEqual((indexer.values, indexer.reader.skipped), ([0, 1, 2, "forgotten"], {}))
+
+    def test_loop_with_a_timeout_gets_what_only_the_slower_of_two_replicas_has(self) -> None:
+        for delays in (5.0, 9.0), (6.0, 14.0):
+            self.begin(config=FORGETFUL)
+            healthy, slow, slower = self.real_archive(), self.real_archive(), self.real_archive()
+            self.send_and_forget(lacking=[healthy, slow])
+            slow.delay, slower.delay = delays
+            indexer = self.indexer(timeout=1)
+            self.network.result(indexer.done, 400)
+            self.assertCountEqual(indexer.values, [0, 1, 2, "forgotten"], delays)
+            self.assertEqual(indexer.reader.skipped, {})
+
+    def test_loop_with_a_timeout_ends_beside_a_slow_and_a_broken_replica(self) -> None:
+        for fault in "refused", "hanging":
+            self.begin(config=FORGETFUL)
+            healthy, broken, slow = self.real_archive(), self.real_archive(), self.real_archive()
+            self.send_and_forget(lacking=[healthy])
+            broken.fault, slow.delay = fault, 6.0
+            indexer = self.indexer(timeout=1)
+            self.network.result(indexer.done, 3 * TIMEOUT)
+            self.assertCountEqual(indexer.values, [0, 1, 2, "forgotten"])
+            self.assertEqual([*indexer.reader.skipped], [broken.node.peer])
+
+    def test_loop_with_a_timeout_awaits_only_the_first_probe_of_a_hanging_replica(self) -> None:
+        self.begin(config=LAN)
+        _, replica = self.real_archive(), self.real_archive()
+        self.send(3)
+        replica.fault = "hanging"
+        indexer = self.indexer(timeout=1.5 * TIMEOUT)
+        self.network.result(indexer.done, 1.5 * TIMEOUT + 2 * STALL_MAX)
+        self.assertEqual(indexer.values, [0, 1, 2])
+
+    def test_replica_that_breaks_again_does_not_stall_the_comparison_with_a_new_archive(self) -> None:
+        indexer = self.start("refused")
+        self.network.advance(20)
+        self.replica.recover()
+        self.network.advance(ABSENCE + TIMEOUT)
+        self.replica.fault = "refused"
+        self.real_archive()
+        self.send(90, 1.0)
+        self.assertEqual((indexer.values, [*indexer.reader.skipped]), ([*range(self.sent)], [self.replica.node.peer]))
+        self.assertLess(indexer.longest_delay, STALL_MAX)

@@ -9,9 +9,10 @@ from tests.nodes.archive.indexer import Indexer, LaggingArchive
 from tests.nodes.archive.test_offsets import OffsetCase, values
 from twisted_p2p import History
 from twisted_p2p.core.actions import offset_after
-from twisted_p2p.nodes.archive import pager
+from twisted_p2p.nodes.archive import database, pager
 from twisted_p2p.nodes.archive.bundle_ranges import BundleRange
 from twisted_p2p.nodes.archive.page_server import TOPIC
+from twisted_p2p.nodes.archive.selection import BadArchive
 
 
 class DamageTests(OffsetCase):
@@ -90,3 +91,14 @@ class StreamLimitTests(OffsetCase):
         self.mock()
         offsets = {f"{'a' * 64}-{epoch}": offset_after(1) for epoch in range(1, 6)}
         self.assertEqual(values(self.drain(self.network.node().all_messages(after=offsets))), [0, 1, 2])
+
+    def test_next_page_is_refused_only_beyond_the_limit(self) -> None:
+        self.patch(database, "_MAX_PAGE_BUNDLES", 1)
+        self.send(3)
+        self.mock()
+        for after in None, {f"{'a' * 64}-1": offset_after(1)}:
+            self.patch(pager, "STREAMS_MAX", 1)
+            self.assertEqual(values(self.drain(self.network.node().all_messages(after=after))), [0, 1, 2])
+            self.patch(pager, "STREAMS_MAX", 0)
+            with self.assertRaisesRegex(BadArchive, "more than 0 streams"):
+                self.drain(self.network.node().all_messages(after=after))

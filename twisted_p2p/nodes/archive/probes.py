@@ -28,15 +28,21 @@ class ArchiveProbes:
     _asker: ArchiveClient
     _timeout: float
     _on_response: Callable[[str], object]
-    has_succeeded: bool = attrs.field(default=False, init=False)
-    """Whether an archive has responded since the caller last cleared this."""
+    _has_succeeded: bool = attrs.field(default=False, init=False)
+    _failed: set[str] = attrs.field(factory=set, init=False)
+    """The archives that have failed a probe since the last `reset`."""
     _running: dict[str, Deferred[Any]] = attrs.field(factory=dict, init=False)
     _resume_at: float = attrs.field(default=0.0, init=False)
 
     @property
-    def is_running(self) -> bool:
-        """Whether a probe awaits its response."""
-        return bool(self._running)
+    def is_undecided(self) -> bool:
+        """Whether the first probe of an archive is running, so that it may be slow and not broken."""
+        return not self._failed.issuperset(self._running)
+
+    @property
+    def is_comparison_due(self) -> bool:
+        """Whether an archive has responded, and none is undecided: a slower one would miss this interval's turn."""
+        return self._has_succeeded and not self.is_undecided
 
     def start(self, archives: Iterable[str]) -> None:
         """Probe those of these archives that are not being probed."""
@@ -51,8 +57,9 @@ class ArchiveProbes:
         try:
             await self._asker.probe(archive, self._timeout)
         except (P2PError, CancelledError):
+            self._failed.add(archive)
             return
-        self.has_succeeded = True
+        self._has_succeeded = True
         self._resume_at = self._asker.node.shell.clock.seconds() + RECOVERY_INTERVAL
         self._on_response(archive)
 
@@ -60,7 +67,9 @@ class ArchiveProbes:
         del self._running[archive]
         return result
 
-    def cancel(self) -> None:
-        """End all probes."""
+    def reset(self) -> None:
+        """End all probes, and forget their results."""
         for running in [*self._running.values()]:
             running.cancel()
+        self._has_succeeded = False
+        self._failed.clear()
