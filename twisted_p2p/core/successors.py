@@ -1,4 +1,9 @@
-"""Finds a neighbour that can take the last bundles of a leaving peer, if none of its current neighbours will."""
+"""Finds a neighbour that can take the last bundles of a leaving peer, if none of its current neighbours will.
+
+The peer omits this search if all neighbours had its bundles when they began to leave, and the newest bundle is two
+minutes old. It also asks its former neighbours again, but only while it has fewer staying neighbours and pending
+requests than the number of neighbours that it seeks.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,10 @@
 A peer cannot tell whether the departed peers have gone for good, or whether it is cut off from them, alone or with a
 few neighbours. It therefore keeps some of their records without a time limit. They are not part of the directory: they
 are never sent to other peers, so directories still converge.
+
+A peer keeps 32 that are publicly reachable, and 32 behind NAT. Of each kind, 16 are those that departed last. The other
+16 have the highest ratio of uptime to absence, so that short-lived programs do not displace servers. The uptime is the
+time from the record's incarnation to the departure.
 """
 
 from __future__ import annotations
