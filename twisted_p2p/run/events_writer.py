@@ -1,4 +1,8 @@
-"""Writes a peer's events as JSON lines to the `--events` file."""
+"""Writes a peer's events as JSON lines to the `--events` file.
+
+If an fsync of the file fails, the peer logs that, and rewrites the unsynced lines before the next fsync. It warns if
+they are no longer in memory.
+"""
 
 from __future__ import annotations
 

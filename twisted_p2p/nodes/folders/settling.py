@@ -2,6 +2,8 @@
 
 A steady stream of new files yields one version per `MAX_SETTLING`. A pattern that is added to a pattern file takes
 effect at the next scan, even if other files are changing. One that is removed still applies until a second scan agrees.
+
+A change is published once two scans agree. The second scan begins one to three seconds after the first.
 """
 
 from __future__ import annotations
