@@ -14,6 +14,12 @@ up until every peer knows all others. `wrong` counts out-of-order and duplicate 
 
 Each round runs every scenario once on each system. Figures are medians, and the spread is the range of the CPU time or
 of p50. Rely on the ratios, which come from one run on one machine. Linux only.
+
+To profile a peer, run `python -m tests.bench --scenarios one --messages 1000000`, and attach
+`py-spy record --pid PID --native` or `perf record -g -p PID` to a `peer.py` process.
+
+The senders first broadcast 50 messages, so that the broadcast tree has formed. Every receiver checks sequence numbers,
+at about 0.3 µs per delivery. The command exits with 1 if a message is lost, reordered or duplicated.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
 
 25 peers, 100 ms apart, broadcast 50 messages per second between them, each from a random peer. The challenge
 (https://fly.io/dist-sys/3d/) allows 30 messages per operation, and half of its operations are reads, which a peer
-answers locally. The results depend only on the code, not on the machine or its load.
+answers locally. That makes 60 per broadcast. The results depend only on the code, not on the machine or its load.
 """
 
 from __future__ import annotations

@@ -4,6 +4,12 @@
 
 A round takes about a minute. Exits with 1 if a delivery is missing or wrong. Needs Linux and root, and on the first run
 pip and npm, which download 10 MB of data (see `datasets.py`).
+
+The benchmark starts new networks in each round, with the default settings and with compression off. Every peer has a
+data directory and an emulated host, and compares what it receives with the original. The bytes are the Ethernet frames
+on all uplinks, divided by the receivers.
+
+The downloads are kept in `~/.cache/twisted_p2p-bench`.
 """
 
 from __future__ import annotations

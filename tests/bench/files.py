@@ -13,6 +13,8 @@ with the same uplink. Without this limit, the shared CPU would be the bottleneck
 
 Rely on the ratios, which come from one run on one machine. Requires sshd, scp and rsync. Starts a private sshd on
 127.0.0.1 with a temporary key.
+
+With the defaults, the file for many peers has 100 MB.
 """
 
 from __future__ import annotations

@@ -4,6 +4,15 @@
 
 Each peer is a process with a data directory, in its own network namespace. Both sides of a comparison use the same
 processes, in alternating rounds. The command fails if a message is lost.
+
+The workloads are:
+
+- capacity: Eight peers form four pairs, with a group or a topic for each. Every peer broadcasts 10, and then 50,
+  messages of 1 kB per second. With topics, the higher rate saturates both cores, which caps the baseline.
+- non-member: Two peers exchange 5 MB/s in a group. The third receives one message per second in the main network.
+- member: One peer sends another 5 MB/s, and then 100 small messages per second.
+- idle: Three peers are in the same 100 groups. The baseline is the whole peer without groups.
+- joining: A peer without a trunk opens and joins a group. For the merge, three peers create one group at the same time.
 """
 
 from __future__ import annotations

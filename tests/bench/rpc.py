@@ -10,6 +10,8 @@ threads. The row `sustained` compares a long run of `AsyncNetwork.ask_any` from 
 Each round starts new processes, whose short runs stay within the burst allowance of the rate limits. NATS, with a queue
 group, and all versions take turns for each row. A ratio is the median of the rounds' ratios, with their range. CPU time
 is that of both processes, and of the NATS server. Linux only.
+
+A short run has 1,500 requests in a loop or 6,000 concurrent ones. The NATS clients also encode and decode the value.
 """
 
 from __future__ import annotations

@@ -4,6 +4,12 @@
 
 Both forward to the same server, in alternating rounds. Each end is a network namespace. The case `moves` runs
 all profiles at once, since it mostly waits.
+
+The ratio is the median over the rounds, which alternate. The memory is the growth of each peer's resident set, without
+the kernel's socket buffers. A pause lasts from the end of an event to the next echo, on one relayed connection between
+two NATs that was in use until then. The client redials every 2 s, so a pause varies by that much with the moment at
+which the event ends. The pause after a restart of the relay is therefore the mean of four downtimes, half a second
+apart. The others are single samples.
 """
 
 from __future__ import annotations

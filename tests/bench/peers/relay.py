@@ -4,6 +4,8 @@ The peers form a static tree, and each forwards every line to all neighbours exc
 are written together and logged in one transaction. The messages of a turn share a line and a signature, which every
 peer verifies. There is no protocol: no membership, failure detection, repair or retransmission, and buffers for slow
 peers are unbounded.
+
+Each node of the tree has three children, and its log is an SQLite database. Messages have no id, title or timestamp.
 """
 
 from __future__ import annotations
