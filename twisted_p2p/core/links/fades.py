@@ -1,6 +1,10 @@
 """Extends the timeouts for distant peers, so that their links survive a fade: a short outage of a mobile line.
 
 A fade looks like a dead host until it ends, so waiting delays the failover. Peers in a LAN are spared that cost.
+
+A probe or request that dials a distant peer's proven address waits 16.5 s, which also delays a failure claim. A dialler
+extends the handshake timeout by three times the duration of its dial, if that exceeds 15 ms. On Linux, TCP's own round
+trip also counts for a peer's advertised private address, so that a busy peer in a LAN does not seem distant.
 """
 
 from __future__ import annotations

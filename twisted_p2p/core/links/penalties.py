@@ -3,6 +3,12 @@
 Points are charged to the proven peer id and, at a lower weight, to the source address. Many users can share an address,
 so our own address is never banned, nor is one that a member without penalties advertises or has recently used. At such
 an address, further violations shut out only the peers that we do not know.
+
+Once such an address has earned a ban, its further offences on open links have a rate limit: a burst of 10, then one per
+minute. While that is exceeded, for at most a day, a `#HELLO` from there is refused with `too-many-links`, unless its
+sender is a known peer without offences. While it is exceeded by 10 more, the sender must also have had a link at that
+address within the last day, because an attacker can announce new keys. Failed handshakes count only towards the limit
+on incoming connections.
 """
 
 from __future__ import annotations

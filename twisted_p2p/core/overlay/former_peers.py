@@ -7,6 +7,12 @@ are never sent to other peers, so directories still converge.
 A peer keeps 32 that are publicly reachable, and 32 behind NAT. Of each kind, 16 are those that departed last. The other
 16 have the highest ratio of uptime to absence, so that short-lived programs do not displace servers. The uptime is the
 time from the record's incarnation to the departure.
+
+Only one publicly reachable peer is kept per address. A former peer is dropped once it is in the directory again, or
+another live peer has its address. One that has `left` is also dropped while the peer has a publicly reachable
+neighbour.
+
+Groups keep no former peers, because they find their members through the main network.
 """
 
 from __future__ import annotations
