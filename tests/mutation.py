@@ -3,6 +3,13 @@
 cosmic-ray supplies the mutations, apart from two kinds: deleting a statement, and dropping one operand of a compound
 condition. A first run records which tests reach the mutated statements, and each mutant then runs only those. Mutants
 exist only in the memory of a forked process, except in the second pass (`mutation_live`).
+
+A mutant changes an operator or a constant, deletes a statement, or drops one operand of a compound condition: `a and b`
+becomes `a`, or `a < b < c` becomes `b < c`. Tests miss the last kind most often, and `--operands` plants only that.
+`--endings` only deletes statements that expire, reset or renew state.
+
+`--then` adds a second pass, in any mode. It writes each survivor to a copy of the checkout, and runs those of the named
+live and long tests that reach its line in any process, the fastest first, for about `--seconds`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds the refusals, resets, waits and limits in a syntax tree of parso, for `tests.mutation --guards`."""
+"""Finds the refusals, resets, waits and limits in a syntax tree of parso, for `tests.mutation --guards`.
+
+A guard is recognised by its form and its names: a `raise`, an early return, a call such as `reset` or `wait`, or a
+constant such as `MAX_SIZE`.
+"""
 
 import re
 

@@ -1,4 +1,15 @@
-"""Draws a workload of broadcasts, and measures how long one version takes to deliver it."""
+"""Draws a workload of broadcasts, and measures how long one version takes to deliver it.
+
+A seed draws these conditions:
+
+- Broadcast workload: A stream, chatter from all peers, a block, a burst, or a backlog to or from a restarted peer;
+  messages of 300 bytes to 200 kB, of equal or varying size, among 3 to 14 peers.
+- Catch-up workload: A restarted peer has missed messages of 300 bytes to 40 kB, which 2 to 5 senders have sent in turn.
+  Three cases in five compress them, on lines of up to 10 Mbit/s with a delay of 25 or 75 ms.
+- Groups: One in five of the cases without a restart sends in a group.
+- Mixed releases: In one broadcast case in five, every third peer runs 1.4.0, 1.5.0 or 1.6.0, also in the reference's
+  network.
+"""
 
 from __future__ import annotations
 

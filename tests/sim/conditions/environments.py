@@ -1,4 +1,12 @@
-"""The conditions that broadcasts and transfers have in common: lines, delay, jitter, queue discipline and NAT."""
+"""The conditions that broadcasts and transfers have in common: lines, delay, jitter, queue discipline and NAT.
+
+A seed draws these conditions:
+
+- Lines: 1, 10 or 100 Mbit/s, ADSL, cable, or two mixtures.
+- Delay: 1 to 150 ms one way, plus a jitter of up to 2, 20 or 50 %.
+- Router queue: FIFO or fair queueing.
+- NAT: None, or 60 % of the hosts behind NATs that allow hole punching or need relays.
+"""
 
 from __future__ import annotations
 

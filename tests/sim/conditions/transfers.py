@@ -1,4 +1,12 @@
-"""Draws a distribution of files, and measures how long one version takes for it."""
+"""Draws a distribution of files, and measures how long one version takes for it.
+
+A seed draws these conditions:
+
+- Transfer workload: 1 to 200 files, 1 to 12 holders and 1 to 30 receivers; sometimes a fast server, or a holder with a
+  low upload limit.
+- Disks: Every third receiver may write at a half or a quarter of the lines' rate.
+- Churn: Every third receiver may arrive, leave or vanish halfway through.
+"""
 
 from __future__ import annotations
 

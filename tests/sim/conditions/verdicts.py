@@ -1,4 +1,12 @@
-"""Decides from ratios of times whether a version is slower than its reference, or only unlucky."""
+"""Decides from ratios of times whether a version is slower than its reference, or only unlucky.
+
+Almost any change shifts the random choices, and with them single ratios. A slowdown is therefore *significant* only if
+the standard score of Wilcoxon's signed-rank test exceeds 3. That takes at least twelve ratios, and happens by chance in
+at most one test of 740.
+
+`tests/sim/long_conditions.py` checks that the command fails with lines that are 20 % slower, and that a catch-up case
+is `WORSE` if log order defeats compression.
+"""
 
 from __future__ import annotations
 
