@@ -18,6 +18,7 @@ from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.memberlist.admission_rules import FINAL_DENIALS
 from twisted_p2p.core.queries import is_expelled
 from twisted_p2p.errors import JoinError
+from twisted_p2p.nodes.join_deadline import limit_history_search
 from twisted_p2p.nodes.members import describe_expulsion, explain_unconfirmed_list
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.seed_search import explain_failures, explain_seeds
@@ -73,6 +74,7 @@ class PendingJoin:
                 attempt.cancel()
         if timeout is not None and not self._has_ended:
             self._timer = clock.callLater(timeout, self._on_timeout, timeout)
+            limit_history_search(node.shell, self.done, timeout)
 
     def on_retry(self, retry: Changed) -> None:
         """Record why an address failed, and end the call if every address has failed permanently.
