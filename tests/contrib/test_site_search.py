@@ -234,6 +234,11 @@ class PauseTests(SearchCase):
         self.finish(self.site.probe([], 1))
         self.assertEqual(len(self.searches), 1)
 
+    def test_search_that_fails_within_one_tick_of_the_clock_causes_no_pause(self) -> None:
+        for _ in range(2):
+            self.finish(self.site.when_written())
+        self.assertEqual(self.searches, [100, 100])
+
     def test_only_a_new_link_ends_the_pause(self) -> None:
         self.fail_search()
         [on_change] = self.network.return_value.on_change.call_args.args
@@ -312,7 +317,8 @@ class RequestTests(SearchCase):
 class ConfirmationTests(SearchCase):
     def setUp(self) -> None:
         super().setUp()
-        self.node.peers, self.neighbours = [peer("b1"), peer("c1"), peer("d1", NO_ADDRESS[0])], ["b1"]
+        no_host = NO_ADDRESS[0].encode().decode()  # A host from the wire is equal to the constant, but not identical.
+        self.node.peers, self.neighbours = [peer("b1"), peer("c1"), peer("d1", no_host)], ["b1"]
         [self.on_messages] = self.network.return_value.on_messages.call_args.args
 
     def receive(self, topic: str, value: bytes, origin: str = "b1") -> None:
