@@ -97,6 +97,17 @@ class RequestTests(HolderCase):
         self.assertEqual(self.taken(), "abab")
         self.assertGreater(self.stage.core.sender.uplink._backlog, 4 * len(BULK))
 
+    def test_due_offer_precedes_the_ranges_of_a_request(self) -> None:
+        """Behind bulk data, the offer would arrive late."""
+        self.store("abab", BULK)
+        self.store("c", "x" * wire.ROUTED_MAX, is_routed=True)
+        self.reader.take()
+        self.pull("ba")
+        self.stage.pass_time(0)
+        first = next(frame for frame in self.reader.peek() if isinstance(frame, wire.Frontier | wire.Broadcast))
+        self.assertEqual(first, wire.Frontier(self.positions("c", 2), pulled=True))
+        self.assertEqual(self.taken(), "abab")
+
     def test_pages_of_one_request_share_one_order(self) -> None:
         self.begin(attrs.evolve(LAN, page=2))
         self.store(TALK, BULK)
@@ -150,6 +161,14 @@ class FollowTests(HolderCase):
         self.assertEqual(self.taken(), "abc")
         self.follow("cba")
         self.assertEqual(self.rest(), TALK)
+
+    def test_follow_before_the_initial_sync_gets_no_bundle(self) -> None:
+        """The sync may reveal that the holder's log is a stale copy."""
+        self.store("aaa", is_routed=True)
+        self.reader = self.stage.meet(Puppet(0x30), baseline=False)
+        self.assertTrue(self.reader.become_neighbour())
+        self.follow("a")
+        self.assertEqual(self.rest(), "")
 
     def test_repeated_follow_gets_no_bundle_again(self) -> None:
         self.store("aaa", is_routed=True)

@@ -50,6 +50,21 @@ class CongestedLinkTests(PushCase):
         self.assertEqual(self.to_bob.take_seqs(), [])
         self.assertEqual(self.to_carol.take_seqs(), [1, 2])
 
+    def test_slow_neighbour_that_has_caught_up_elsewhere_gets_no_floor(self) -> None:
+        self.to_bob.congest()
+        self.to_alice.send_lines(self.alice.bundle(1))
+        self.to_bob.send_lines(self.alice.bundle(1))
+        self.to_bob.drain()
+        self.assertEqual(self.to_bob.take_kind(wire.Floor), [])
+
+    def test_slow_neighbour_that_has_overtaken_us_gets_only_the_bundles_that_it_lacks(self) -> None:
+        self.to_bob.congest()
+        self.to_alice.send_lines(self.alice.bundle(1))
+        self.to_bob.send_lines(self.alice.bundle(3))
+        self.to_bob.drain()
+        self.to_alice.send_lines(self.alice.bundle(2), self.alice.bundle(4))
+        self.assertEqual(self.to_bob.take_seqs(), [4])
+
     def test_slow_neighbour_gets_floor_for_bundles_dropped_by_retention(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=2))
         self.to_bob.congest()
