@@ -194,7 +194,8 @@ def is_deletable(node) -> bool:
         return False
     if node.type == "expr_stmt":
         return node.children[0].type == "atom_expr" or node.children[1].get_first_leaf().value not in ("=", ":")
-    return node.type in ("atom_expr", "del_stmt", "raise_stmt", "return_stmt") or node in ("break", "continue")
+    kinds = "atom_expr", "del_stmt", "raise_stmt", "return_stmt", "yield_expr"
+    return node.type in kinds or node in ("break", "continue", "yield")
 
 
 def is_ending(node) -> bool:
@@ -225,16 +226,18 @@ def drop_operand(operand) -> str:
     return condition.get_first_leaf().prefix + (f"({code}{padding})" if padding else code)
 
 
-def mutate(node, rng: random.Random) -> str | None:
-    """Return the code of one random mutation of `node`, or None if it has none."""
+def mutate(node, rng: random.Random | None) -> Iterator[str]:
+    """Yield the code of each mutation of `node`, or with `rng` that of a random one."""
     if is_deletable(node):
-        return node.get_first_leaf().prefix + "pass"
+        first = node.get_first_leaf()
+        yield first.prefix + ("yield from ()" if first == "yield" else "pass")  # A generator must remain one.
+        return
     options = [(operator, index) for operator in OPERATORS for index, _ in enumerate(operator.mutation_positions(node))]
     if not options or is_for_type_checker(node):
-        return None
-    operator, index = rng.choice(options)
-    mutated = operator.mutate(copy.deepcopy(node, {id(node.parent): node.parent}), index)
-    return "" if mutated is None else mutated.get_code()
+        return
+    for operator, index in options if rng is None else [rng.choice(options)]:
+        mutated = operator.mutate(copy.deepcopy(node, {id(node.parent): node.parent}), index)
+        yield "" if mutated is None else mutated.get_code()
 
 
 def index_functions(source: str, path: Path) -> dict[tuple[int, str, tuple[str, ...]], CodeType]:
@@ -262,13 +265,20 @@ def draw_mutants(
     elif only == "guards":
         places = [place for place in places if mutation_guards.is_in_condition(place[1])]
         places += [(path, node, False) for path, node in nodes]
-    elif only is None:
+    elif only in (None, "all"):
         places += [(path, node, False) for path, node in nodes]
     if only != "guards":
         rng.shuffle(places)
-    change = mutation_guards.disable if only == "guards" else lambda node: mutate(node, rng)
-    for path, place, is_dropped in places:
-        node, code = (place.parent, drop_operand(place)) if is_dropped else (place, change(place))
+
+    def changes_at(place, is_dropped: bool):
+        if is_dropped:
+            return [(place.parent, drop_operand(place))]
+        if only == "guards":
+            return [(place, mutation_guards.disable(place))]
+        return [(place, code) for code in mutate(place, None if only == "all" else rng)]
+
+    changes = ((path, place, *each) for path, place, is_dropped in places for each in changes_at(place, is_dropped))
+    for path, place, node, code in changes:
         if code is None:
             continue
         lines = sources[path].splitlines(keepends=True)
@@ -459,7 +469,8 @@ def parse_arguments() -> argparse.Namespace:
     kinds["guards"] = "disable refusals, resets, waits and limits, and drop the operands of their conditions"
     for kind, text in kinds.items():
         add(f"--{kind}", dest="kind", action="store_const", const=kind, help=f"only {text}")
-    add("--sample", type=int, help="number of mutants (default: 100; all with --guards)")
+    add("--all", dest="kind", action="store_const", const="all", help="run every mutation of every place")
+    add("--sample", type=int, help="number of mutants (default: 100; all with --guards or --all)")
     add("--then", nargs="+", default=[], metavar="PATH", help="live and long tests in tests to run the survivors on")
     add("--seed", type=int, default=0, help="seed of the sample (default: 0)")
     add("--seconds", type=float, default=20, help="CPU seconds of tests after which a mutant survives (default: 20)")
@@ -472,7 +483,7 @@ def parse_arguments() -> argparse.Namespace:
         "with --since, the modules that have changed or are named after a mutated module)",
     )
     arguments = parser.parse_args()
-    arguments.sample = arguments.sample or (None if arguments.kind == "guards" else 100)
+    arguments.sample = arguments.sample or (None if arguments.kind in ("guards", "all") else 100)
     arguments.paths = arguments.paths or (["."] if arguments.since else CRITICAL)
     for root, names in (
         (PACKAGE, arguments.paths + arguments.exclude),
