@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from tests.released import RELEASES
+from tests.released import HERE
 from tests.released.peers import add_released
 from tests.sim.broadcast.test_log_order import ConversationCase
 from twisted_p2p.core.broadcast.log_order import ORDERED_SECONDS
@@ -31,7 +31,7 @@ class OrderTests(ConversationCase):
 
     def test_peer_of_an_earlier_release_gets_the_conversation_in_order(self) -> None:
         self.begin(World(1))
-        old = add_released(self.world, RELEASES[-1])
+        old = add_released(self.world, HERE / "1.11.1")
         old.start()
         old.join([self.absent.address])
         self.world.run(5)
