@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import attrs
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 
 from tests.nodes.archive.indexer import Feed, Indexer
 from tests.nodes.archive.long_offsets import FORGETFUL, IndexerCase
@@ -97,6 +97,15 @@ class BrokenReplicaTests(IndexerCase):
         self.start("refused")
         self.network.advance(RECOVERY_INTERVAL + TIMEOUT)
         self.assertEqual(len(probes), 2)
+
+    def test_closed_reader_stops_probing_a_busy_replica(self) -> None:
+        probes = []
+        self.patch(ArchiveClient, "probe", lambda *_: probes.append(Deferred()) or probes[-1])
+        indexer = self.start("hanging")
+        self.network.advance(2 * STALL_MAX)
+        self.assertEqual([each.called for each in probes], [False])
+        indexer.reader.close()
+        self.assertTrue(probes[0].called)
 
     def test_lost_end_of_one_stream_does_not_delay_another(self) -> None:
         self.begin(config=LAN)

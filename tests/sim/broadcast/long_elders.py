@@ -1,5 +1,7 @@
 """The search for history among the oldest members, with members that are dead, behind NAT, or retain little."""
 
+from unittest import mock
+
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
@@ -165,6 +167,14 @@ class UnreachableTests(GrownCase):
         self.grow()
         new = self.join()
         self.assertEqual((new.gaps, self.warnings), ([], []))
+
+    def test_elder_that_keeps_its_link_but_sends_no_page_costs_one_timeout(self):
+        self.send(hub := self.start())
+        self.grow()
+        self.patch(hub.core.baseline, "server", mock.Mock())
+        timeout = self.join().core.turn.config.handshake_timeout
+        self.assertApproximates(self.took, timeout + 1, 1)
+        self.assertEqual(len(self.warnings), 1)
 
     def test_number_of_elders_is_bounded(self):
         dead = [self.start() for _ in range(MAX_ELDERS + 2)]
