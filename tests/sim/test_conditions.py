@@ -89,6 +89,10 @@ class DrawTests(SynchronousTestCase):
         self.assert_drawn(BroadcastCase, "group=True", "older=1.4.0", "work=outbox", "work=chatter", "varying=True")
         self.assert_drawn(TransferCase, "receivers=30", "disk=0.25", "churn=arrive", "churn=vanish", "throttled=1024")
 
+    def test_default_run_has_compressed_live_broadcasts_from_one_and_from_all_peers(self) -> None:
+        cases = map(BroadcastCase.draw_compressed, range(20))
+        self.assertLessEqual({"stream", "chatter", "burst"}, {case.work for case in cases if case.compressed})
+
     def test_default_run_has_catch_ups_with_several_senders_with_and_without_compression(self) -> None:
         cases = [BroadcastCase.draw_catch_up(seed) for seed in range(20)]
         self.assertTrue(all(2 <= case.senders < case.peers for case in cases))

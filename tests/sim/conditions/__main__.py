@@ -45,6 +45,7 @@ class CaseKind:
 
 KINDS = {
     "broadcasts": CaseKind(broadcasts.BroadcastCase.draw, broadcasts.measure, stride=5),
+    "compressed": CaseKind(broadcasts.BroadcastCase.draw_compressed, broadcasts.measure, stride=5, share=0.2),
     "catch-ups": CaseKind(broadcasts.BroadcastCase.draw_catch_up, broadcasts.measure, stride=5, share=0.2),
     "transfers": CaseKind(transfers.TransferCase.draw, transfers.measure, share=0.4),
 }
@@ -54,7 +55,12 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     """Parse the command line."""
     parser = argparse.ArgumentParser(prog=PROGRAM, description=__doc__)
     add = parser.add_argument
-    add("kind", nargs="?", choices=KINDS, help="what to run (default: all, with fewer catch-ups and transfers)")
+    add(
+        "kind",
+        nargs="?",
+        choices=KINDS,
+        help="what to run (default: all, with fewer cases of the other kinds than broadcasts)",
+    )
     add("--seeds", type=int, default=100, help="number of cases (default: 100)")
     add("--first", type=int, default=0, help="first seed (default: 0)")
     add("--networks", type=int, default=1, help="least number of networks for each case (default: 1)")

@@ -5,7 +5,8 @@ A seed draws these conditions:
 - Broadcast workload: A stream, chatter from all peers, a block, a burst, or a backlog to or from a restarted peer;
   messages of 300 bytes to 200 kB, of equal or varying size, among 3 to 14 peers.
 - Catch-up workload: A restarted peer has missed messages of 300 bytes to 40 kB, which 2 to 5 senders have sent in turn.
-  Three cases in five compress them, on lines of up to 10 Mbit/s with a delay of 25 or 75 ms.
+- Compression: The broadcasts of the kind `compressed`, and three catch-up cases in five, compress their messages. Their
+  lines have up to 10 Mbit/s, and a delay of 25 or 75 ms.
 - Groups: One in five of the cases without a restart sends in a group.
 - Mixed releases: In one broadcast case in five, every third peer runs 1.4.0, 1.5.0 or 1.6.0, also in the reference's
   network.
@@ -89,15 +90,18 @@ class BroadcastCase:
         )
 
     @classmethod
+    def draw_compressed(cls, seed: int) -> BroadcastCase:
+        """Return the case that `draw` gives for a seed, on links that compress."""
+        case, rng = cls.draw(seed), random.Random(f"compressed conditions {seed}")
+        return attrs.evolve(case, environment=_compressing(case.environment, rng), compressed=True)
+
+    @classmethod
     def draw_catch_up(cls, seed: int) -> BroadcastCase:
         """Return the case of a seed among the catch-ups with several senders, which `draw` leaves out."""
         rng = random.Random(f"catch-up conditions {seed}")
         peers, environment, compressed = rng.choice([3, 4, 4, 6]), Environment.draw(rng), rng.random() < 0.6
-        if compressed:  # Only distant peers compress, and only a slow line gains by that.
-            lines, delay = rng.choice(["1M", "1M", "adsl", "10M"]), rng.choice([0.025, 0.075])
-            environment = attrs.evolve(environment, lines=lines, delay=delay)
         return cls(
-            environment,
+            _compressing(environment, rng) if compressed else environment,
             "catch-up",
             peers,
             size=rng.choice([300, 1000, 1000, 4000, 40_000]),
@@ -105,6 +109,11 @@ class BroadcastCase:
             senders=rng.randint(2, peers - 1),
             compressed=compressed,
         )
+
+
+def _compressing(environment: Environment, rng: random.Random) -> Environment:
+    """Return an environment for compression. Only distant peers compress, and only a slow line gains by that."""
+    return attrs.evolve(environment, lines=rng.choice(["1M", "1M", "adsl", "10M"]), delay=rng.choice([0.025, 0.075]))
 
 
 def _text(number: int, size: int, is_compressible: bool) -> bytes:
