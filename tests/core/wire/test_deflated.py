@@ -1,9 +1,10 @@
 """A `#DEFLATED` frame restores its lines exactly, and expands within bounds."""
 
+import json
 import runpy
 import tracemalloc
 import zlib
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from random import Random
 from unittest import mock
 
@@ -59,6 +60,33 @@ class DeflateTests(SynchronousTestCase):
         self.patch(zlib, "compress", lambda text, level: sizes.append(len(text)) or compress(text, level))
         deflate([b64encode(Random(1).randbytes(150_000))])
         self.assertLess(sum(sizes), 5_000)
+
+    def test_frame_of_several_origins_has_their_lines_apart_and_then_their_places(self):
+        a1, a2, b1 = Puppet(1).bundle(1, "." * 900), Puppet(1).bundle(2, "." * 900), Puppet(2).bundle(1, "." * 900)
+        frame, reader = deflate([a1, b1, a2]), zlib.decompressobj()
+        self.assertEqual(reader.decompress(b64decode(json.loads(frame)["data"])).split(b"\n"), [a1, a2, b1])
+        self.assertEqual((reader.unused_data, inflate(frame)), (bytes([0, 2, 1]), [a1, b1, a2]))
+
+    def test_longest_frame_of_several_origins_keeps_its_order(self):
+        puppets = [Puppet(number) for number in range(3)]
+        lines = [puppets[seq % 3].bundle(seq + 1, "." * 5_000) for seq in range(wire.MAX_DEFLATED_LINES)]
+        self.assertTrue(inflate(deflate(lines)) == lines)
+
+    def test_missing_places_count_as_zero_and_equal_ones_keep_the_order_of_the_text(self):
+        lines = [Puppet(1).bundle(seq, "." * 300) for seq in (3, 2, 1)]
+        data = zlib.compress(b"\n".join(lines))
+        for padding, order in (b"", [0, 1, 2]), (b"\7", [1, 2, 0]), (b"\5\5\1\0\0", [2, 0, 1]):
+            self.assertEqual(inflate(frame_of(data + padding)), [lines[index] for index in order])
+
+    def test_each_origin_adds_the_same_bytes_whatever_the_other_origin_sends(self):
+        """Otherwise the length would reveal whether one origin has guessed the other's text."""
+        texts = [Random(seed).randbytes(3_000).hex() for seed in (1, 2)]
+
+        def size(first, second):
+            frame = deflate([Puppet(1).bundle(1, texts[first]), Puppet(2).bundle(1, texts[second])])
+            return len(b64decode(json.loads(frame)["data"]))
+
+        self.assertEqual(size(0, 0) + size(1, 1), size(0, 1) + size(1, 0))
 
     def test_image_in_the_middle_does_not_prevent_compression(self):
         image = b64encode(Random(1).randbytes(20_000)).decode()

@@ -55,11 +55,29 @@ class LimitTests(ConversationCase):
         is_ordered = self.catch_up(self.absent, count) == origins
         return self.absent.traffic.bytes_in - before, is_ordered
 
-    def test_compressing_link_orders_a_short_conversation(self) -> None:
-        self.assertTrue(self.received_bytes(3, 60)[1])
+    def test_backlog_of_three_senders_is_in_order_and_compressed_like_that_of_one(self) -> None:
+        for count in 60, 600:
+            size, is_ordered = self.received_bytes(3, count)
+            self.assertTrue(is_ordered)
+            self.assertLess(size, 1.15 * self.received_bytes(1, count)[0])
 
-    def test_long_backlog_of_three_senders_is_compressed_like_that_of_one(self) -> None:
-        self.assertLess(self.received_bytes(3, 600)[0], 1.15 * self.received_bytes(1, 600)[0])
+    def test_receiver_of_an_earlier_release_gets_each_sender_in_order_from_frames_of_several_origins(self) -> None:
+        for release in "1.11.1", "1.12.0":
+            world = World(1, latency=(0.024, 0.026))
+            world.compresses = True
+            self.begin(world)
+            old = add_released(world, HERE / release)
+            old.start()
+            old.join([self.absent.address])
+            world.run(5)
+            old.kill()
+            origins = self.converse(60, readings)
+            world.bandwidth, before = RATE, old.traffic.bytes_in
+            old.restart()
+            self.assertEqual(sorted(self.catch_up(old, 60)), sorted(origins))
+            self.assertLess(old.traffic.bytes_in - before, sum(len(each.messages) for each in old.received))
+            for origin in {*origins}:
+                self.assertEqual([each.seq for each in old.received if each.origin == origin], [*range(1, 21)])
 
     def test_sender_at_the_end_of_a_long_backlog_waits_only_for_the_time_limit(self) -> None:
         """Its own backlog takes a range, whose rest it requests together with those of the others."""
