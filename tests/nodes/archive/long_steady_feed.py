@@ -170,6 +170,36 @@ class BrokenReplicaTests(IndexerCase):
             self.assertCountEqual(indexer.values, [0, 1, 2, "forgotten"])
             self.assertEqual([*indexer.reader.skipped], [broken.node.peer])
 
+    def test_slow_replica_confirms_the_lost_end_of_a_stream(self) -> None:
+        """The search for the end needs two requests, which together exceed the time for a further archive."""
+        self.begin(config=LAN)
+        job = self.network.node()
+        self.network.settle()
+        job.broadcast("lost")
+        self.network.advance(1)
+        _, slow = self.real_archive(history=None), self.real_archive(history=None)
+        self.network.advance(10)
+        self.send(3)
+        slow.delay = 3.0
+        indexer = self.indexer(timeout=2)
+        self.network.result(indexer.done, 4 * TIMEOUT)
+        self.assertEqual((indexer.values, indexer.errors), ([0, 1, 2, (1, 1, "lost")], []))
+
+    def test_slow_replica_that_has_failed_despite_the_full_timeout_does_not_stall_the_next_comparison(self) -> None:
+        self.begin(config=LAN)
+        _, replica = self.real_archive(), self.real_archive()
+        self.send(3)
+        replica.delay = 5.0
+        indexer = self.indexer()
+        self.network.advance(12)  # It has responded to the probe, and is being compared.
+        replica.fault = "hanging"
+        self.network.advance(RECOVERY_INTERVAL + 2 * TIMEOUT)
+        indexer.longest_delay = 0.0
+        self.real_archive()
+        self.send(60, 1.0)
+        self.assertEqual((indexer.values, [*indexer.reader.skipped]), ([*range(self.sent)], [replica.node.peer]))
+        self.assertLess(indexer.longest_delay, STALL_MAX)
+
     def test_loop_with_a_timeout_awaits_only_the_first_probe_of_a_hanging_replica(self) -> None:
         self.begin(config=LAN)
         _, replica = self.real_archive(), self.real_archive()
