@@ -1,6 +1,8 @@
-"""Tests the limits on a FLOOR's list of old streams. `tests.sim.long_weeks` tests the gaps themselves."""
+"""Tests a FLOOR's list of old streams: its limits, and wanted streams. `tests.sim.long_weeks` tests the gaps."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -34,3 +36,41 @@ class HostileListTests(SynchronousTestCase):
         size = wire.OLD_STREAMS_MAX
         gaps = self.report(range(1, size + 1), range(size + 1, size + 11), introductions_burst=2)
         self.assertEqual(gaps, [11, 12, LATER])
+
+
+class WantedOldStreamTests(SynchronousTestCase):
+    """The gap of a later stream also passes a listed stream that is wanted. A newer stream is open, so none is held."""
+
+    def setUp(self) -> None:
+        self.stage = Stage(attrs.evolve(LAN, gap_patience=0.5))  # The second round ends the search.
+        self.lister, self.other = self.stage.befriend(Puppet(0x10)), self.stage.befriend(Puppet(0x20))
+        start = self.stage.core.eager_push.created_at
+        self.earlier, self.later = (ORIGIN, start + 1), (ORIGIN, start + LATER)
+        self.lister.send_lines(Puppet(0x30).bundle(1, epoch=start + LATER + 1))
+        self.lister.send(wire.Frontier([(*self.later, 3)]))
+        self.wants = self.stage.core.catchup.wants
+        self.answer_until(lambda: self.wants[self.later].missing_since is not None)
+
+    def answer_until(self, condition: Callable[[], object]) -> None:
+        for _ in range(200):
+            if condition():
+                return
+            if self.lister.take_kind(wire.Graft):
+                self.lister.send(wire.Floor(*self.later, 1, 3, 3, [(self.earlier[1], 2)]))
+            self.stage.pass_time(0.25)
+        self.fail("The condition was not reached.")
+
+    def test_level_neighbour_is_not_asked_for_the_listed_stream(self) -> None:
+        self.other.close()
+        self.answer_until(lambda: self.wants[self.later].source)
+        self.lister.send(wire.Frontier([(*self.earlier, 2)]))
+        self.answer_until(lambda: self.stage.gaps)
+        self.assertEqual(([gap.epoch for gap in self.stage.gaps], self.wants), ([self.earlier[1], self.later[1]], {}))
+        self.stage.pass_time(LAN.gap_patience)
+        self.assertEqual(self.stage.counts["broken_promises"], 0)
+
+    def test_closed_link_may_end_the_search_for_both_streams(self) -> None:
+        self.answer_until(lambda: self.wants[self.later].source == self.other.number)
+        self.lister.send(wire.Frontier([(*self.earlier, 2)]))
+        self.other.close()
+        self.assertEqual(([gap.epoch for gap in self.stage.gaps], self.wants), ([self.earlier[1], self.later[1]], {}))
