@@ -171,7 +171,7 @@ class FaultyNeighbourTests(FullLogCase):
             feed.stop()
         liar = self.peers[faulty].mask = RisingFloor(self.peers[faulty], self.peers[sender].stream)
         self.restart(peer, [sender])
-        self.world.run_until(lambda: keeps_sending and self.newest > self.world.now - 2, 3 * LAN.gap_patience)
+        self.world.run_until(lambda: keeps_sending and self.newest > self.world.now - 2, 35)
         self.assertTrue(self.gaps)
         self.assertGreaterEqual(liar.claims, 4)
 
