@@ -86,6 +86,21 @@ def test_chat_example_delivers_sanitised_lines_and_leaves_at_end_of_input(peers:
     assert first.stderr == second.stderr == ""
 
 
+def test_chat_example_shows_a_reply_to_a_peer_that_it_has_banned(peers: Peers) -> None:
+    first, first_id, address = start_first_chat(peers)
+    with Network(network="chat") as troll:
+        troll.join_network(address)
+        with Network(network="chat", data_dir=peers.folder / "strict") as earlier_run:
+            earlier_run.ban(troll.id, 3_600)
+        command = ("env", "DATA=strict", sys.executable, EXAMPLES / "chat.py", "0", address)
+        strict, _, _ = joined_chat(peers.process(*command, name="strict"))
+        troll.broadcast("insult")
+        first.wait_output("> insult\n")
+        first.say("calm down")
+        strict.wait_output(f"<{first_id}> calm down\n")
+    assert "insult" not in strict.stdout
+
+
 def test_chat_example_shows_nicknames(peers: Peers) -> None:
     first, _, address = start_first_chat(peers)
     command = ("env", "NICK=zoë\x07", sys.executable, EXAMPLES / "chat.py", "0", address)
