@@ -34,9 +34,11 @@ class SmallDisks:
 
     Attributes:
         sizes: The capacity of each folder, in bytes.
+        unusable: If set, the sizes are quotas, and each disk reports so many more free bytes than it grants.
     """
 
     def __init__(self) -> None:
+        self.unusable = 0
         self.sizes: dict[Path, int] = {}
         self.failed_writes = 0
 
@@ -49,13 +51,14 @@ class SmallDisks:
         def usage(path: str) -> Any:
             for folder, size in self.sizes.items():
                 if Path(path).is_relative_to(folder):
-                    return SimpleNamespace(total=size, free=size - bytes_used(folder))
+                    return SimpleNamespace(total=size + self.unusable, free=size + self.unusable - bytes_used(folder))
             return real_usage(path)
 
         def check(path: str, size: int) -> None:
-            if size > usage(path).free:
+            if size > usage(path).free - self.unusable:
                 self.failed_writes += 1
-                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+                code = errno.EDQUOT if self.unusable else errno.ENOSPC
+                raise OSError(code, os.strerror(code))
 
         def limited_piece(part: PartFile, number: int, data: bytes) -> None:
             write_piece(part, number, data)
