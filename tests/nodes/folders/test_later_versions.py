@@ -1,0 +1,93 @@
+"""A receipt for a folder counts a later version of it, but never one that lacks an awaited file."""
+
+import shutil
+
+from tests.nodes.files.peers import intercept
+from tests.nodes.folders.test_interference import needs_links
+from tests.nodes.folders.test_sharing import FolderCase
+from tests.nodes.folders.trees import write_tree
+from twisted_p2p.nodes.files.serving import WHOLE
+
+
+class LaterVersionTests(FolderCase):
+    def wait_for(self, folder):
+        self.waiting = self.ann.who_has(folder, timeout=4)
+
+    def publish(self, tree, *removed):
+        write_tree(self.source, tree)
+        for path in removed:
+            (self.source / path).unlink()
+        return self.share()
+
+    def counts(self, folder="project/"):
+        self.fetch(folder)
+        return self.network.result(self.waiting).complete
+
+    def share_twin(self):
+        return self.network.result(self.ann.share(shutil.copytree(self.source, self.root / "twin")))
+
+    def test_version_with_newer_content_counts_although_one_between_had_other_files(self):
+        self.wait_for(self.share()["folder"].removeprefix("folder:"))
+        self.publish({"temporary": b"1"})
+        self.publish({"a.txt": b"first, and more"}, "temporary")
+        self.assertTrue(self.counts())
+
+    def test_notice_counts_at_once_although_its_version_is_no_longer_the_newest(self):
+        self.wait_for(self.share())
+        second = self.publish({"second": b"2"})
+        self.publish({"third": b"3"})
+        self.assertTrue(self.counts(second))
+
+    def test_version_from_before_the_call_counts(self):
+        first = self.share()
+        self.fetch(self.publish({"new": b"new"}))
+        self.network.advance(1)
+        self.assertTrue(self.successResultOf(self.ann.who_has(first)).complete)
+
+    def test_poll_finds_a_later_version_whose_notice_was_lost(self):
+        self.wait_for(self.share())
+        self.publish({"new": b"new"})
+        intercept(self.ann, lambda request: {} if request.get(WHOLE) else None)
+        self.assertTrue(self.counts())
+
+    def test_earlier_version_does_not_count(self):
+        self.fetch(self.share())
+        self.wait_for(self.publish({"a.txt": b"second"}))
+        self.assertFalse(self.network.result(self.waiting).complete)
+
+    def test_version_that_lacks_an_awaited_file_does_not_count(self):
+        self.wait_for(self.share())
+        self.publish({"new": b"new"})
+        self.publish({}, "a.txt")
+        self.assertFalse(self.counts())
+
+    @needs_links
+    def test_version_that_lacks_an_awaited_link_does_not_count(self):
+        (self.source / "current").symlink_to("sub")
+        self.wait_for(self.share())
+        self.publish({}, "current")
+        self.assertFalse(self.counts())
+
+    def test_successor_of_an_equal_folder_does_not_count(self):
+        self.share()
+        self.wait_for(self.share_twin())
+        self.publish({"new": b"new"})
+        self.assertFalse(self.counts())
+
+    def test_no_successor_counts_for_an_id_that_two_folders_have(self):
+        self.share()
+        self.wait_for(self.share_twin()["folder"].removeprefix("folder:"))
+        self.publish({"new": b"new"})
+        self.assertFalse(self.counts())
+
+    def test_descriptor_tells_equal_folders_apart(self):
+        self.share_twin()
+        self.wait_for(self.share())
+        self.publish({"new": b"new"})
+        self.assertTrue(self.counts())
+
+    def test_other_folder_that_equals_a_successor_does_not_count(self):
+        self.wait_for(self.share())
+        self.publish({"new": b"new"})
+        self.share_twin()
+        self.assertFalse(self.counts("twin/"))
