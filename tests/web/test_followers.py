@@ -3,17 +3,20 @@
 import io
 import json
 import re
+import shlex
 from typing import get_args
 
 import msgspec
 
-from tests.cli.test_entrypoint import CommandCase
+from tests.cli.test_entrypoint import PARSER, CommandCase
 from tests.nodes.folders.test_following import ROUND, FollowerCase
+from tests.nodes.folders.trees import read_files, write_tree
+from tests.systems import posix_only
 from twisted_p2p.cli.client import RequestRejected
 from twisted_p2p.nodes.folders.following import FollowProblem, ProblemCode
 from twisted_p2p.web.metrics import render_metrics
 from twisted_p2p.web.monitor.doctor import run_checks
-from twisted_p2p.web.monitor.followers import PROBLEM_ADVICE
+from twisted_p2p.web.monitor.followers import PROBLEM_ADVICE, check_followers
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.responses import FollowedFolder
 
@@ -50,6 +53,37 @@ class FollowerStatusTests(FollowerCase):
         self.assertEqual(self.overview.findings.codes(), [])
         self.network.advance(2 * ROUND)
         self.assertEqual(self.overview.findings.codes(), ["folder-stale"])
+
+    @posix_only("The test splits the command as a POSIX shell does")
+    def test_advised_command_repairs_the_copy_beside_its_follower(self):
+        self.target = self.root / "Bob's $copy"
+        write_tree(self.source, {"-my file": b"selected"})
+        self.share(name="-my project")
+        self.follow(name="-my project", only=("*.txt", "-my file"))
+        before = read_files(self.target)
+        (self.target / "-my file").unlink()
+        self.network.advance(ROUND)
+        self.assertEqual(self.run_p2p("doctor"), 1)
+        self.assertEqual(self.run_p2p(*shlex.split(re.search("run: p2p (.*)", self.printed())[1])), 0)
+        self.assertEqual(read_files(self.target), before)
+        self.network.advance(ROUND)
+        self.assertEqual(self.run_p2p("doctor"), 0)
+
+    @posix_only("The test splits the command as a POSIX shell does")
+    def test_advised_command_has_each_option_of_the_entry_and_selects_the_peer(self):
+        def parsed():
+            (check,) = check_followers([self.follower])
+            options = PARSER.parse_args(shlex.split(check["do"].partition("run: p2p ")[2]))
+            names = "delete", "max_delete", "adopt", "timeout", "only", "group", "data_dir", "port"
+            return [getattr(options, name, None) for name in names]
+
+        self.follow(delete=True, max_delete=0, adopt=True, timeout=86_400.0, only=("a", "b"), group="team")
+        self.follower._failure = FollowProblem("differs", "")
+        self.assertEqual(parsed(), [True, 0, True, 86_400, ["a", "b"], "team", str(self.data_dir), None])
+        self.data_dir = None
+        self.follow(timeout=1.5)
+        self.follower._failure = FollowProblem("differs", "")
+        self.assertEqual(parsed(), [False, None, False, 1.5, None, None, None, self.bob.port])
 
     def test_only_the_owner_sees_paths_and_whole_ids(self):
         self.target.write_bytes(b"a file")

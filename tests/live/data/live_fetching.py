@@ -36,6 +36,26 @@ def test_follow_continues_after_a_restart_of_the_local_peer(peers: Peers, tmp_pa
     assert read_files(target) == {"a.txt": b"1", "b.txt": b"2"}
 
 
+def test_follow_ends_its_pause_for_a_newer_version(peers: Peers, tmp_path: Path) -> None:
+    source, target = tmp_path / "project", tmp_path / "copy"
+    program = (
+        "import runpy; from twisted_p2p.cli import folder_commands; folder_commands.FOLLOW_RETRY_DELAYS = 1e4, 1e4; "
+        "runpy.run_module('twisted_p2p', run_name='__main__')"
+    )
+    write_tree(source, {"a.txt": b"1"})
+    with Network() as ann, Network(data_dir=tmp_path / "bob") as bob:
+        bob.join_network("127.0.0.1", ann.port)
+        ann.share(source)
+        write_tree(source, {"a.txt": b"2"})
+        options = "--data-dir", tmp_path / "bob", "--follow", "--delete", "--max-delete", "0", "project", target
+        following = peers.process(sys.executable, "-c", program, "fetch", *options, name="fetch")
+        following.wait_output("0 written, 0 unchanged, 1 failed")
+        ann.share(source)
+        following.wait_output("1 written, 0 unchanged")
+        following.stop(signal.SIGINT)
+    assert read_files(target) == {"a.txt": b"2"}
+
+
 RELEASED_PROGRAM = """
 import sys
 from twisted_p2p import FolderIncomplete, Network

@@ -182,6 +182,20 @@ def test_mirror_recipe_serves_only_whole_releases_through_a_kill_a_reboot_and_a_
     publisher.must("chmod 755 build /srv/releases/1.1")
     wait_until(lambda: served() == "1.1", "the readable release", TIMEOUT)
 
+    for suffix, text in (("service", "Type=oneshot"), ("timer", "[Timer]")):
+        unit = re.sub(r"releases@\w+", folder, shown("folders", text)).replace("*:0/10", "*:*:0/2")
+        follower.write(f"/etc/systemd/system/p2p-repair.{suffix}", unit.replace("[Timer]", "[Timer]\nAccuracySec=1"))
+    assert follower.must("systemd-analyze verify p2p-repair.timer p2p-repair.service 2>&1") == ""
+    wait_until(lambda: p2p(follower, "doctor").returncode == 0, "the end of the update")
+    follower.must("ln -sfn 1.0 /srv/releases/current")
+    wait_until(lambda: "current was deleted or changed" in p2p(follower, "doctor").stdout, "the report", TIMEOUT)
+    assert served() == "1.0"
+    follower.must("/opt/twisted-p2p/bin/" + re.search("run: (p2p fetch .*)", p2p(follower, "doctor").stdout)[1])
+    assert served() == "1.1"
+    follower.must(f"rm /srv/releases/1.1/index.html\n{shown('folders', 'enable --now p2p-repair')}")
+    wait_until(lambda: served() == "1.1", "the repair by the timer")
+    follower.must("systemctl disable --now p2p-repair.timer")
+
     follower.cut_power()
     publisher.reboot()
     publish("1.2")
