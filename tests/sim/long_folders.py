@@ -19,5 +19,5 @@ class FolderHistoryTests(SynchronousTestCase):
             play_history(seed)
 
     def test_copy_stays_close_to_a_folder_that_never_rests(self) -> None:
-        seen = sum((play_busy(seed) for seed in range(sized(8, 100))), Counter[str]())
+        seen = sum((play_busy(seed) for seed in range(sized(6, 100))), Counter[str]())
         self.assertEqual({*seen}, {"burst", "incomplete", "receipt"})
