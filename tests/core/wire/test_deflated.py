@@ -88,6 +88,19 @@ class DeflateTests(SynchronousTestCase):
 
         self.assertEqual(size(0, 0) + size(1, 1), size(0, 1) + size(1, 0))
 
+    def test_random_text_of_one_origin_does_not_prevent_compressing_that_of_another(self):
+        noise, dots = (
+            Puppet(1).bundle(1, b64encode(Random(1).randbytes(9_000)).decode()),
+            Puppet(2).bundle(1, "." * 9_000),
+        )
+        for lines in [noise, dots], [dots, noise]:
+            self.assertEqual(inflate(deflate(lines)), lines)
+
+    def test_frame_that_saves_less_than_a_tenth_is_not_used(self):
+        noise = b64encode(Random(1).randbytes(4_500)).decode()
+        self.assertIsNone(deflate([Puppet(1).bundle(1, noise + "." * 600)]))
+        self.assertIsNotNone(deflate([Puppet(1).bundle(1, noise + "." * 1_500)]))
+
     def test_image_in_the_middle_does_not_prevent_compression(self):
         image = b64encode(Random(1).randbytes(20_000)).decode()
         self.assertIsNotNone(deflate([Puppet(1).bundle(1, image.center(90_000, "."))]))
