@@ -6,6 +6,9 @@ root of its entries. After an outage of all peers, one that finds no member to r
 that it has confirmed.
 
 The invariants of `tests.nodes.dictionary.schedules` apply too.
+
+A quarter of the seeds have a second plan, in which a feed of writes keeps the logs full. Before it stops, each copy
+must follow it, and `when_complete` must succeed for a new dictionary beside a peer that keeps crashing.
 """
 
 from __future__ import annotations
@@ -16,11 +19,16 @@ import random
 import sys
 from collections import Counter
 
+import attrs
+
 from tests.nodes.dictionary.schedules import CONFIG, Schedule, entries_of, lacking
 from tests.sim.seed_runner import run_seeds
+from twisted_p2p import NotCaughtUp
 from twisted_p2p.nodes.dictionary.lww_map import Entry, LwwMap
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.sim.core_checks import members_known
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
+from twisted_p2p.sim.feeds import Feed, catch_up_limit, wait_until_live
 from twisted_p2p.sim.fuzz import FuzzResult, draw_compression
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
@@ -28,6 +36,8 @@ STEPS = ["write"] * 6 + ["complete", "close", "visit", "stop", "kill", "freeze",
 ENDINGS = ("stay open", "close", "leave", "mixed")
 """What the peers that have opened the dictionary do when the faults end."""
 QUIET_LIMIT = 1_500
+FEED_KEY, FEED_STEPS, FEED_PAUSE = "feed", 10, 8
+"""The key that a feed writes; the most steps that its plan keeps, and their longest pause."""
 
 
 def copy_of(node):
@@ -126,6 +136,94 @@ class KeeperSchedule(Schedule):
                 self.violations.append(f"hashes: peer {number} advertises another root than that of its entries")
 
 
+class FeedSchedule(KeeperSchedule):
+    """A schedule with a further peer, which writes the time at a steady rate, and has no faults but partitions."""
+
+    def __init__(self, plan):
+        super().__init__(plan.seed)
+        self.network.world.config, self.network.world.latency = plan.config, plan.latency
+        for peer in self.network.world.peers:
+            peer.config = peer.log.config = plan.config
+        for number in range(len(self.nodes)):  # The restart applies the settings.
+            self.kill(number)
+            self.start(number)
+        self.feed, self.writer = plan.feed, self.network.node()
+        self.network.settle()
+        copy, world = self.writer.dictionary("d"), self.network.world
+        self.stop_feed = self.feed.start(world, lambda: copy.set(FEED_KEY, world.now))
+
+    def split(self, _):
+        left = self.random.sample(self.nodes, len(self.nodes) // 2)
+        self.network.partition(left, [self.writer, *(node for node in self.nodes if node not in left)])
+
+    def join(self, number):
+        if len(self.nodes) < 4:  # A feed is slow to simulate.
+            super().join(number)
+
+    def outage(self, number):
+        """Take one peer away until the feed has replaced the content of the logs."""
+        self.random.choice([self.kill, self.stop, self.split])(number)
+        self.network.advance(self.feed.cover + self.random.uniform(2, 10))
+
+    def end_faults(self, ending):
+        self.network.heal()
+        for number in sorted(self.down):
+            self.start(number)
+        world = self.network.world
+        for _ in range(QUIET_LIMIT):
+            if members_known(world, world.running):
+                world.run(1)
+        self.violations += wait_until_live(world, catch_up_limit(CONFIG), self.newest)
+        self.check_completion_beside_crashes()
+        self.stop_feed()
+        self.nodes.append(self.writer)
+        self.confirmed.append({FEED_KEY: entries_of(self.writer)[FEED_KEY]})
+        super().end_faults(ending)
+
+    def newest(self):
+        """Return the time in each copy. This opens them, because only an open copy applies each write at once."""
+        return {f"peer {number}": node.dictionary("d").get(FEED_KEY, 0.0) for number, node in enumerate(self.nodes)}
+
+    def check_completion_beside_crashes(self):
+        """Open a dictionary that has no complete copy, while a peer without a data directory keeps crashing."""
+        network, crashing = self.network, []
+
+        def crash():
+            if crashing:
+                network.kill(crashing.pop())
+            network.world.callLater(1, lambda: crashing.append(network.node(join=[self.writer])))
+
+        stop_crashes = attrs.evolve(self.feed, rate=1 / self.random.choice([3, 5])).start(network.world, crash)
+        network.advance(self.random.uniform(4, 10))
+        writer, reader = self.random.sample(self.nodes, 2)
+        network.result(writer.dictionary("new").set("key", 1))
+        copy, limit = reader.dictionary("new"), catch_up_limit(CONFIG)
+        try:
+            network.result(copy.when_complete(limit), limit + 1)
+        except NotCaughtUp as error:
+            self.violations.append(f"completion: beside a crashing peer, when_complete raises {error}")
+        else:
+            if "key" not in copy:
+                self.violations.append("completeness: beside a crashing peer, the copy lacks a member's key")
+        stop_crashes()
+        network.advance(1)
+        network.kill(crashing.pop())
+
+
+def add_feed(plan: FaultPlan, feed: Feed) -> FaultPlan:
+    """Return a short variant of a plan with a feed. One of its steps is an outage."""
+    *faults, ending = (step for step in plan.steps if step.what != "outage")
+    faults = faults[:FEED_STEPS]
+    faults.insert(ending.chance % len(faults) + 1, FaultStep(0.0, "outage", ending.chance))
+    at, previous, steps = 0.0, 0.0, []
+    for step in (*faults, ending):
+        at += min(max(0.0, step.at - previous), FEED_PAUSE)
+        steps.append(attrs.evolve(step, at=at))
+        previous = max(previous, step.at)
+    config = attrs.evolve(plan.config, retention_count=feed.retention_count)
+    return attrs.evolve(plan, config=config, latency=feed.latency, steps=tuple(steps), feed=feed)
+
+
 def generate_plan(seed: int) -> FaultPlan:
     rng, at, steps = random.Random(f"dictionary plan {seed}"), 0.0, []
     for _ in range(rng.randint(10, 24)):
@@ -136,7 +234,7 @@ def generate_plan(seed: int) -> FaultPlan:
 
 
 def play(plan: FaultPlan) -> FuzzResult:
-    schedule, previous, ending = KeeperSchedule(plan.seed), 0.0, "stay open"
+    schedule, previous, ending = FeedSchedule(plan) if plan.feed else KeeperSchedule(plan.seed), 0.0, "stay open"
     for step in plan.steps:
         schedule.network.advance(step.at - previous)
         previous = step.at
@@ -146,7 +244,7 @@ def play(plan: FaultPlan) -> FuzzResult:
         else:
             ending = step.what.removeprefix("all ")
     schedule.end_faults(ending)
-    outcomes = ["several copies"] * (schedule.check_convergence() > 1)
+    outcomes = ["several copies"] * (schedule.check_convergence() > 1) + ["feed"] * (plan.feed is not None)
     happened = Counter([*(step.what for step in plan.steps), *outcomes])
     return FuzzResult(plan, schedule.violations, happened, schedule.network.world.events)
 
@@ -154,4 +252,4 @@ def play(plan: FaultPlan) -> FuzzResult:
 if __name__ == "__main__":
     gc.set_threshold(GARBAGE_THRESHOLD)
     logging.disable(logging.CRITICAL)
-    sys.exit(run_seeds("tests.sim.dictionary_fuzz", __doc__, generate_plan, play))
+    sys.exit(run_seeds("tests.sim.dictionary_fuzz", __doc__, generate_plan, play, add_feed=add_feed))

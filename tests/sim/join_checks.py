@@ -12,8 +12,10 @@ from typing import Any
 import attrs
 
 from tests.released import RELEASES, version_of
+from tests.sim.feed_checks import count_held, is_needless
 from twisted_p2p.core.broadcast.marks import CLOCK_TOLERANCE
 from twisted_p2p.core.broadcast.state_transfer import JOIN_ALLOWANCE
+from twisted_p2p.sim.feeds import Feed
 
 SELF_LISTED = "list", "name", "range"
 JOINERS = "address", "invitation"
@@ -110,6 +112,7 @@ class Ledger:
     world: Any
     version: str
     outages: list[Outage]
+    feed: Feed | None = None
     hosts: list[Host] = attrs.field(factory=list)
     current: dict[int, Host] = attrs.field(factory=dict)
     sent: list[tuple[Host, float]] = attrs.field(factory=list)
@@ -220,6 +223,8 @@ class Ledger:
         host.gaps.append(gap)
         now, stream = self.world.now, (gap.origin, gap.epoch)
         holders = [each for each in self.current.values() if each.peer.log.read(stream, gap.first, 1)]
+        if self.feed and not is_needless(count_held(gap, [each.peer.log for each in holders]), self.feed.rate):
+            return
         # A peer that wants no history reports what remains in doubt when it takes its first baseline.
         is_doubt = host.history == "none" and host.way not in JOINERS and not host.peer.core.has_company
         if holders and host.version == self.version and not (is_doubt or self.has_outage(now - SEARCH, now)):

@@ -17,6 +17,9 @@ oracle quotes the manual for each case that it accepts. `python -m tests.sim.joi
 The plans without faults, in which the hosts start one after another, are called *orderly*. The table of earlier
 messages describes a peer that finds one network, so it holds only there. In a *grown* plan, the neighbours of the last
 hosts lack the history that those request.
+
+A quarter of the seeds have a second plan, in which a feed from the first host keeps the logs full. The last host then
+requests history that has partly expired, and each host must follow the feed before it stops.
 """
 
 from __future__ import annotations
@@ -29,12 +32,13 @@ from typing import Any
 
 import attrs
 
-from tests.released import MINOR_RELEASES
 from tests.sim.conditions.versions import CHECKOUT, GROUP, VersionedGroup, VersionedWorld, module_of
 from tests.sim.join_checks import GROUP_MEMBER, JOINERS, SELF_LISTED, Host, Ledger, Outage
-from tests.sim.seed_runner import run_seeds
+from tests.sim.seed_runner import recent_releases, run_seeds
 from twisted_p2p import LAN
+from twisted_p2p.sim.core_checks import members_known
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
+from twisted_p2p.sim.feeds import Feed, catch_up_limit, wait_until_live
 from twisted_p2p.sim.fuzz import FuzzResult, draw_reply_share
 from twisted_p2p.sim.node_shell import SimProcess
 
@@ -49,6 +53,8 @@ MAX_HOSTS, MAX_GROWN_HOSTS, LATE_HOSTS = 12, 24, 3
 PORT = 5051
 SMALL_LOG, BURST, BURST_BYTES = 20, 30, 30_000
 """The bundles that a small log retains; and the number and size of the messages that are then sent before a stop."""
+FEED_HOSTS, FEED_PAUSE = 4, 8.0
+"""The most hosts of a plan with a feed, and its longest pause between steps while no log needs to fill."""
 
 
 @attrs.frozen
@@ -116,11 +122,26 @@ def generate_grown_plan(seed: int) -> FaultPlan:
     return FaultPlan(seed, count, LAN, rng.choice([(0.0005, 0.005), (0.01, 0.05)]), 0.0, 0.0, tuple(steps))
 
 
+def add_feed(plan: FaultPlan, feed: Feed) -> FaultPlan:
+    """Return a short variant of a plan with a feed. Its last host starts beside full logs."""
+    plan = generate_plan(plan.seed, may_grow=False)
+    count, steps, at, previous = min(plan.peers, FEED_HOSTS), [], 0.0, 0.0
+    kept = [step for step in plan.steps if int(step.what.split()[0]) < count]
+    last_start = [step for step in kept if step.what.split(" ", 1)[1] not in FAULTS][-1]
+    for step in kept:
+        at += feed.cover + 2 if step is last_start else min(step.at - previous, FEED_PAUSE)
+        steps.append(attrs.evolve(step, at=at))
+        previous = step.at
+    return attrs.evolve(plan, peers=count, latency=feed.latency, steps=tuple(steps), feed=feed)
+
+
 class Fleet:
     """Plays a plan, and records it in a ledger for the main network and in one for the group."""
 
     def __init__(self, plan: FaultPlan, version: str) -> None:
         self.plan, self.version, self.conditions = plan, version, Conditions.of(plan.seed)
+        if plan.feed:  # The table of earlier messages needs logs that retain everything.
+            self.conditions = attrs.evolve(self.conditions, is_orderly=False, has_small_logs=False)
         self.world = VersionedWorld(plan.seed, network="p2p", latency=plan.latency)
         self.world.groups[GROUP] = VersionedGroup(self.world)
         # A peer detects that it is behind NAT when it meets a peer with a public address.
@@ -128,9 +149,10 @@ class Fleet:
         self.addresses = [(f"{network}.{number}.1", PORT) for number in range(plan.peers)]
         self.world.names["fleet.example"] = [address for address, _ in self.addresses]
         self.outages: list[Outage] = []
-        self.main, self.group = (Ledger(self.world, version, self.outages) for _ in range(2))
+        self.main, self.group = (Ledger(self.world, version, self.outages, plan.feed) for _ in range(2))
         self.natted, self.is_grown = self.draw_natted(), plan.peers > MAX_HOSTS
         self.quiet_at = self.world.now + max((step.at for step in plan.steps), default=0) + 10
+        self.stalls = list[str]()
 
     def draw_natted(self) -> set[int]:
         """Return the hosts that are behind NAT. They dial a contact, and no other host needs to dial them."""
@@ -141,12 +163,16 @@ class Fleet:
 
     def play(self) -> None:
         world, began = self.world, self.world.now
+        stop_feed = self.plan.feed and self.plan.feed.start(world, self.write_feed)
         for step in self.plan.steps:
             world.run(max(0.0, began + step.at - world.now))
             number, what = step.what.split(" ", 1)
             (self.disturb if what in FAULTS else self.start)(int(number), what, random.Random(step.chance))
         while (left := max([self.quiet_at, *(each.ended for each in self.outages)]) - world.now) >= 0:
             world.run(min(left + 1, 5))
+        if stop_feed:
+            self.check_feed()
+            stop_feed()
         for _ in range(60):
             if not self.check_rule():
                 break
@@ -157,16 +183,56 @@ class Fleet:
             return []  # A shrunk plan may lack the host that connects the others. A drawn plan starts them all.
         return self.main.check_rule() + self.group.check_rule()
 
+    # --- the feed
+
+    def feed_source(self) -> tuple[Ledger, Host | None]:
+        """Return the network of the feed, which is the group if there is one, and its sender there."""
+        ledger = self.group if self.conditions.has_group else self.main
+        return ledger, ledger.current.get(self.main.hosts[0].number) if self.main.hosts else None
+
+    def write_feed(self) -> None:
+        ledger, sender = self.feed_source()
+        if sender is not None and self.is_active(sender) and self.is_active(self.main.current[sender.number]):
+            self.send(ledger, sender)
+
+    def check_feed(self) -> None:
+        """Check that each host follows the feed, once all have found each other."""
+        if len(self.main.current) < self.plan.peers:
+            return  # See `check_rule`.
+
+        def are_acquainted() -> bool:
+            hosts = [*self.feed_source()[0].current.values()]
+            is_ready = len(hosts) == self.plan.peers and all(map(self.is_active, hosts))
+            return is_ready and not members_known(self.world, [host.peer for host in hosts])
+
+        for _ in range(300):
+            if not are_acquainted():
+                self.world.run(1)
+        ledger, sender = self.feed_source()
+
+        def newest_at(host: Host) -> float:
+            values = (each.value[0] for each, _ in reversed(host.messages) if each.origin == sender.peer.peer)
+            return next((ledger.sent[value][1] for value in values), 0.0)
+
+        readers = [host for host in ledger.current.values() if host is not sender and host.version == self.version]
+        self.stalls = wait_until_live(
+            self.world, catch_up_limit(LAN), lambda: {str(host): newest_at(host) for host in readers}
+        )
+
     # --- the hosts
 
     def start(self, number: int, way: str, rng: random.Random) -> None:
         version, history = self.version, rng.choice(["", "", "", "", "none", *HISTORIES])
         if self.is_grown:
             history = rng.choice([*LATE_HISTORIES] if number >= self.plan.peers - LATE_HOSTS else ["", "", "none"])
+        if self.plan.feed and len(self.main.current) == self.plan.peers - 1:
+            history = rng.choice(["all", "all", "all", history])
         may_be_older = self.conditions.has_older_releases and way in ("genesis", "list", "address", "discovery")
         if may_be_older and rng.random() < 0.5:
-            version = rng.choice(MINOR_RELEASES[-2:]).name
+            version = rng.choice(recent_releases()).name
         settings = {"retention_count": SMALL_LOG} if self.conditions.has_small_logs else {}
+        if self.plan.feed:
+            settings = {"retention_count": self.plan.feed.retention_count}
         options = self.world._register(version, **settings)
         if number in self.natted:
             peer = self.world.add(address=(f"192.168.{number}.1", PORT), home=f"20.0.{number}.1", **options)
@@ -298,6 +364,8 @@ class Fleet:
 
     def disturb(self, number: int, fault: str, rng: random.Random) -> None:
         world, host, seconds = self.world, self.main.current.get(number), rng.choice([1, 4, 15, 80])
+        if self.plan.feed:
+            seconds = min(seconds, self.plan.feed.cover + 5)
         if host is None or not host.peer.running or host.peer.frozen or host.is_stopping:
             return
         if fault == "stop":
@@ -367,13 +435,13 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
     """Run a plan, and check the hosts of `version`: the checkout, or a release."""
     fleet = Fleet(plan, version)
     fleet.play()
-    violations = fleet.check_rule()
+    violations = fleet.stalls + fleet.check_rule()
     if fleet.conditions.is_orderly and len(fleet.main.hosts) == plan.peers:
         violations += fleet.main.check_table() + fleet.main.check_history() + fleet.group.check_history()
     happened = Counter(step.what.split(" ", 1)[1] for step in plan.steps)
     happened.update({name: 1 for name, is_drawn in attrs.asdict(fleet.conditions).items() if is_drawn})
     happened.update({"behind NAT": len(fleet.natted), "over five hosts": int(plan.peers > 5)})
-    happened["grown"] = int(fleet.is_grown)
+    happened["grown"], happened["feed"] = int(fleet.is_grown), int(plan.feed is not None)
     for ledger in fleet.main, fleet.group:
         violations += ledger.check_marks(happened) + ledger.false_gaps + ledger.check_senders() + ledger.check_replies()
         for host in ledger.hosts:
@@ -382,5 +450,9 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
     return FuzzResult(plan, violations, happened, fleet.world.events)
 
 
+def releases_of(plan: FaultPlan) -> list[str]:
+    return [each.name for each in recent_releases() if Conditions.of(plan.seed).has_older_releases]
+
+
 if __name__ == "__main__":
-    sys.exit(run_seeds("tests.sim.join_fuzz", __doc__, generate_plan, play))
+    sys.exit(run_seeds("tests.sim.join_fuzz", __doc__, generate_plan, play, add_feed=add_feed, releases_of=releases_of))

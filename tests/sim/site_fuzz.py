@@ -24,7 +24,7 @@ from collections import Counter
 from functools import partial
 
 from tests import withheld
-from tests.sim import site_model
+from tests.sim import known_failures, site_model
 from tests.sim.conditions.versions import CHECKOUT
 from tests.sim.sites import PORTLESS_RELEASE, RELEASE, Call, Site
 from twisted_p2p import WORKERS
@@ -272,9 +272,11 @@ def main() -> int:
         except Exception as error:  # noqa: BLE001  # the other seeds still run
             result = FuzzResult(generate_plan(seed), [f"raised {error!r}"], Counter(), 0)
         occurred.update(what for what, times in result.happened.items() if times)
-        if result.violations:
+        command = f"{parser.prog} --first {seed} --seeds 1{f' --release {options.release}' if options.release else ''}"
+        if result.violations and not known_failures.report("site_fuzz", result.violations, command):
             bad += 1
-            print(f"seed {seed}: {result.violations[0]} ({len(result.violations)} in all)", flush=True)
+            print(f"seed {seed}: {result.violations[0]} ({len(result.violations)} in all)")
+            print(f"  to reproduce: {command} --shrink", flush=True)
             if options.shrink:
                 print(*shrink(result.plan, run).steps, sep="\n")
     print(f"{options.seeds} seeds starting at {options.first}: {bad} fail. Seeds per step and outcome:")

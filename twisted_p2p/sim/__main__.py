@@ -34,6 +34,7 @@ from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
 from twisted_p2p.sim.fault_plan import describe
 from twisted_p2p.sim.faults import FAULTS
+from twisted_p2p.sim.feeds import FEEDS_HELP, select_runs
 from twisted_p2p.sim.paper import runner as papers
 from twisted_p2p.sim.paper.plots import NoMatplotlib, draw
 from twisted_p2p.sim.scenario_runner import MAX_VIOLATIONS_SHOWN, play, report
@@ -62,6 +63,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     fuzzing.add_argument(
         "--peers", type=int, default=fuzz.PEERS, help="initial number of peers (at least 4; default: %(default)s)"
     )
+    fuzzing.add_argument("--feeds", action="store_true", help=FEEDS_HELP)
     paper = commands.add_parser("paper", help="reproduce the experiments of the papers")
     paper.add_argument(
         "--peers",
@@ -102,7 +104,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if options.command == "eclipse":
         return _eclipse(options)
     if options.command == "fuzz":
-        return _fuzz(options.first, options.seeds, options.peers)
+        return _fuzz(options.first, options.seeds, options.peers, options.feeds)
     kinds = {"all": [name for name in SCENARIOS if name not in ATTACKS], "attacks": ATTACKS}
     names = kinds.get(options.name, [options.name])
     return max(_run(name, options.peers, options.seed, options.seeds, options.at_home) for name in names)
@@ -120,20 +122,21 @@ def _run(name: str, peers: int, first: int, seeds: int, at_home: float) -> int:
     return code
 
 
-def _fuzz(first: int, seeds: int, peers: int) -> int:
-    occurred: Counter[str] = Counter(dict.fromkeys((*FAULTS, *fuzz.OUTCOMES), 0))
+def _fuzz(first: int, seeds: int, peers: int, only_feeds: bool) -> int:
+    occurred: Counter[str] = Counter(dict.fromkeys(() if only_feeds else (*FAULTS, *fuzz.OUTCOMES), 0))
     bad, events, begin = 0, 0, time.perf_counter()
-    for seed in range(first, first + seeds):
-        result = fuzz.play(fuzz.generate_plan(seed, peers))
+    for number, (seed, feed) in enumerate(select_runs(first, seeds, only_feeds), 1):
+        plan = fuzz.generate_plan(seed, peers)
+        result = fuzz.play(plan if feed is None else fuzz.add_feed(plan, feed))
         occurred.update({what: 1 for what, times in result.happened.items() if times})
         events += result.events
         if result.violations:
             bad += 1
             print(f"seed {seed}", *_format_violations(result), "  shrinking the plan...", sep="\n", flush=True)
             print(_format_failure(seed, peers, result), flush=True)
-        if (seed - first) % 50 == 49:
+        if number % 50 == 0:
             took = time.perf_counter() - begin
-            print(f"  {seed - first + 1} of {seeds} seeds, {events / took:,.0f} events a second", file=sys.stderr)
+            print(f"  {number} plans up to seed {seed}, {events / took:,.0f} events a second", file=sys.stderr)
     print(f"{seeds} seeds starting at {first}, {peers} peers: {bad} violate the contract. Seeds per fault and outcome:")
     for what, number in occurred.items():
         print(f"  {number:6} {what}")
@@ -183,7 +186,8 @@ def _format_violations(result: fuzz.FuzzResult) -> list[str]:
 def _format_failure(seed: int, peers: int, result: fuzz.FuzzResult) -> str:
     short = fuzz.play(fuzz.shrink(result.plan))
     lines = ["  minimal plan:", describe(short.plan), *_format_violations(short)]
-    lines += [f"  to reproduce: python -m twisted_p2p.sim fuzz --first {seed} --seeds 1 --peers {peers}"]
+    options = f"--first {seed} --seeds 1 --peers {peers}{' --feeds' if result.plan.feed else ''}"
+    lines += [f"  to reproduce: python -m twisted_p2p.sim fuzz {options}"]
     return "\n".join(lines)
 
 

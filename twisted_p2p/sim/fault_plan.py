@@ -13,6 +13,7 @@ from twisted_p2p.core.actions import PollUpdate, RequestReceived
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shell_interface import ApplicationEvent
 from twisted_p2p.sim.fake_signatures import CheapSigner
+from twisted_p2p.sim.feeds import Feed
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
@@ -54,6 +55,8 @@ class FaultPlan:
     """The steps of a second phase with validators and bans, which starts once the network has settled."""
     expulsion_steps: tuple[FaultStep, ...] = ()
     """The steps of a last phase with a member list, expulsions and restores."""
+    feed: Feed | None = None
+    """The feed that runs during `steps`, and until all peers are live."""
 
 
 def describe(plan: FaultPlan) -> str:
@@ -67,6 +70,7 @@ def describe(plan: FaultPlan) -> str:
         f"  {plan.peers} peers, latency {plan.latency[0]:g} to {plan.latency[1]:g} s, {plan.bandwidth:g} bytes/s, "
         f"{plan.loss:.0%} packet loss, {plan.at_home:.0%} of the newcomers behind NAT",
         f"  {', '.join(unusual)}",
+        *([f"  a feed of {plan.feed.rate:g} bundles per second"] if plan.feed else []),
         *(f"  {step}" for step in plan.steps),
         *(f"  with validators: {step}" for step in plan.validation_steps),
         *(f"  with a member list: {step}" for step in plan.expulsion_steps),

@@ -38,7 +38,7 @@ def inject_fault(play: PlanRunner, step: FaultStep) -> None:
         play.replace_peer(first, same_key=False)
     while len(play.world.running) < 3:
         play.join(play.world.add())
-    FAULTS[step.what](play, random.Random(f"{play.plan.seed} {step.chance}"))
+    (FEED_FAULTS.get(step.what) or FAULTS[step.what])(play, random.Random(f"{play.plan.seed} {step.chance}"))
 
 
 @fault
@@ -253,6 +253,24 @@ def _reboots_while_a_reader_is_away(play: PlanRunner, rng: random.Random) -> Non
         play.later(rng.uniform(0, 8), reboot)
     play.later(rng.uniform(4, 20), lambda: play.restart_peer(reader))
 
+
+def _absence_beyond_the_logs(play: PlanRunner, rng: random.Random) -> None:
+    """Take the youngest peer away until the feed has replaced the content of the logs."""
+    assert play.plan.feed is not None
+    world, peer = play.world, play.world.running[-1]
+    begin, end = rng.choice(
+        (
+            (peer.kill, partial(play.restart_peer, peer)),
+            (peer.freeze, peer.thaw),
+            (partial(world.unplug, peer), partial(world.plug, peer)),
+        )
+    )
+    begin()
+    play.later(play.plan.feed.cover + rng.uniform(2, 10), end)
+
+
+FEED_FAULTS: dict[str, Fault] = {"absence beyond the logs": _absence_beyond_the_logs}
+"""The faults that need a plan with a feed."""
 
 RECOVERY_FAULTS = (
     "power failure of many",

@@ -1,6 +1,6 @@
 """Fuzzes an indexer that resumes with `all_messages(after=offsets)`, in virtual time.
 
-    python -m tests.nodes.archive.fuzz_indexer [--first 0] [--seeds 1000] [--verbose]
+    python -m tests.nodes.archive.fuzz_indexer [--first 0] [--seeds 1000] [--feeds] [--verbose]
 
 Each seed kills, suspends, slows down and wipes the indexer, partitions the network, makes archives lag, restart, break
 and start late, cuts the power of senders, and broadcasts invalid messages and replies. Some seeds have long round
@@ -9,6 +9,10 @@ trips, a sender that never pauses, or archives that respond like release 1.10.0.
 At the end, the indexer must have each archived message once, in its sender's order and after the message that it names,
 and no gap that an archive could have filled. It must also follow a steady feed promptly, beside a broken replica and
 without any archive. A livelock fails its seed.
+
+A quarter of the seeds have a second run, in which a feed never pauses, so that the logs are full. One of two
+archives may then be slow, and a sender may have left before both. The indexer must have processed everything, and
+follow the feed, before that stops and while the archive is still slow.
 
 Each case that the checks accept cites the sentence that tells the user. It is in the archive guide, or for an archive
 of release 1.10.0 in the changelog's "Networks with older peers", to which the guide links.
@@ -21,7 +25,7 @@ import random
 import sys
 import traceback
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -30,13 +34,16 @@ from twisted.internet.defer import Deferred
 from twisted.logger import globalLogBeginner
 
 from tests.nodes.archive.indexer import Feed, Indexer, LaggingArchive, StepBudget
-from twisted_p2p import LAN, ArchiveBehind, Gap, History, Message, Node
+from tests.sim import known_failures
+from tests.sim.seed_runner import command_for
+from twisted_p2p import LAN, ArchiveBehind, Config, Gap, History, Message, Node
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.queries import positions_of
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.nodes.archive import page_server
 from twisted_p2p.nodes.archive.bundle_ranges import BundlePosition
 from twisted_p2p.nodes.codec.messages import decode
+from twisted_p2p.sim import feeds
 from twisted_p2p.sim.fuzz import draw_reply_share
 from twisted_p2p.testing import MemoryNetwork
 
@@ -53,10 +60,21 @@ DISTANT, FEED_RATE = (0.08, 0.09), 8
 """A latency in seconds, and messages per second, at which no page of an archive is empty."""
 STALL_MAX = 5.0
 """Seconds for which a broken replica may delay a message."""
+SLOW_QUERY, SLOW_LIMIT = 3.0, 240.0
+"""Seconds that each query of a slow replica takes, and in which the indexer must pass all holes beside it.
+
+"A hole needs the response of every archive", and the guide admits a wait of ten minutes for one.
+"""
+MODULE = "tests.nodes.archive.fuzz_indexer"
 
 
 class Run:
     """One seed."""
+
+    released_share = 0.4
+    """The share of the archives that respond like release 1.10.0."""
+    histories: Sequence[History | None] = History(), History(), None
+    """The history that an archive requests."""
 
     def __init__(self, seed: int) -> None:
         self.rng = rng = random.Random(seed)
@@ -68,8 +86,7 @@ class Run:
         self.has_feed = self.feed_rng.random() < 0.3
         if self.has_feed:  # The send window of a smaller log would pause the feed.
             config = attrs.evolve(config, retention_count=max(60, config.retention_count))
-        self.network = MemoryNetwork(seed, config=config, **({"latency": DISTANT} if self.has_feed else {}))
-        StepBudget(self.network, limit=30_000 if self.has_feed else 10_000)
+        self.network = self.make_network(seed, config)
         self.hub = self.network.node()
         self.senders = [self.hub, self.network.node()]
         self.nodes = [*self.senders]
@@ -98,13 +115,21 @@ class Run:
         self.indexer.on_item = self._on_item
         self.violations = list[str]()
 
-    def play(self) -> list[str]:
-        """Run the schedule, and return the violations."""
-        self.network.settle()
+    def make_network(self, seed: int, config: Config) -> MemoryNetwork:
+        network = MemoryNetwork(seed, config=config, **({"latency": DISTANT} if self.has_feed else {}))
+        StepBudget(network, limit=30_000 if self.has_feed else 10_000)
+        return network
+
+    def begin(self) -> None:
         if self.rng.random() < 0.6:
             self.add_archive()
         self.send()
         self.start_indexer(self.new_node(start=False))
+
+    def play(self) -> list[str]:
+        """Run the schedule, and return the violations."""
+        self.network.settle()
+        self.begin()
         faults = [self.kill_indexer] * 3 + [self.lag_archive] * 3 + [self.add_archive, self.kill_archive] * 2
         faults += [self.partition, self.cut_power] * 2 + [self.suspend_indexer, self.slow_down, self.visit]
         long_step = self.rng.randrange(STEPS) if self.is_forgetful else None
@@ -231,8 +256,10 @@ class Run:
         # A reader does not wait for an archive that is down once peers "forget it after `departed_keep`".
         if len(self.archives) < (1 if self.is_forgetful else 2):
             self.note("late archive" if self.sent else "archive")
-            node = self.new_node(about={"roles": "archive"}, history=self.rng.choice([History(), History(), None]))
-            self.archives.append(LaggingArchive(self.network, node, is_released=self.rng.random() < 0.4))
+            node = self.new_node(about={"roles": "archive"}, history=self.rng.choice(self.histories))
+            self.archives.append(
+                LaggingArchive(self.network, node, is_released=self.rng.random() < self.released_share)
+            )
             self.network.advance(4 if self.has_feed else 1)
             self.established += 1
 
@@ -359,6 +386,9 @@ class Run:
         self.network.advance(16)
         stalled = max((now - max(sent, began) for sent, now in delays), default=16)
         if max(stalled, self.network.world.now - delays[-1][1] if delays else 0) > STALL_MAX + 1:
+            if self.waits_for_silent_sender():
+                self.violations.append(known_failures.SILENT_SENDER)
+                return
             self.violations.append("a broken replica has stalled the indexer")
         for archive in self.archives:
             archive.kill()
@@ -366,6 +396,20 @@ class Run:
         feed.stop()
         if not delays or self.network.world.now - delays[-1][0] > STALL_MAX:
             self.violations.append("beside a steady feed, the indexer has never switched to its log")
+
+    def waits_for_silent_sender(self) -> bool:
+        """Run until the stalled indexer raises an error. Return whether that blames only a released archive."""
+        errors, known = self.indexer.errors, len(self.indexer.errors)
+        released = [each.node.peer for each in self.archives if each.is_released]
+        if not (released and self.network.world.run_until(lambda: errors[known:], LONG_PAUSE)):
+            return False
+        error, others = errors[known], [each.node.peer for each in self.archives if not each.is_released]
+        is_silent = isinstance(error, ArchiveBehind) and all(gap.origin != self.hub.peer for gap in error.gaps)
+        return (
+            is_silent
+            and any(each in str(error) for each in released)
+            and not any(each in str(error) for each in others)
+        )
 
     def unprocessed(self) -> set[BundlePosition]:
         """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost.
@@ -451,10 +495,78 @@ class Run:
                     self.violations.append(f"{gap} is false: an archive has seq {position[2]}")
 
 
-def run_seed(seed: int) -> Run:
-    """Play one seed with small pages."""
-    page_bytes, page_server.PAGE_BYTES = page_server.PAGE_BYTES, 2_000
-    run = Run(seed)
+class FeedRun(Run):
+    """A seed in which the hub never pauses. Its archives all run the checkout."""
+
+    released_share = 0.0
+
+    def __init__(self, seed: int, feed: feeds.Feed) -> None:
+        self.feed = feed
+        super().__init__(seed)
+        self.is_forgetful = self.has_feed = False
+        if self.feed_rng.random() < 0.5:
+            self.histories = [None]  # The messages of the first visitor are then in no archive.
+
+    def make_network(self, seed: int, config: Config) -> MemoryNetwork:
+        config = attrs.evolve(LAN, retention_count=self.feed.retention_count, ban_time=5.0, ban_max=10.0)
+        network = MemoryNetwork(seed, config=config, latency=self.feed.latency)
+        StepBudget(network, limit=30_000)
+        return network
+
+    def begin(self) -> None:
+        self.recorded.add(self.hub)
+        Deferred.fromCoroutine(self.record(self.hub))
+        self.stop_feed = self.feed.start(self.network.world, lambda: self.hub.broadcast(0, "entry"))
+        visitor = self.new_node()
+        self.network.advance(3)
+        while visitor not in self.recorded:
+            self.send([visitor])
+        self.network.advance(1)
+        self.network.kill(visitor)
+        self.network.advance(self.feed.cover + 2)
+        super().begin()
+
+    def finish(self) -> None:
+        for subject in [*self.repairs]:
+            self.repair(subject)
+        while len(self.archives) < self.feed_rng.choice([1, 2, 2]):
+            self.add_archive()
+        # "A hole needs the response of every archive", and a new one first copies the others.
+        self.network.advance(REDISCOVERY)
+        world, limit = self.network.world, feeds.catch_up_limit(LAN)
+        if not world.run_until(lambda: not any(each.writer.is_filling for each in self.archives), 2 * limit):
+            self.violations.append("stall: beside a feed, an archive does not finish copying the history")
+        if len(self.archives) > 1 and self.feed_rng.random() < 0.7:
+            self.slow_down_archive()
+            limit = SLOW_LIMIT
+        newest = partial(self.newest, self.unprocessed())
+        self.violations += feeds.wait_until_live(world, limit, newest)
+        self.stop_feed()
+        super().finish()
+
+    def slow_down_archive(self) -> None:
+        """Make one replica slow, and let the indexer start again without offsets. It then meets every hole."""
+        self.note("slow replica")
+        self.feed_rng.choice(self.archives).delay = SLOW_QUERY
+        self.network.kill(self.indexer.node)
+        self.network.advance(1)
+        self.indexer.items.clear()
+        self.indexer.offsets.clear()
+        self.witnesses.clear()
+        self.start_indexer(self.restart(self.indexer.node, start=False))
+
+    def newest(self, backlog: set[BundlePosition]) -> dict[str, float]:
+        """Return until when the indexer has processed the feed and the backlog of all senders."""
+        due = (messages[-1] for each, messages in self.sent.items() if each in backlog or each[0] == self.hub.peer)
+        times = [each.time for each in due if self.indexer.offsets.get(each.stream, 0) < each.offset]
+        return {"the indexer": min(times, default=self.network.world.now)}
+
+
+def run_seed(seed: int, feed: feeds.Feed | None = None) -> Run:
+    """Play one seed. Its pages are small, unless they have to outpace a feed."""
+    page_bytes = page_server.PAGE_BYTES
+    page_server.PAGE_BYTES = 2_000 if feed is None else page_bytes
+    run = Run(seed) if feed is None else FeedRun(seed, feed)
     try:
         run.play()
     except Exception:  # noqa: BLE001  # reported with its seed
@@ -469,20 +581,23 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--seeds", type=int, default=1_000)
+    parser.add_argument("--feeds", action="store_true", help=feeds.FEEDS_HELP)
     parser.add_argument("--verbose", action="store_true", help="print the schedule of each failed seed")
     options = parser.parse_args()
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
     counts, failed = Counter[str](), 0
-    for number, seed in enumerate(range(options.first, options.first + options.seeds), 1):
-        run = run_seed(seed)
+    number = 0
+    for number, (seed, feed) in enumerate(feeds.select_runs(options.first, options.seeds, options.feeds), 1):
+        run, command = run_seed(seed, feed), command_for(MODULE, seed, feed=feed)
         counts += run.counts
-        if run.violations:
+        if run.violations and not known_failures.report(MODULE, run.violations, command):
             failed += 1
-            print(f"--first {seed} --seeds 1: {run.violations[0]}", flush=True)
+            print(f"seed {seed}: {run.violations[0]}\n  to reproduce: {command} --verbose", flush=True)
             if options.verbose:
                 print(*run.violations[1:], ", ".join(run.schedule), *run.indexer.errors[-3:], sep="\n")
-        if number % 20 == 0 or number == options.seeds:
-            print(f"{number} seeds, {failed} failed", flush=True)
+        if number % 20 == 0:
+            print(f"{number} runs up to seed {seed}, {failed} failed", flush=True)
+    print(f"{options.seeds} seeds in {number} runs, {failed} failed")
     print(", ".join(f"{name}: {count:,}" for name, count in sorted(counts.items())))
     return 1 if failed else 0
 
