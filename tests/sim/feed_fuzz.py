@@ -1,7 +1,7 @@
 """Plays one event in a network whose logs are full, and checks the peers while the senders continue.
 
 A plan has three to eight nodes, of which up to three send. The logs hold 15 to 40 seconds of their traffic, or up to
-100 with the WAN profile, and are limited by count, size, age or the share of one origin. The event is an early or late
+80 with the WAN profile, and are limited by count, size, age or the share of one origin. The event is an early or late
 return, a join with or without history, a suspension, a partition, a slow line, or the restart of a sender or a relay.
 The steps before it are optional conditions: a group, NAT, unequal logs, limited bandwidth, replies, validators that
 reject messages of a sender, and peers of the last two minor versions. Those peers are not checked.
@@ -39,8 +39,9 @@ from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
 EVENTS = (
     *("early return", "late return", "join", "join with history", "suspension", "partition", "slow line"),
-    *("restart of a sender", "restart of a relay"),
+    *("restart of a sender", "restart of a relay", "late return", "join with history"),
 )
+"""The seeds take these in turn. Those that always end with a gap occur twice."""
 CONDITIONS = {
     "group": 0.25,
     "NAT": 0.3,
@@ -51,7 +52,7 @@ CONDITIONS = {
     "older peers": 0.25,
 }
 """The share of plans that have each condition."""
-LIMITS = "limit by count", "limit by size", "limit by age", "limit by share"
+LIMITS = "limit by count", "limit by count", "limit by size", "limit by age", "limit by share"
 WAN_SHARE = 0.2
 MAX_DELIVERIES = 2_000
 """The most bundles in all logs together. It keeps a seed at about two CPU seconds."""
@@ -63,10 +64,10 @@ def generate_plan(seed: int) -> FaultPlan:
     """Draw a plan. Its feed is the traffic of all senders together, and its last step is the event."""
     rng, event = random.Random(f"feeds {seed}"), EVENTS[seed % len(EVENTS)]
     is_wan, peers = rng.random() < WAN_SHARE, rng.choice((3, 3, 4, 4, 5, 6, 8))
-    cover = rng.choice((40, 70, 100) if is_wan else (15, 25, 30, 40))
+    cover = rng.choice((40, 70, 80) if is_wan else (15, 25, 25, 30, 40))
     rate = min(30, MAX_DELIVERIES // (cover * peers))
     # In most plans, a log drops at least one bundle in each round trip.
-    rtt = min(0.6 if is_wan else 0.3, rng.choice((0.02, 0.5, 1, 1.5, 2, 3)) / rate)
+    rtt = min(0.6 if is_wan else 0.4, rng.choice((0.05, 0.5, 1.5, 2, 2, 3, 3, 5)) / rate)
     names = [rng.choice(LIMITS), *(name for name, share in CONDITIONS.items() if rng.random() < share)]
     steps = [FaultStep(0, name, rng.getrandbits(32)) for name in names]
     steps.append(FaultStep(cover, event, rng.getrandbits(32)))
@@ -364,7 +365,7 @@ def results_of(deferred: Deferred[Any]) -> list[Any]:
 
 
 def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
-    """Run a plan, and check the hosts of `version`: the checkout, or a release. A logged exception is a violation too."""
+    """Run a plan, and check the hosts of `version`: the checkout, or a release. A logged exception fails it."""
     run = Run(plan, version)
 
     def on_log(event: Any) -> None:

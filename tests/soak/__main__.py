@@ -75,6 +75,8 @@ def print_verdict(directory: RunDirectory) -> int:
     for op in ("read", "ask", "folder", "archive", *GROUPS):
         if times := [record["seconds"][op] for record in select(nemesis, "recovery") if op in record["seconds"]]:
             print(f"Recovery of {op}: median {statistics.median(times):.1f} s, worst {max(times):.1f} s")
+    for record in select(nemesis, "full logs"):
+        print("Live beside full logs:", ", ".join(f"{name} after {at} s" for name, at in record["seconds"].items()))
     print("Messages marked as late after a power failure or restore of their sender:", report.counts["late"])
     for finding in report.violations:
         print("Violation:", finding)

@@ -19,6 +19,7 @@ requirements are:
 - Requests: Replies are correct, and no request is handled twice. A tunnel delivers its whole reply, or a reset.
 - Dictionary: All copies converge, and no committed write to a key with one writer is lost.
 - Folder: All copies equal the source, without conflict copies, even after power failures and restores.
+- Full logs: In the last phase, each reader follows the feed in time, and has each bundle in order, or a gap for it.
 - Processes: No peer exits by itself or logs a traceback. No call exceeds its timeout by more than `--grace` seconds.
 """
 

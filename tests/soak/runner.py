@@ -21,6 +21,7 @@ from tests.live.netlab import NoLab, error_text
 from tests.soak.checker import TRANSIENT_KINDS, Snapshot, check_directory
 from tests.soak.cluster import Cluster, Machine
 from tests.soak.disk import Disk, run
+from tests.soak.feed_phase import run_feed_phase
 from tests.soak.history import NEMESIS, RunDirectory
 from tests.soak.nemesis import Nemesis
 from tests.soak.options import (
@@ -53,7 +54,7 @@ NEVER_CONVERGES = {
 
 
 def conduct(cluster: Cluster, options: argparse.Namespace) -> None:
-    """Start the peers, inject the faults, wait for convergence, and stop the peers."""
+    """Start the peers, inject the faults, wait for convergence, stop the peers, and run the phase with full logs."""
     directory = cluster.directory
     directory.source.mkdir()
     editor = threading.Thread(target=edit_folder, args=(directory,), daemon=True)
@@ -70,6 +71,8 @@ def conduct(cluster: Cluster, options: argparse.Namespace) -> None:
     for machine in cluster.machines.values():
         cluster.stop(machine)
         run("cp", "-a", machine.disk.path, directory.root / f"{machine.host}.final")
+    if not options.plant:
+        run_feed_phase(cluster)
 
 
 def inject_faults(nemesis: Nemesis, directory: RunDirectory, options: argparse.Namespace) -> None:

@@ -32,6 +32,7 @@ def test_guarantees_hold_after_a_restore_and_after_a_power_failure_while_a_reade
     soak = peers.process(*SOAK, "--script", "restore:cat,kill:dan+power:ann", "--keep", "run", name="soak")
     assert wait_for_exit(soak) == PASSED, soak.output
     assert "Faults: restore 1, kill 1, power 1\n" in soak.stdout
+    assert "Live beside full logs: " in soak.stdout
     counts = dict(re.findall(r"(\w+) (\d+)", soak.stdout.partition("Operations:")[2].splitlines()[0]))
     assert all(int(counts[op]) for op in ("ack", "read", "ask", "stream", "tunnel", "folder", "archived", *GROUPS)), (
         soak.output
