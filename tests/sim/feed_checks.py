@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-EXPIRING_TIME = 3.0
+EXPIRING_TIME = 2.0
 """The most seconds of a feed that a gap may cover although they are still held, and about to expire."""
 
 
