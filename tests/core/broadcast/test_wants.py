@@ -36,10 +36,10 @@ class ExpectedFloorTests(SynchronousTestCase):
         self.assertEqual(self.want.expected_floor(LINK, 100), 103)
 
     def test_floor_that_jumps_once_or_falls_gets_no_lead(self) -> None:
-        for floors in (100, 500), (100, 100, 500), (100, 500, 500), (100, 500, 300):
+        for floors in (100, 500), (100, 100, 500), (100, 500, 500), (100, 500, 300), (500, 300, 100):
             self.setUp()
             self.report(*floors)
-            self.assertEqual(self.want.expected_floor(LINK, 101), floors[-1])
+            self.assertEqual(self.want.expected_floor(LINK, 110), floors[-1])
 
     def test_jump_during_a_steady_rise_does_not_increase_the_lead(self) -> None:
         self.report(100, 140, 900)

@@ -11,9 +11,9 @@ class CrashingPeerTests(SynchronousTestCase):
         self.network = network = MemoryNetwork(2, latency=(0.02, 0.03))
         self.hub, self.writer, self.reader, self.crashing = (network.node() for _ in range(4))
         network.settle()
-        loop = LoopingCall(self.crash)
-        loop.clock = network.clock(self.hub)
-        loop.start(5)
+        self.loop = LoopingCall(self.crash)
+        self.loop.clock = network.clock(self.hub)
+        self.loop.start(5)
         network.advance(15)
 
     def crash(self):
@@ -21,13 +21,13 @@ class CrashingPeerTests(SynchronousTestCase):
         self.network.clock(self.hub).callLater(1, lambda: setattr(self, "crashing", self.network.node()))
 
     def write_unnoticed(self):
-        """Write a key that the reader can get only from a round: its broadcast precedes the reader's join."""
+        """Write a key that a newcomer can get only from a round, and return the newcomer's copy."""
         self.network.result(self.writer.dictionary("d").set("key", 1))
         self.network.advance(1)
-        self.reader = self.network.node()
-        self.network.result(self.reader.when_ready())
+        self.newcomer = self.network.node()
+        self.network.result(self.newcomer.when_ready())
         self.network.advance(2)
-        copy = self.reader.dictionary("d")
+        copy = self.newcomer.dictionary("d")
         self.assertEqual(dict(copy), {})
         return copy
 
@@ -53,9 +53,11 @@ class CrashingPeerTests(SynchronousTestCase):
             outcomes.add("key" in copy)
         self.assertEqual(outcomes, {True, False})
 
-    def test_round_is_repeated_if_the_own_connection_has_failed(self):
+    def test_call_outlasts_a_failure_of_the_own_connection(self):
+        self.loop.stop()  # New peers would bridge the partition.
+        self.network.advance(20)
         copy = self.write_unnoticed()
-        self.network.partition([self.reader], [self.hub, self.writer])
+        self.network.partition([self.newcomer], [self.hub, self.writer, self.reader, self.crashing])
         self.network.clock(self.hub).callLater(14, self.network.heal)
         self.network.result(copy.when_complete(60))
         self.assertEqual(dict(copy), {"key": 1})
