@@ -2,7 +2,7 @@
 
 import shutil
 
-from tests.nodes.files.peers import intercept
+from tests.nodes.files.peers import files_of, intercept
 from tests.nodes.folders.test_interference import needs_links
 from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import write_tree
@@ -50,10 +50,12 @@ class LaterVersionTests(FolderCase):
         intercept(self.ann, lambda request: {} if request.get(WHOLE) else None)
         self.assertTrue(self.counts())
 
-    def test_earlier_version_does_not_count(self):
-        self.fetch(self.share())
+    def test_earlier_version_does_not_count_even_if_the_publisher_fetches_it_too(self):
+        self.fetch(first := self.share())
         self.wait_for(self.publish({"a.txt": b"second"}))
+        self.network.result(self.ann.fetch(first, self.root / "own"))
         self.assertFalse(self.network.result(self.waiting).complete)
+        self.assertEqual(files_of(self.ann).serving.folders._awaited, [])
 
     def test_version_that_lacks_an_awaited_file_does_not_count(self):
         self.wait_for(self.share())
