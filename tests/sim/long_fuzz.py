@@ -11,6 +11,7 @@ from tests.sim.test_fuzz import BrokenCoreCase, RegressionPlanCase, command
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep, describe
 from twisted_p2p.sim.faults import FAULTS
+from twisted_p2p.sim.feeds import draw_feed
 
 SEEDS = sized(10, 100)
 """The number of seeds to run here. Use `python -m twisted_p2p.sim fuzz --seeds 2000` for more."""
@@ -53,7 +54,7 @@ class BrokenCoreTests(BrokenCoreCase):
     def test_violation_is_printed_with_minimal_plan_and_exits_with_1(self) -> None:
         """Removing any one step from the printed plan makes the contract hold."""
         plans = ((seed, fuzz.generate_plan(seed, SMALL_NETWORK)) for seed in range(20, 400))
-        short = (each for each in plans if len(each[1].steps) < 6)  # quick to find and to run
+        short = (each for each in plans if len(each[1].steps) < 6 and not draw_feed(each[0]))  # one quick plan
         seed = next(seed for seed, plan in short if fuzz.play(plan).violations)
         shrink, shrunk = fuzz.shrink, list[FaultPlan]()
 

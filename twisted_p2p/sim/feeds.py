@@ -42,14 +42,19 @@ class Feed:
 
     def start(self, world: World, write: Callable[[], object]) -> Callable[[], None]:
         """Call `write` at the feed's rate, and return the function that ends that."""
+        is_running = True
 
         def tick() -> None:
-            nonlocal timer
-            timer = world.callLater(1 / self.rate, tick)
-            write()
+            if is_running:
+                world.callLater(1 / self.rate, tick)
+                write()
 
-        timer = world.callLater(0, tick)
-        return lambda: timer.cancel()
+        def stop() -> None:
+            nonlocal is_running
+            is_running = False
+
+        world.callLater(0, tick)
+        return stop
 
 
 def draw_feed(seed: int) -> Feed | None:
