@@ -86,6 +86,8 @@ class Run:
         self.has_feed = self.feed_rng.random() < 0.3
         if self.has_feed:  # The send window of a smaller log would pause the feed.
             config = attrs.evolve(config, retention_count=max(60, config.retention_count))
+        self.join_time = 4 if self.has_feed else 1
+        """Seconds in which a new archive becomes a member at the network's latency."""
         self.network = self.make_network(seed, config)
         self.hub = self.network.node()
         self.senders = [self.hub, self.network.node()]
@@ -260,7 +262,7 @@ class Run:
             self.archives.append(
                 LaggingArchive(self.network, node, is_released=self.rng.random() < self.released_share)
             )
-            self.network.advance(4 if self.has_feed else 1)
+            self.network.advance(self.join_time)
             self.established += 1
 
     def healthy_archive(self) -> int | None:
@@ -503,7 +505,7 @@ class FeedRun(Run):
     def __init__(self, seed: int, feed: feeds.Feed) -> None:
         self.feed = feed
         super().__init__(seed)
-        self.is_forgetful = self.has_feed = False
+        self.is_forgetful, self.has_feed, self.join_time = False, False, 8
         if self.feed_rng.random() < 0.5:
             self.histories = [None]  # The messages of the first visitor are then in no archive.
 
