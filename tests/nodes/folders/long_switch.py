@@ -41,6 +41,6 @@ class DisturbanceTests(SwitchCase):
 
     @needs_links
     def test_doctor_passes_only_for_a_right_mirror_and_the_mirror_recovers(self) -> None:
-        seen = sum((play_mirror(seed) for seed in range(sized(12, 100))), Counter[str]())
+        seen = sum((play_mirror(seed) for seed in range(sized(18, 100))), Counter[str]())
         damage, uses = {"emptied", "restored", "deleted", "edited"}, {"written", "consumed", "rolled back"}
         self.assertEqual({*seen}, {*damage, *uses, "reported", "unreadable", "fitted", "full", "refused"})
