@@ -7,6 +7,7 @@ The steps before it are optional conditions: a group, NAT, unequal logs, limited
 reject messages of a sender, and peers of the last two minor versions. Those peers are not checked.
 
     stall       Within the bound of "Sizing the log" (docs/reference/guarantees.md), each peer follows each sender.
+    pause       A peer that returns or joins does not hold up the sender, which has other neighbours.
     order       Each bundle is delivered once and in order, or is inside a gap.
     needless    A gap covers little that a running peer still holds.
     calls       `when_caught_up`, `who_has` and `stopService` succeed.
@@ -83,6 +84,8 @@ class Host:
         self.number, self.rate, self.has_validator = len(run.hosts), 0.0, False
         self.newest, self.next_seq = dict[str, float](), dict[tuple[str, int], int]()
         self.last_received = self.last_sent = None
+        self.longest_wait = 0.0
+        """The longest time that a broadcast has waited for the send window."""
         self.peer = run.world.add(**run.world._register(version, **run.settings_of(self)))
         if history is not None and not run.has("group"):
             self.peer.history = history
@@ -161,7 +164,10 @@ class Host:
             is_reply = run.has("replies") and self.is_checked and self is not run.senders[0]
             after = {"after": self.last_received} if is_reply else {}
             sending = self.node.broadcast([run.world.now, text or "x" * run.size], **after)
-            sending.addCallback(partial(setattr, self, "last_sent"))
+            sending.addCallback(self._on_sent, run.world.now)
+
+    def _on_sent(self, message_id: str, called_at: float) -> None:
+        self.last_sent, self.longest_wait = message_id, max(self.longest_wait, self.run.world.now - called_at)
 
     def _advance(self, item: Any, first: int, last: int) -> None:
         stream = item.origin, item.epoch
@@ -322,6 +328,7 @@ class Run:
             return
         host = self.play_event()
         ended, received = world.now, host.peer.traffic.bytes_in
+        self.senders[0].longest_wait = 0.0
         world.run_until(lambda: host.node, limit)
         caught_up = results_of(host.node.when_caught_up(limit + STEADY_TIME))
         if stalls := wait_until_live(world, limit, self.newest):
@@ -330,6 +337,9 @@ class Run:
         copies = (host.peer.traffic.bytes_in - received) / (self.feed_bytes + 2_000)
         if copies > 3 * (world.now - ended + 1.5 * self.feed.cover):
             self.violations.append(f"cost: {host} has received {copies:.0f} seconds of traffic")
+        sender = self.senders[0]
+        if self.event.endswith(("return", "join", "history")) and sender.is_checked and sender.longest_wait > MAX_LAG:
+            self.violations.append(f"pause: {sender} has waited {sender.longest_wait:.0f} s to broadcast")
         self.check_steady_cost()
         self.check_calls(host, caught_up)
 

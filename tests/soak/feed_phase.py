@@ -29,6 +29,8 @@ NAMES = SENDER, HOLDER, RETURNER, JOINER = "sender", "holder", "returner", "join
 PORT = 5050
 RATE, RETENTION_COUNT, ROUND_TRIP = 30, 900, 0.1
 """Messages per second, the bundles in a log, and seconds. The logs outlast the search for a gap."""
+MAX_DELAY = LAN.gap_patience / 2
+"""Seconds that a message may take to the holder. It must not wait for the search of another peer."""
 
 
 def find_disorder(history: Sequence[Record]) -> list[str]:
@@ -62,13 +64,15 @@ class FeedPhase:
         self._directory.root.mkdir()
         for name in SENDER, HOLDER, RETURNER:
             self._start(name)
-            wait_until(lambda name=name: self._read(name), f"the start of the {name}")
         self._wait_until_live(HOLDER, RETURNER)
         self._kill(RETURNER)
         time.sleep(RETENTION_COUNT / RATE + 5)
         self._start(RETURNER)
         self._start(JOINER)
-        self._cluster.record("full logs", seconds=self._wait_until_live(HOLDER, RETURNER, JOINER))
+        self._cluster.record("full logs", seconds=self._wait_until_live(RETURNER, JOINER))
+        items = [item for item in select(self._read(HOLDER), "item") if item["sent"]]
+        if (delay := max(time.time() - items[-1]["t"], *(item["t"] - item["sent"] for item in items))) > MAX_DELAY:
+            self._cluster.record("violation", kind="stall", name=HOLDER, text=f"a message has taken {delay:.0f} s")
         for name in NAMES:
             self._kill(name)
             for text in find_disorder(self._read(name)):
@@ -84,25 +88,29 @@ class FeedPhase:
 
     def _start(self, name: str) -> None:
         program = [sys.executable, "-m", __name__, self._directory.root, name, self._hosts[SENDER].address]
-        log_name = f"{name}-{next(self._starts)}"
+        log_name, began = f"{name}-{next(self._starts)}", time.time()
         self._processes[name] = Process([*self._hosts[name].command, *program], self._cluster.directory.logs, log_name)
+        wait_until(lambda: self._ready_at(name) > began, f"the start of the {name}")
+
+    def _ready_at(self, name: str) -> float:
+        return max((record["t"] for record in select(self._read(name), "ready")), default=0.0)
 
     def _kill(self, name: str) -> None:
         self._processes[name].popen.send_signal(signal.SIGKILL)
         self._processes[name].popen.wait()
 
     def _wait_until_live(self, *names: str) -> dict[str, float]:
-        """Return after how many seconds each reader was live. One that is not within the bound is a violation."""
-        began, limit = time.time(), catch_up_limit(LAN)
+        """Return how many seconds after its join each reader was live. Exceeding the bound is a violation."""
+        began, limit = {name: self._ready_at(name) for name in names}, catch_up_limit(LAN)
         while True:
             time.sleep(1)
             now = time.time()
             since = {name: live_since(self._read(name), now) or now for name in names}
-            late = [name for name, at in since.items() if at > began + limit]
+            late = [name for name, at in since.items() if at > began[name] + limit]
             for name in late:
                 self._cluster.record("violation", kind="stall", name=name, text=f"not live within {limit:g} s")
             if late or max(since.values()) < now - STEADY_TIME:
-                return {name: round(max(0.0, at - began), 1) for name, at in since.items()}
+                return {name: round(max(0.0, at - began[name]), 1) for name, at in since.items()}
 
 
 def run_feed_phase(cluster: Cluster) -> None:
@@ -141,12 +149,13 @@ def main() -> None:
     )
     peer.start(PORT)
     if options.name == SENDER:
-        history.record("start")
+        history.record("ready")
         send_feed(peer)
     else:
         reader = threading.Thread(target=read_feed, args=(peer, history, cursor))
         reader.start()
         peer.join_network(f"{options.seed}:{PORT}", timeout=None)
+        history.record("ready")
         reader.join()
 
 

@@ -77,6 +77,26 @@ class SteadyFeedTests(FullLogCase):
         self.assertEqual(len(self.gaps), 1)
         self.assertLessEqual(self.needless, self.RATE)
 
+    def test_sender_continues_while_its_only_eager_neighbour_searches(self):
+        self.begin(rtt=0.1)
+        sender, reader, peer = (self.node(retention_count=300) for _ in range(3))
+        self.network.settle()
+        Feed(self.network, sender, self.RATE)
+        self.network.advance(2)
+        self.network.kill(peer)
+        self.network.advance(20)
+        self.restart(peer, [])
+        self.network.advance(3)
+        for flow in self.peers[sender].core.eager_push.flows.values():
+            if flow.link.peer == reader.peer:
+                flow.make_lazy()
+            else:
+                flow.eager = True
+                flow.wait_at(self.peers[sender].stream, 40)
+        self.watch(reader, [])
+        self.network.advance(5)
+        self.assertGreater(self.newest, self.world.now - 1)
+
     def test_gap_ends_where_the_larger_log_begins(self):
         self.begin(rtt=0.1)
         hub, sender, peer = self.node(retention_count=1500), self.node(retention_age=5.0), self.node()
