@@ -28,7 +28,7 @@ from twisted_p2p.nodes.dictionary.lww_map import Entry, LwwMap
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.sim.core_checks import members_known
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
-from twisted_p2p.sim.feeds import Feed, catch_up_limit, wait_until_live
+from twisted_p2p.sim.feeds import Feed, catch_up_limit, count_hops, wait_until_live
 from twisted_p2p.sim.fuzz import FuzzResult, draw_compression
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
@@ -173,7 +173,9 @@ class FeedSchedule(KeeperSchedule):
         for _ in range(QUIET_LIMIT):
             if members_known(world, world.running):
                 world.run(1)
-        self.violations += wait_until_live(world, catch_up_limit(CONFIG), self.newest)
+        self.violations += wait_until_live(
+            world, count_hops(world, self.newest()) * catch_up_limit(CONFIG), self.newest
+        )
         self.check_completion_beside_crashes()
         self.stop_feed()
         self.nodes.append(self.writer)

@@ -84,6 +84,14 @@ def catch_up_limit(config: Config) -> float:
     return CATCH_UP_FACTOR * config.gap_patience
 
 
+def count_hops(world: World, newest: Mapping[str, float]) -> int:
+    """Return how many peers are behind, or 1. A peer fetches what each of them holds, and searches again after that.
+
+    guarantees.md: "Peers that were cut off together may need that time for each hop."
+    """
+    return max(1, sum(at < world.now - MAX_LAG for at in newest.values()))
+
+
 def wait_until_live(world: World, limit: float, newest: Callable[[], Mapping[str, float]]) -> list[str]:
     """Run until all readers are live, and return a violation for each that is not within `limit` seconds.
 
