@@ -57,6 +57,38 @@ class LaterVersionTests(FolderCase):
         self.assertFalse(self.network.result(self.waiting).complete)
         self.assertEqual(files_of(self.ann).serving.folders._awaited, [])
 
+    def test_notice_from_before_a_revert_does_not_count(self):
+        self.fetch(first := self.share())
+        (self.source / "a.txt").rename(self.root / "a.txt")
+        self.fetch(self.share(), delete=True)
+        (self.root / "a.txt").rename(self.source / "a.txt")
+        self.wait_for(reverted := self.share())
+        self.assertEqual(reverted["folder"], first["folder"])
+        self.assertFalse(self.network.result(self.waiting).complete)
+        self.wait_for(reverted)
+        self.assertTrue(self.counts())
+
+    def test_notice_still_counts_after_an_unchanged_folder_is_shared_again(self):
+        self.fetch(self.share())
+        self.network.advance(1)
+        self.wait_for(self.share(watch=True))
+        self.assertTrue(self.successResultOf(self.waiting).complete)
+
+    @needs_links
+    def test_copy_whose_link_was_redirected_does_not_count_after_a_rollback(self):
+        def point_to(target):
+            (link := self.source / "current").unlink(missing_ok=True)
+            link.symlink_to(target)
+            return self.share()
+
+        self.fetch(first := point_to("sub"))
+        self.fetch(point_to("nothing"))
+        self.wait_for(reverted := point_to("sub"))
+        self.assertEqual(reverted["folder"], first["folder"])
+        self.assertFalse(self.network.result(self.waiting).complete)
+        self.wait_for(reverted)
+        self.assertTrue(self.counts())
+
     def test_version_that_lacks_an_awaited_file_does_not_count(self):
         self.wait_for(self.share())
         self.publish({"new": b"new"})
