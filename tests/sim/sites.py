@@ -405,6 +405,10 @@ class Process:
 
     call_soon_threadsafe = callFromThread
 
+    def call_at_exit(self, hook):
+        self.exit_hooks.append(hook)
+        return partial(self.exit_hooks.remove, hook)
+
     def create_future(self):
         return _LoopFuture(self)
 
@@ -590,7 +594,7 @@ class Site(VersionedWorld):
         patches = [
             replace(process_peer, Future=_TurnFuture, ThreadPoolExecutor=lambda *_: self.current.lifecycle, **shared),
             replace(channels, ThreadPoolExecutor=lambda *_: _TurnExecutor(self.current), time=clock, **shared),
-            replace(channels, call_at_exit=lambda hook: self.current.exit_hooks.append(hook)),
+            replace(channels, call_at_exit=lambda hook, *_: self.current.call_at_exit(hook)),
             replace(channels, peer_for=lambda _: self.current.adapter),
             replace(channels, Mailboxes=partial(mailboxes.Mailboxes, seconds=clock.monotonic)),
             replace(mailboxes, **shared),
