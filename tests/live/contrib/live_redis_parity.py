@@ -259,3 +259,24 @@ async def test_only_redis_keeps_a_message_for_a_consumer_that_is_busy_beyond_the
     await asyncio.sleep(3.1)
     await layer.send(busy, {"is_early": False})
     assert await layer.receive(busy) == {"is_early": bool(redis)}
+
+
+@pytest.mark.parametrize("end", ["", "close(); os._exit(0)", "import atexit; atexit.register(close)"])
+def test_job_hands_its_tasks_to_a_reader_that_starts_just_before_it_ends(peers, redis, end):
+    """The earlier `close` has restarted the job's peer, and no periodic probe helps."""
+    site = Site(peers, "channels", redis)
+    job = site.start(
+        "import twisted_p2p.contrib.channels as layer; layer.PROBE_INTERVAL = 3_600\n"
+        "for value in 0, 1: wait(adapter().send('tasks', {'value': value})); close()\n"
+        f"send(0); print('sent'); input()\n{end}"
+    )
+    job.wait_output("sent")
+    reader = site.start(
+        "wait(adapter().new_channel()); loop_of(os.getpid()).call_later(0.1, print, 'ready')\n"
+        "while True: print('got', wait(adapter().receive('tasks'))['value'])"
+    )
+    reader.wait_output("ready")
+    job.say("")
+    assert job.wait_end() == 0, job.output
+    reader.wait_output("got 1")
+    assert [line for line in reader.stdout.splitlines() if line != "ready"] == ["got 0", "got 1"]
