@@ -6,6 +6,7 @@
 A caller and a responder are two processes with the default settings and data directories. The responder echoes a JSON
 value of about 100 bytes. A row is API.METHOD:CONCURRENCY, and the concurrent requests come from Deferreds, tasks or
 threads. The row `sustained` compares a long run of `AsyncNetwork.ask_any` from 50 tasks with a short one.
+`NetworkSlots` is a `Network` whose handler has `concurrency=32`.
 
 Each round starts new processes, whose short runs stay within the burst allowance of the rate limits. NATS, with a queue
 group, and all versions take turns for each row. A ratio is the median of the rounds' ratios, with their range. CPU time
@@ -35,7 +36,7 @@ from tests.bench.results.report import figure, ratio_with_range, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady
 from tests.bench.versions import ROOT, checkout
 
-NATS, SUSTAINED = "NATS", "sustained"
+NATS, SUSTAINED, SLOTS = "NATS", "sustained", "NetworkSlots"
 CONCURRENT = 50
 WARM_UP_REQUESTS = 200
 
@@ -62,6 +63,7 @@ ROWS = {
     for method in ("ask", "ask_any")
     for concurrency, requests in ((1, 1_500), (CONCURRENT, 6_000))
 }
+ROWS |= {f"{SLOTS}.ask_any:{each}": ROWS[f"Network.ask_any:{each}"]._replace(api=SLOTS) for each in (1, CONCURRENT)}
 SHORT_RUN = ROWS[f"AsyncNetwork.ask_any:{CONCURRENT}"]
 LONG_RUN = SHORT_RUN._replace(requests=60_000)
 
@@ -137,7 +139,8 @@ def cells(samples: Sequence[Sample], baseline: Sequence[Sample] = ()) -> list[st
 
 def label(case: Case, version: str) -> str:
     """Return the title of a table's line."""
-    return f"`{case.api}.{case.method}`" + ("" if version == "." else f", {version}")
+    call = f"`Network.{case.method}`, `concurrency=32`" if case.api == SLOTS else f"`{case.api}.{case.method}`"
+    return call + ("" if version == "." else f", {version}")
 
 
 def short_table(samples: Samples, versions: Sequence[str]) -> Iterator[list[str]]:

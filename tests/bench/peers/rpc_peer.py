@@ -1,6 +1,6 @@
 """One end of the request benchmark, written as an application would use each API.
 
-    python rpc_peer.py Node|AsyncNetwork|Network DATA_DIR
+    python rpc_peer.py Node|AsyncNetwork|Network|NetworkSlots DATA_DIR
     python rpc_peer.py NATS CERTIFICATE
 
 The first line of stdin has the `port` to connect to and the responder's id, `peer`, which is empty for the responder
@@ -94,7 +94,7 @@ async def run_async_network(folder: str, port: int, responder: str) -> None:
         await serve_runs(calls_of(peer, responder), asyncio.gather, asyncio.to_thread)
 
 
-def run_network(folder: str, port: int, responder: str) -> None:
+def run_network(folder: str, port: int, responder: str, **options: int) -> None:
     """Use `Network`, with a thread for each concurrent loop."""
     from twisted_p2p import Network
 
@@ -106,7 +106,7 @@ def run_network(folder: str, port: int, responder: str) -> None:
         if responder:
             peer.join_network(HOST, port)
         else:
-            peer.on_direct(lambda request: request.value, topic=TOPIC)
+            peer.on_direct(lambda request: request.value, topic=TOPIC, **options)
         report(port=peer.port, peer=peer.peer)
         for run in map(json.loads, sys.stdin):
             began = time.perf_counter()
@@ -141,6 +141,7 @@ def main() -> None:
         "Node": run_node,
         "AsyncNetwork": run_async_network,
         "Network": run_network,
+        "NetworkSlots": partial(run_network, concurrency=32),
         "NATS": run_nats,
     }
     address = json.loads(sys.stdin.readline())

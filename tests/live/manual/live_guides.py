@@ -132,7 +132,19 @@ def test_python_shop_prints_the_order_and_quotes_a_price_with_each_api(machine: 
     buyer += textwrap.indent(guide.step("peer.ask"), "    ")
     serve(shop, buyer)
     serve(guide.step("AsyncNetwork"), buyer)
-    serve(guide.step("reactor.run"), buyer, guide.step("asyncioreactor"), more="orders.us {'item': 'coffee'}\n")
+    serve(guide.step("reactor.run"), buyer, guide.step("AsyncioSelectorReactor"), more="orders.us {'item': 'coffee'}\n")
+
+
+def test_handler_of_a_node_under_asyncio_run_awaits_asyncio_in_a_task(machine: Machine) -> None:
+    guide = Guide("python")
+    guide.skip_to("### Using the asyncio reactor")
+    program, registration = guide.step("AsyncioSelectorReactor"), guide.step("Deferred.fromFuture")
+    handler = "from twisted.internet.defer import Deferred\nasync def quote(_): return await asyncio.sleep(0.01, 7)\n"
+    call = "assert await node.ask_any(0, 'quotes').asFuture(loop) == 7"
+    program = program.replace("(loop))", "(loop), genesis=True)").replace(
+        "await node.join_network().asFuture(loop)", call
+    )
+    run_program(machine, inserted(program, handler + registration, "node.startService"))
 
 
 @pytest.mark.nightly
