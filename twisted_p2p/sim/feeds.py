@@ -87,7 +87,7 @@ def catch_up_limit(config: Config) -> float:
 def count_hops(world: World, newest: Mapping[str, float]) -> int:
     """Return how many peers are behind, or 1. A peer fetches what each of them holds, and searches again after that.
 
-    guarantees.md: "Peers that were cut off together may need that time for each hop."
+    guarantees.md: "Each other peer that is behind too, as after a partition, can add another 60 s."
     """
     return max(1, sum(at < world.now - MAX_LAG for at in newest.values()))
 

@@ -77,7 +77,8 @@ class SteadyFeedTests(FullLogCase):
         self.assertEqual(len(self.gaps), 1)
         self.assertLessEqual(self.needless, self.RATE)
 
-    def test_sender_continues_while_its_only_eager_neighbour_searches(self):
+    def searching_peer_and_reader(self):
+        """Return a sender's core, and its eager links to a neighbour that searches for a gap and to a live one."""
         self.begin(rtt=0.1)
         sender, reader, peer = (self.node(retention_count=300) for _ in range(3))
         self.network.settle()
@@ -87,15 +88,24 @@ class SteadyFeedTests(FullLogCase):
         self.network.advance(20)
         self.restart(peer, [])
         self.network.advance(3)
-        for flow in self.peers[sender].core.eager_push.flows.values():
-            if flow.link.peer == reader.peer:
-                flow.make_lazy()
-            else:
-                flow.eager = True
-                flow.wait_at(self.peers[sender].stream, 40)
+        core = self.peers[sender].core
+        searching, live = sorted(core.eager_push.flows.values(), key=lambda flow: flow.link.peer == reader.peer)
+        searching.eager = live.eager = True
+        searching.wait_at(self.peers[sender].stream, 40)
         self.watch(reader, [])
+        return core, searching, live
+
+    def test_sender_keeps_an_eager_link_beside_that_to_a_searching_neighbour(self):
+        core, _, live = self.searching_peer_and_reader()
+        core.tree.prune(live)
         self.network.advance(5)
         self.assertGreater(self.newest, self.world.now - 1)
+
+    def test_searching_neighbour_does_not_lift_the_send_window(self):
+        """The other neighbour may be a slow reader, which must still get every message."""
+        core, searching, live = self.searching_peer_and_reader()
+        live.make_lazy()
+        self.assertEqual(core.unsent(), core.positions.of(core.eager_push.own) - searching.cursor[core.eager_push.own])
 
     def test_gap_ends_where_the_larger_log_begins(self):
         self.begin(rtt=0.1)
