@@ -98,6 +98,7 @@ class SteadyFeedTests(FullLogCase):
     def test_sender_keeps_an_eager_link_beside_that_to_a_searching_neighbour(self):
         core, _, live = self.searching_peer_and_reader()
         core.tree.prune(live)
+        self.assertTrue(live.eager)
         self.network.advance(5)
         self.assertGreater(self.newest, self.world.now - 1)
 
