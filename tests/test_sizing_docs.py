@@ -1,0 +1,38 @@
+"""The example in "Sizing the log" covers the outage that it promises."""
+
+import re
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.testing import MemoryNetwork
+
+PAGE = Path(__file__).resolve().parents[1] / "docs" / "reference" / "guarantees.md"
+DAY, SENSORS, TOPIC = 86_400, 10, "readings"
+
+
+def stated(pattern):
+    return float(re.search(pattern, " ".join(PAGE.read_text(encoding="utf-8").split()))[1])
+
+
+class SizingTests(SynchronousTestCase):
+    def logged_bytes(self, size):
+        """Return what a log counts for a reading whose topic and JSON value have this size."""
+        network = MemoryNetwork()
+        sensor = network.node()
+        network.settle()
+        network.result(sensor.broadcast("x" * (size - len(TOPIC) - 2), TOPIC))
+        network.settle()
+        [peer] = network.world.peers
+        [line] = peer.log.read(peer.stream, 1, 1)
+        return len(line)
+
+    def test_each_of_the_three_settings_covers_the_promised_days(self):
+        promised = stated(r"covers (\d+) days of ten sensors")
+        size = self.logged_bytes(int(stated(r"one reading of (?:up to )?(\d+) bytes per second")))
+        seconds = [
+            stated(r"retention_age = (\d+)"),
+            stated(r"retention_count = (\d+)") / SENSORS,
+            stated(r'retention = "([\d.]+)G"') * 2**30 / size / SENSORS,
+        ]
+        self.assertGreaterEqual(min(seconds) / DAY, promised)
