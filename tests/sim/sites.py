@@ -501,7 +501,7 @@ class Process:
         """End normally: the exit handler stops the peer."""
 
         def stop():
-            for hook in self.exit_hooks:
+            for hook in [*self.exit_hooks]:
                 hook()
             if self.network is not None:
                 self.network.stop()
@@ -509,7 +509,7 @@ class Process:
 
         if not self.is_exiting:
             self.exiting_at = self.world.now
-            self.lifecycle.submit(stop)
+            self.lifecycle.submit(lambda: _TurnExecutor(self).submit(stop))  # A hook may wait for that thread.
 
     def kill(self):
         """End as with `os._exit` or SIGKILL."""
