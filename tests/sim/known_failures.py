@@ -19,7 +19,8 @@ Remedy = Callable[[FaultPlan], FaultPlan]
 
 SILENT_SENDER = "the indexer raises ArchiveBehind for a silent sender, beside an archive of release 1.10.0"
 ENDED_DURING_JOIN = "all older receivers have ended during its join"
-"""The texts with which two checkers name a cause that they have established."""
+WAITS_FOR_LEAVING = "it has waited for a receiver whose exit is slow"
+"""The texts with which the checkers name a cause that they have established."""
 
 
 @attrs.frozen
@@ -70,6 +71,13 @@ KNOWN_FAILURES = (
         "All old workers end while the first new one joins. It warns of a gap for messages from before its start, and "
         "misses none that were meant for it.",
         rf"This process has missed messages of another.*\({ENDED_DURING_JOIN}\)$",
+    ),
+    KnownFailure(
+        "confirmation from a leaving receiver",
+        ("site_fuzz",),
+        "A stalled process prolongs the exit of a receiver, which confirms nothing meanwhile. A call that all receivers "
+        "confirm returns when that one has left, and loses nothing.",
+        rf"\(group_discard, .* has taken [\d.]+ s \({WAITS_FOR_LEAVING}\)$",
     ),
     KnownFailure(
         "archive of release 1.10.0",

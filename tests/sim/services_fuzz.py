@@ -88,6 +88,7 @@ class Host:
     idle_since: float = 0.0
     failed_at: float = -inf
     warm_at: float = -inf
+    thawed_at: float = -inf
 
 
 class ServiceRun:
@@ -131,6 +132,9 @@ class ServiceRun:
     def work(self, host: Host, node: Node, request: Direct) -> Deferred[Any] | AsyncIterator[Any]:
         job = self.jobs[int(request.value)]
         job.starts.append(self.world.now)
+        # A thawed worker starts an attempt that the caller had given up before it tried another worker.
+        if job.runs_at_first_item and self.world.now == host.thawed_at:
+            job.runs_at_first_item += 1
         if job.kind == "bad" or host.state == "break":
             host.failed_at = self.world.now
             raise AskError(f"Job {job.number} failed.")
@@ -197,6 +201,7 @@ class ServiceRun:
             self.network.kill(host.node)
             host.node, host.running = self.network.restart(host.node), 0
         elif fault == "freeze":
+            host.thawed_at = self.world.now
             self.network.thaw(host.node)
         if fault in ("kill", "stop", "drain"):
             host.handler = None
