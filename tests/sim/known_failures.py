@@ -75,8 +75,8 @@ KNOWN_FAILURES = (
     KnownFailure(
         "confirmation from a leaving receiver",
         ("site_fuzz",),
-        "A stalled process prolongs the exit of a receiver, which confirms nothing meanwhile. A call that all receivers "
-        "confirm returns when that one has left, and loses nothing.",
+        "A stalled process prolongs the exit of a receiver, which confirms nothing meanwhile. A call that all "
+        "receivers confirm returns when that one has left, and loses nothing.",
         rf"\(group_discard, .* has taken [\d.]+ s \({WAITS_FOR_LEAVING}\)$",
     ),
     KnownFailure(
