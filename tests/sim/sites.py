@@ -527,6 +527,8 @@ class Process:
 
         def resume():
             held, self._held, self._paused_until = self._held, [], 0.0
+            if self.peer is not None:
+                self.peer.frozen = False  # Otherwise a search of the overdue calls would dial only after its end.
             for call in held:
                 call()
             if self.peer is not None:
