@@ -10,7 +10,7 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.threaded.asyncio_bridge import PendingCall, follow, in_loop, in_thread, outcome
+from twisted_p2p.threaded.asyncio_bridge import LoopResult, PendingCall, follow, in_loop, in_thread, outcome
 
 TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
@@ -86,3 +86,16 @@ class AwaitingTests(SynchronousTestCase):
 
         self.wait(make())(1)
         self.assertEqual(self.reports, [])
+
+    def test_outcome_returns_the_result_or_raises_the_error_of_a_call(self) -> None:
+        self.assertEqual(self.wait(outcome(self.begin())), "done")
+        failed: Future[str] = Future()
+        failed.set_exception(KeyError())
+        self.assertRaises(KeyError, self.wait, outcome((failed, lambda: None)))
+
+    def test_outcome_for_a_closed_loop_is_dropped(self) -> None:
+        async def make() -> LoopResult[str]:
+            return LoopResult()
+
+        self.assertIsNone(self.wait(make()).set_result("late"))
+        self.assertIsNone(self.wait(make()).set_exception(KeyError()))
