@@ -1,19 +1,24 @@
 """Describes the package's public surface (API, events, commands and routes) as data, and finds incompatible changes.
 
-When it is run as a script with a release on the path, it prints the surface of that release.
+When it is run as a script with a release on the path, it prints the surface of that release, with its adapters. That
+needs the dev extra.
 """
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import enum
 import importlib
 import inspect
+import io
 import json
+import re
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeVar
 
 MODULES = ("twisted_p2p", "twisted_p2p.testing", "twisted_p2p.core.config")
+ADAPTERS = ("twisted_p2p.contrib.channels", "twisted_p2p.contrib.socketio")
 PLAIN = (type(None), bool, int, float, str, bytes)
 
 LIBRARY_CONSTRUCTED = (
@@ -36,8 +41,9 @@ def describe() -> Surface:
         "names": describe_names(MODULES),
         "events": _events(),
         "options": _options(),
-        "commands": _commands(),
+        "commands": _commands() | _simulator_commands(),
         "routes": _routes(),
+        "schemas": _schemas(),
     }
 
 
@@ -146,11 +152,33 @@ def _commands() -> dict[str, list[str]]:
     return {f"p2p {command}": sorted(parser._parser_of(command)._option_string_actions) for command in COMMANDS}
 
 
+def _simulator_commands() -> dict[str, list[str]]:
+    """Return the options of each subcommand of the simulator, from its usage lines."""
+    from twisted_p2p.sim.__main__ import main
+
+    def usage(*words: str) -> str:
+        with contextlib.redirect_stdout(io.StringIO()) as output, contextlib.suppress(SystemExit):
+            main([*words, "--help"])
+        return re.sub(r"\x1b\[[\d;]*m", "", output.getvalue()).partition("\n\n")[0]
+
+    commands = re.findall(r"\w+", usage().partition("{")[2])
+    return {f"sim {command}": sorted(re.findall(r"--[\w-]+", usage(command))) for command in commands}
+
+
 def _routes() -> dict[str, list[str]]:
     """Return the query parameters of each HTTP route."""
     from twisted_p2p.web.routing_table import ROUTES
 
     return {f"{route.method} {route.path}": sorted(each.name for each in route.query) for route in ROUTES}
+
+
+def _schemas() -> dict[str, list[str]]:
+    """Return the fields of each object in the bodies of HTTP requests and responses."""
+    from twisted_p2p.web.openapi import describe_api
+    from twisted_p2p.web.routing_table import ROUTES
+
+    schemas = describe_api(ROUTES)["components"]["schemas"]
+    return {name: sorted(schema.get("properties", ())) for name, schema in schemas.items()}
 
 
 def text(surface: Surface) -> str:
@@ -169,22 +197,27 @@ def text(surface: Surface) -> str:
 
 def missing(old: Surface, new: Surface) -> Iterator[str]:
     """Yield the incompatible changes from `old` to `new`. Additions are ignored."""
-    for name, was in old["names"].items():
-        if name not in new["names"]:
-            yield f"{name} is gone"
-        else:
-            yield from (f"{name}{text}" for text in _missing_of(was, new["names"][name]))
+    yield from missing_names(old["names"], new["names"])
     for event, fields in old["events"].items():
         for field in sorted({*fields} - {*new["events"].get(event, ())}):
             yield f"the event {event} has no field {field}"
     for option in sorted({*old["options"]} - {*new["options"]}):
         yield f"the option {option} is gone"
-    for part in ("commands", "routes"):  # pinned since 1.3.0
+    for part, verb in (("commands", "takes"), ("routes", "takes"), ("schemas", "has")):  # older pins lack these
         for name, accepted in old.get(part, {}).items():
             if name not in new[part]:
                 yield f"{name} is gone"
             else:
-                yield from (f"{name} no longer takes {each}" for each in accepted if each not in new[part][name])
+                yield from (f"{name} no longer {verb} {each}" for each in accepted if each not in new[part][name])
+
+
+def missing_names(old: Surface, new: Surface) -> Iterator[str]:
+    """Yield the incompatible changes between two results of `describe_names`."""
+    for name, was in old.items():
+        if name not in new:
+            yield f"{name} is gone"
+        else:
+            yield from (f"{name}{text}" for text in _missing_of(was, new[name]))
 
 
 def _missing_of(was: Surface, now: Surface) -> Iterator[str]:
@@ -227,4 +260,4 @@ def _missing_parameters(was: list[list[str]], now: list[list[str]]) -> Iterator[
 
 
 if __name__ == "__main__":
-    print(text(describe()))
+    print(text(describe() | {"adapters": describe_names(ADAPTERS)}))
