@@ -9,7 +9,7 @@ reject messages of a sender, and peers of the last two minor versions. Those pee
     stall       Within the bound of "Sizing the log" (docs/reference/guarantees.md), each peer follows each sender.
     pause       A peer that returns or joins does not hold up the sender, which has other neighbours.
     order       Each bundle is delivered once and in order, or is inside a gap.
-    needless    A gap covers little that a running peer still holds.
+    needless    A gap covers little that a neighbour, or a peer that can be dialled, still holds.
     calls       `when_caught_up`, `who_has` and `stopService` succeed.
     cost        Few copies are fetched. Once all peers are live, there are few requests and buffered bundles.
 """
@@ -184,10 +184,15 @@ class Host:
         if self.has_validator and message.value[1] == INVALID:
             self.run.violations.append(f"order: {self} has delivered an invalid message")
 
+    def _can_ask(self, other: Host) -> bool:
+        """guarantees.md: "The search cannot dial a peer behind NAT, so it finds that one only as a neighbour"."""
+        is_hidden = other.peer in self.run.world.routers.public_ips
+        return other is not self and (not is_hidden or other.peer.peer in self.member.core.overlay.active)
+
     def _on_gap(self, gap: Any) -> None:
         run = self.run
         self._advance(gap, gap.first, gap.last)
-        held = count_held(gap, [each.member.log for each in run.hosts if each is not self and each.is_active])
+        held = count_held(gap, [each.member.log for each in run.hosts if each.is_active and self._can_ask(each)])
         rate = next(each.rate for each in run.hosts if each.peer.peer == gap.origin)
         run.happened["gaps"] += 1
         if is_needless(held, rate) and self.is_checked:
