@@ -15,6 +15,10 @@ class RetryDelays:
         self._first, self._longest = limits
         self._last = 0.0
 
+    def reset(self) -> None:
+        """Begin with the first delay again."""
+        self._last = 0.0
+
     def after_error(self) -> float:
         """Return the seconds to pause after an attempt that has no result."""
         self._last = min(2 * self._last or self._first, self._longest)
@@ -30,6 +34,6 @@ class RetryDelays:
         """
         # A link that waits for a skipped path would fail again, and each attempt would make further conflict copies.
         if {*failed.values()} <= {SKIPPED_TARGET}:
-            self._last = 0.0
+            self.reset()
             return None
         return self.after_error()
