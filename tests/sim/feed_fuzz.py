@@ -22,6 +22,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from itertools import accumulate, groupby
 from typing import Any
 
 import attrs
@@ -32,6 +33,7 @@ from tests.sim.conditions.versions import CHECKOUT, GROUP, VersionedGroup, Versi
 from tests.sim.feed_checks import count_held, is_needless
 from tests.sim.seed_runner import recent_releases, run_seeds
 from twisted_p2p import LAN, WAN
+from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.feeds import MAX_LAG, STEADY_TIME, Feed, catch_up_limit, wait_until_live
 from twisted_p2p.sim.fuzz import FuzzResult
@@ -57,7 +59,7 @@ LIMITS = "limit by count", "limit by count", "limit by size", "limit by age", "l
 WAN_SHARE = 0.2
 MAX_DELIVERIES = 2_000
 """The most bundles in all logs together. It keeps a seed at about two CPU seconds."""
-BUNDLE_OVERHEAD = 400
+BUNDLE_OVERHEAD, RECORD_BYTES = 400, 2**14
 BAN_TIME, INVALID = 5.0, "invalid"
 
 
@@ -74,6 +76,21 @@ def generate_plan(seed: int) -> FaultPlan:
     steps.append(FaultStep(cover, event, rng.getrandbits(32)))
     feed = Feed(rate, cover, (0.4 * rtt, 0.6 * rtt))
     return FaultPlan(seed, peers, WAN if is_wan else LAN, feed.latency, 0.0, 0.0, tuple(steps), feed=feed)
+
+
+class RecordWorld(VersionedWorld):
+    """With limited bandwidth, a long write arrives in parts, like TLS records. Its writer thus shows progress."""
+
+    def write(self, peer: Any, action: Any) -> None:
+        lines = action.lines
+        if not self.bandwidth or sum(map(len, lines)) <= RECORD_BYTES:
+            super().write(peer, action)
+            return
+        if action.link in peer.trunks:
+            lines = [data[at : at + RECORD_BYTES] for data in lines for at in range(0, len(data), RECORD_BYTES)]
+        starts = accumulate(map(len, lines), initial=0)
+        for _, record in groupby(lines, lambda _: next(starts) // RECORD_BYTES):
+            super().write(peer, WriteLines(action.link, [*record]))
 
 
 class Host:
@@ -213,7 +230,7 @@ class Run:
         self.size = self.rng.choice((20, 20, 1_000, 20_000 if self.feed.rate * plan.peers <= 40 else 20))
         self.feed_bytes = self.feed.rate * (self.size + BUNDLE_OVERHEAD)
         at_home = 1.0 if self.event == "restart of a relay" else 0.5 * self.has("NAT")
-        world = self.world = VersionedWorld(plan.seed, network="p2p", latency=plan.latency, at_home=at_home)
+        world = self.world = RecordWorld(plan.seed, network="p2p", latency=plan.latency, at_home=at_home)
         world.groups[GROUP] = VersionedGroup(world)
         world.relays_across_cuts, world.on_write = False, self._count_requests
         if self.has("limited bandwidth"):

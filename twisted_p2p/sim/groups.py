@@ -18,8 +18,6 @@ from twisted_p2p.sim.world import World
 
 _SEGMENT = 2**16
 """The largest part of a trunk's byte stream that the simulated connection carries as one unit."""
-_RECORD = 2**14
-"""The same with limited bandwidth. A real receiver reads each TLS record, and so sees progress on a slow line."""
 
 
 class _SimWire:
@@ -34,9 +32,8 @@ class _SimWire:
             peer.when_thawed(partial(self.write, data))
             return
         peer.core.count_raw(self._link, len(data), False, peer.steady.seconds())
-        size = _RECORD if peer.world.bandwidth else _SEGMENT
-        for at in range(0, len(data), size):
-            peer.world.write(peer, WriteLines(self._link, [data[at : at + size]]))
+        for at in range(0, len(data), _SEGMENT):
+            peer.world.write(peer, WriteLines(self._link, [data[at : at + _SEGMENT]]))
 
     def abort(self) -> None:
         peer = self._peer
