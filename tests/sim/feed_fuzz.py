@@ -7,7 +7,7 @@ The steps before it are optional conditions: a group, NAT, unequal logs, limited
 reject messages of a sender, and peers of the last two minor versions. Those peers are not checked.
 
     stall       Within the bound of "Sizing the log" (docs/reference/guarantees.md), each peer follows each sender.
-    pause       A peer that returns or joins does not hold up the sender, which has other neighbours.
+    pause       A peer that returns or joins holds up a sender that has other neighbours at most for its download.
     order       Each bundle is delivered once and in order, or is inside a gap.
     needless    A gap covers little that a neighbour, or a peer that can be dialled, still holds.
     calls       `when_caught_up`, `who_has` and `stopService` succeed.
@@ -101,6 +101,7 @@ class Host:
         self.number, self.rate, self.has_validator = len(run.hosts), 0.0, False
         self.newest, self.next_seq = dict[str, float](), dict[tuple[str, int], int]()
         self.last_received = self.last_sent = None
+        self.gap_at = 0.0
         self.longest_wait = 0.0
         """The longest time that a broadcast has waited for the send window."""
         self.peer = run.world.add(**run.world._register(version, **run.settings_of(self)))
@@ -204,12 +205,15 @@ class Host:
     def _can_ask(self, other: Host) -> bool:
         """guarantees.md: "The search cannot dial a peer behind NAT, so it finds that one only as a neighbour"."""
         is_hidden = other.peer in self.run.world.routers.public_ips
-        return other is not self and (not is_hidden or other.peer.peer in self.member.core.overlay.active)
+        return not is_hidden or other.peer.peer in self.member.core.overlay.active
 
     def _on_gap(self, gap: Any) -> None:
         run = self.run
         self._advance(gap, gap.first, gap.last)
-        held = count_held(gap, [each.member.log for each in run.hosts if each.is_active and self._can_ask(each)])
+        # A host that has just passed its own gap may have caught bundles that were about to expire.
+        self.gap_at, before = run.world.now, run.world.now - 1
+        holders = [each for each in run.hosts if each.is_active and each.gap_at < before and self._can_ask(each)]
+        held = count_held(gap, [each.member.log for each in holders])
         rate = next(each.rate for each in run.hosts if each.peer.peer == gap.origin)
         run.happened["gaps"] += 1
         if is_needless(held, rate) and self.is_checked:
@@ -360,7 +364,9 @@ class Run:
         if copies > 3 * (world.now - ended + 1.5 * self.feed.cover):
             self.violations.append(f"cost: {host} has received {copies:.0f} seconds of traffic")
         sender = self.senders[0]
-        if self.event.endswith(("return", "join", "history")) and sender.is_checked and sender.longest_wait > MAX_LAG:
+        # The send window waits for a tree link, on which the download may be ahead of new bundles.
+        pause = MAX_LAG + (1.5 * self.feed.cover * self.feed_bytes / world.bandwidth if world.bandwidth else 0)
+        if self.event.endswith(("return", "join", "history")) and sender.is_checked and sender.longest_wait > pause:
             self.violations.append(f"pause: {sender} has waited {sender.longest_wait:.0f} s to broadcast")
         self.check_steady_cost()
         self.check_calls(host, caught_up)
