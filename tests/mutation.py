@@ -307,7 +307,8 @@ def in_child(function, *arguments):
         tempfile.tempdir = folder
         sys.__stdin__ = sys.stdin  # multiprocessing has closed the original, which the console uses
         globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)  # it would print the failures that tests log
-        resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, MAX_MEMORY))
+        if not 0 <= resource.getrlimit(resource.RLIMIT_AS)[0] <= MAX_MEMORY:  # a lower `ulimit -v` cannot be raised
+            resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY, MAX_MEMORY))
         sender.send(function(*arguments))
         os._exit(0)  # without waiting for the threads of a failed test
 
