@@ -5,6 +5,7 @@ from __future__ import annotations
 import attrs
 
 from tests.core.broadcast.test_catchup import CAROL, RETRY_WINDOW, STREAM, CatchUpCase
+from tests.core.broadcast.test_dependencies import THIRD, reply
 from tests.core.broadcast.test_order import NEW, OLD, OrderCase, bundles, opening
 from tests.core.overlay.test_shuffle import SampleStage
 from tests.core.puppet import EPOCH, Puppet, Stage
@@ -100,6 +101,13 @@ class SeveralHolesTests(HoleCase):
             pass
         self.assertApproximates(self.stage.now - pause - began, 6 * CONFIG.gap_patience, 2)
 
+    def test_later_hole_gets_its_own_search_while_a_neighbour_that_is_ahead_has_not_responded(self):
+        self.announce(self.one, 6)
+        self.respond(self.one, {2}, 6, CONFIG.gap_patience - 1)
+        self.announce(self.befriend(0x11), 6)
+        self.respond_until_gap({2, 5}, 6)
+        self.assertGreaterEqual(self.respond_until_gap({2, 5}, 6), CONFIG.gap_patience)
+
     def test_neighbour_that_has_the_bundle_of_a_later_hole_is_asked_for_it(self):
         self.begin(requests_burst=30, requests_rate=3.0)
         held = {*range(2, 40, 2)}
@@ -111,6 +119,70 @@ class SeveralHolesTests(HoleCase):
             self.respond(self.one, held, 39)
             self.respond(two, range(39), 39, 0.25)
         self.assertEqual((len(self.gaps), self.stage.core.positions.of(STREAM)), (count, 39))
+
+
+class FullLogTests(HoleCase):
+    """The neighbour's log has dropped the first bundles, and some of those are in the reorder buffer."""
+
+    def search(self, first, end, *buffered):
+        """Report a floor until the search ends. Return the seqs that the peer then requests."""
+        self.one.send_lines(*buffered)
+        self.announce(self.one, end)
+        for _ in range(round(2 * CONFIG.gap_patience / 0.25)):
+            requests = self.requests()
+            if self.gaps or max(requests, default=1) > 1:
+                return requests
+            if requests:
+                self.one.send(wire.Floor(*STREAM, 1, first, end))
+            else:
+                self.stage.pass_time(0.25)
+        raise self.failureException("The search has not ended.")
+
+    def requests(self):
+        return [seq for streams in self.grafts(self.one) for *stream, seq in streams if (*stream,) == STREAM]
+
+    def test_buffered_bundle_above_the_floor_does_not_extend_the_gap(self):
+        self.assertEqual(self.search(10, 20, *map(CAROL.bundle, (2, 15))), [10])
+        self.assertEqual(self.gaps, [(1, 1)])
+
+    def test_buffered_bundle_at_the_floor_is_not_requested_again(self):
+        self.assertNotIn(10, self.search(10, 20, *map(CAROL.bundle, (2, 10))))
+        self.assertEqual(self.gaps, [(1, 1), (3, 9)])
+
+    def test_neighbour_with_an_empty_log_is_not_asked_to_end_the_gap(self):
+        self.assertEqual(self.search(10, 10, CAROL.bundle(2)), [3])
+
+    def test_buffered_reply_below_the_floor_keeps_waiting_for_its_question(self):
+        self.one.send(wire.JoinedInNetwork(THIRD.record()))
+        self.search(10, 20, CAROL.bundle(2), reply(CAROL, 3, (THIRD, 1)), CAROL.bundle(5))
+        self.assertEqual((self.gaps, self.stage.seqs(STREAM)), ([(1, 1)], [2]))
+        self.one.send_lines(THIRD.bundle(1))
+        self.assertEqual(self.stage.seqs(STREAM), [2, 3])
+
+    def test_bundle_that_expires_just_after_the_buffered_ones_is_not_sought_at_level_neighbours(self):
+        self.search(2, 5, *map(CAROL.bundle, (2, 3)))
+        level = self.befriend(0x11, 4)
+        self.one.send(wire.Floor(*STREAM, 4, 8, 20))
+        self.respond(self.one, range(8, 20), 20, RETRY_WINDOW)
+        self.assertEqual((self.gaps, self.grafts(level)), ([(1, 1), (4, 7)], []))
+
+    def test_hole_after_a_bundle_that_the_neighbour_has_served_gets_its_own_search(self):
+        self.search(2, 4, CAROL.bundle(2))
+        self.announce(self.one, 9)
+        self.one.send_lines(CAROL.bundle(3))
+        self.one.send(wire.Floor(*STREAM, 4, 8, 9))
+        self.respond(self.one, {2, 3, 8}, 9, CONFIG.gap_patience - 1)
+        self.assertEqual((self.gaps, self.stage.seqs(STREAM)), ([(1, 1)], [2, 3]))
+
+    def test_late_requests_of_one_gap_do_not_count_against_the_next(self):
+        [seq] = self.search(3, 1000)
+        for _ in range(2):
+            for _ in range(3):
+                self.one.send(wire.Floor(*STREAM, seq, seq + 1, 1000))
+                self.assertEqual(self.requests(), [seq := seq + 1])
+            self.one.send_lines(CAROL.bundle(seq))
+            self.one.send(wire.Floor(*STREAM, seq + 1, seq + 5, 1000))
+            self.assertEqual(self.requests(), [seq := seq + 5])
 
 
 class SearchTests(HoleCase):

@@ -18,6 +18,19 @@ class LiveFeedTests(HoleCase):
         origin.send_lines(CAROL.bundle(19))
         self.assertEqual((self.stage.seqs(STREAM), self.gaps), ([1, 19], [(2, 18)]))
 
+    def test_feed_resumes_at_the_newest_bundle_after_a_buffered_one(self):
+        origin = self.stage.befriend(CAROL)
+        origin.send_lines(CAROL.bundle(3))
+        origin.send(wire.Floor(*STREAM, 2, 11, 20))
+        self.respond(origin, range(11, 20), 20)
+        self.assertEqual(self.stage.seqs(STREAM), [1, 3, 19])
+
+    def test_nothing_is_requested_after_a_gap_that_ends_at_the_newest_bundle(self):
+        origin = self.stage.befriend(CAROL)
+        origin.send_lines(CAROL.bundle(3))
+        origin.send(wire.Floor(*STREAM, 2, 3, 4))
+        self.assertEqual((self.stage.seqs(STREAM), self.grafts(self.one)), ([1, 3], []))
+
     def test_reordering_within_the_retention_causes_no_gap(self):
         self.one.send_lines(CAROL.bundle(3))
         self.stage.pass_time(1.9)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import attrs
+
 from tests.core.broadcast.test_forwarding import PushCase
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
@@ -205,6 +207,49 @@ class IncomingPruneTests(TreeCase):
         line = self.stage.meet(Puppet(0x40))
         line.send(wire.Prune(0))
         self.assertIsNone(line.ended)
+
+
+class LastEagerLinkTests(TreeCase):
+    """Bob's link is the only other eager one when Carol prunes hers. The log keeps two bundles."""
+
+    config = attrs.evolve(LAN, retention_count=2)
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.make_lazy(self.to_alice)
+
+    def fall_behind(self, count: int) -> None:
+        self.to_bob.congest()
+        for _ in range(count):
+            self.stage.broadcast("a")
+
+    def drain(self) -> None:
+        self.to_bob.drain()
+        self.stage.pass_time(0)
+
+    def is_prune_refused(self) -> bool:
+        self.to_carol.send(wire.Prune(0))
+        return bool(self.grafts(self.to_carol))
+
+    def test_prune_is_refused_while_the_other_neighbour_searches_for_a_dropped_bundle(self) -> None:
+        """Bob takes no new bundle during his search, so the send window would stay closed."""
+        self.fall_behind(4)
+        self.drain()
+        self.assertTrue(self.is_prune_refused())
+
+    def test_prune_is_accepted_while_the_other_neighbour_has_a_backlog(self) -> None:
+        self.fall_behind(4)
+        self.assertFalse(self.is_prune_refused())
+
+    def test_prune_is_accepted_after_the_other_neighbour_has_caught_up(self) -> None:
+        self.fall_behind(2)
+        self.drain()
+        self.assertFalse(self.is_prune_refused())
+
+    def test_prune_is_refused_while_the_other_neighbour_has_not_compared_positions(self) -> None:
+        self.assertTrue(self.stage.meet(Puppet(0x40), baseline=False).become_neighbour())
+        self.make_lazy(self.to_bob)
+        self.assertTrue(self.is_prune_refused())
 
 
 class SlowNeighbourTests(TreeCase):

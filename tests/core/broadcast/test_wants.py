@@ -49,6 +49,15 @@ class ExpectedFloorTests(SynchronousTestCase):
         self.report(100, 140, 180, end=191)
         self.assertEqual(self.want.expected_floor(LINK, 101), 185)
 
+    def test_lead_covers_at_most_half_of_a_log_whose_floor_is_much_higher_than_its_length(self) -> None:
+        self.report(940, 980, 1_020, end=1_030)
+        self.assertEqual(self.want.expected_floor(LINK, 101), 1_025)
+
+    def test_second_report_of_the_same_instant_keeps_the_rates(self) -> None:
+        self.report(100, 140, 180)
+        self.want.on_floor(LINK, 190, 10_000, 100.0)
+        self.assertEqual(self.want.expected_floor(LINK, 100), 200)
+
     def test_rates_and_misses_of_another_link_do_not_increase_the_lead(self) -> None:
         self.report(100, 140, 180, misses=0)
         self.report(2, 2_000, 4_000, link_id=OTHER, misses=3)

@@ -36,6 +36,10 @@ class DeflateTests(SynchronousTestCase):
         for lines in [ask(100_001)], [ask(300)] * 256, [ask(LONG_LINE_MAX)]:
             self.assertTrue(inflate(deflate(lines)) == lines)
 
+    def test_padding_is_no_longer_than_the_receiver_requires(self):
+        data = b64decode(json.loads(deflate([ask(160_000)]))["data"])
+        self.assertApproximates(len(data), 10_000, 2)
+
     def test_line_above_the_limit_is_not_compressed(self):
         self.assertIsNone(deflate([ask(LONG_LINE_MAX + 1)]))
 
