@@ -85,6 +85,13 @@ class FollowerStatusTests(FollowerCase):
         self.follower._failure = FollowProblem("differs", "")
         self.assertEqual(parsed(), [False, None, False, 1.5, None, None, None, self.bob.port])
 
+    def test_no_command_is_advised_for_a_healthy_copy_or_another_problem(self):
+        self.share()
+        self.follow()
+        self.assertEqual(check_followers([self.follower])[0]["do"], "")
+        self.follower._failure = FollowProblem("target", "")
+        self.assertEqual(check_followers([self.follower])[0]["do"], PROBLEM_ADVICE["target"])
+
     def test_only_the_owner_sees_paths_and_whole_ids(self):
         self.target.write_bytes(b"a file")
         self.follow()

@@ -2,6 +2,8 @@
 
 import shutil
 
+from twisted.internet.defer import Deferred
+
 from tests.nodes.files.peers import files_of, intercept
 from tests.nodes.folders.test_interference import needs_links
 from tests.nodes.folders.test_sharing import FolderCase
@@ -23,13 +25,26 @@ class LaterVersionTests(FolderCase):
         self.fetch(folder)
         return self.network.result(self.waiting).complete
 
-    def share_twin(self):
-        return self.network.result(self.ann.share(shutil.copytree(self.source, self.root / "twin")))
+    def share_twin(self, name="twin"):
+        return self.network.result(self.ann.share(shutil.copytree(self.source, self.root / name)))
 
     def test_version_with_newer_content_counts_although_one_between_had_other_files(self):
         self.wait_for(self.share()["folder"].removeprefix("folder:"))
         self.publish({"temporary": b"1"})
         self.publish({"a.txt": b"first, and more"}, "temporary")
+        self.assertTrue(self.counts())
+
+    def test_wait_outlasts_a_shorter_one_for_the_same_version(self):
+        self.wait_for(first := self.share())
+        self.network.result(self.ann.who_has(first, timeout=0.5))
+        self.publish({"new": b"new"})
+        self.assertTrue(self.counts())
+
+    @needs_links
+    def test_version_with_a_further_link_counts(self):
+        self.wait_for(self.share())
+        (self.source / "current").symlink_to("sub")
+        self.share()
         self.assertTrue(self.counts())
 
     def test_notice_counts_at_once_although_its_version_is_no_longer_the_newest(self):
@@ -89,6 +104,31 @@ class LaterVersionTests(FolderCase):
         self.wait_for(reverted)
         self.assertTrue(self.counts())
 
+    @needs_links
+    def test_previous_version_of_a_copy_is_whole_unless_a_link_was_redirected(self):
+        (link := self.source / "current").symlink_to("sub")
+        folders = files_of(self.bob).serving.folders
+
+        def is_partial_after(change):
+            self.fetch(previous := self.share())
+            change()
+            self.fetch(self.share())
+            file = previous["folder"].removeprefix("folder:")
+            self.assertTrue(folders.versions_with(file))
+            return self.network.result(Deferred.fromCoroutine(folders.is_partial(file)))
+
+        self.assertFalse(is_partial_after(lambda: write_tree(self.source, {"new": b"new"})))
+        self.assertFalse(is_partial_after(lambda: (self.source / "further").symlink_to("sub")))
+        self.assertTrue(is_partial_after(lambda: link.unlink() or link.symlink_to("nothing")))
+
+    def test_copy_on_a_stuck_disk_does_not_count(self):
+        folder = self.share()
+        intercept(self.ann, lambda request: {} if request.get(WHOLE) else None)
+        self.fetch(folder)
+        self.patch(type(files_of(self.bob).serving.disks), "is_stuck", lambda disks, place: place == str(self.target))
+        self.wait_for(folder)
+        self.assertFalse(self.network.result(self.waiting).complete)
+
     def test_version_that_lacks_an_awaited_file_does_not_count(self):
         self.wait_for(self.share())
         self.publish({"new": b"new"})
@@ -115,7 +155,8 @@ class LaterVersionTests(FolderCase):
         self.assertFalse(self.counts())
 
     def test_descriptor_tells_equal_folders_apart(self):
-        self.share_twin()
+        for name in "double", "twin":
+            self.share_twin(name)
         self.wait_for(self.share())
         self.publish({"new": b"new"})
         self.assertTrue(self.counts())
