@@ -1,7 +1,10 @@
 """Tests for calls from other threads into the reactor thread, with a fake node."""
 
 import gc
+from concurrent.futures import Future
 from typing import Any
+
+from twisted.internet.defer import CancelledError, Deferred
 
 from tests.fakenode import THREAD_TIMEOUT, NetworkCase
 from twisted_p2p.errors import NotRunning, WrongThread
@@ -24,6 +27,19 @@ class NodeThreadTests(NetworkCase):
             lambda: next(items),
         ):
             self.assertRaises(WrongThread, self.in_reactor, call)
+
+    def test_call_into_passes_a_cancellation_to_the_outcome_and_refuses_the_reactor_thread(self) -> None:
+        self.peer.start()
+        node_thread, outcome = self.node_thread, Future[None]()
+        self.assertRaises(WrongThread, self.in_reactor, lambda: node_thread.call_into(lambda _: Deferred(), outcome))
+        cancel = node_thread.call_into(lambda _: Deferred(), outcome)
+        cancel()
+        self.assertIsInstance(outcome.exception(THREAD_TIMEOUT), CancelledError)
+
+    def test_future_of_a_call_cannot_be_cancelled_while_the_call_continues(self) -> None:
+        self.peer.start()
+        future, _ = self.node_thread.call_async(lambda _: Deferred())
+        self.assertFalse(future.cancel())
 
     def test_stop_succeeds_if_the_reactor_thread_ends_before_it_is_woken(self) -> None:
         self.peer.start()

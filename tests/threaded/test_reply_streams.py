@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from tests.fakenode import THREAD_TIMEOUT, NetworkCase
 from twisted_p2p.nodes.replies.buffer import ReplyBuffer
-from twisted_p2p.threaded.reply_runners import ThreadProducer
+from twisted_p2p.threaded.reply_runners import ThreadProducer, produce_in_loop
 from twisted_p2p.threaded.reply_streams import BlockingReplyStream
 
 
@@ -16,6 +16,9 @@ class ReplyStreamTests(NetworkCase):
         ThreadProducer(iter("abc")).start(buffer)
         self.assertTrue(buffer.finished.wait(THREAD_TIMEOUT))
         self.assertEqual(encoded, ["a", "b", "c"])
+
+    def test_asyncio_handler_that_returns_a_tuple_does_not_stream(self) -> None:
+        self.assertEqual(produce_in_loop((1, 2), SimpleNamespace(is_question=True)).json, b"[1,2]")
 
     def test_stream_that_has_ended_requests_no_further_batch(self) -> None:
         batches = [["a"], [], ["after the end"]]

@@ -220,6 +220,22 @@ class RetryTests(FailureCase):
         self.network.kill(self.ann)
         self.assertIn(self.network.result(call), (PeerLost, NoAnswer))
 
+    def test_job_that_may_have_run_is_never_reported_as_lacking_a_handler(self):
+        def lose_and_leave(request):
+            self.ann.remove_callback(lose_and_leave)
+            self.lose(request)
+
+        self.patch(balancer, "RESTART_SECONDS", 2.0)
+        self.ann.on_direct(lose_and_leave, "jobs")
+        self.assertEqual((self.network.result(self.submit(retry=True, timeout=None)), len(self.runs)), (AskError, 1))
+
+    def test_only_a_job_that_may_run_again_leaves_a_silent_worker(self):
+        self.patch(type(self.balancer), "should_leave", lambda _, service, call, worker, waited: len(self.runs) == 1)
+        self.work(self.ann, "done", 5), self.work(self.bob, "done", 5)
+        for retry, runs in ((False, 1), (True, 2)):
+            self.runs.clear()
+            self.assertEqual((self.ask(retry=retry, timeout=20), len(self.runs)), ("done", runs))
+
     def test_timeout_between_two_attempts_reports_that_the_job_may_have_run(self):
         for node in (self.ann, self.bob):
             node.on_direct(self.lose, "jobs")

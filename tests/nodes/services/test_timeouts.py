@@ -51,3 +51,12 @@ class SharedTimeoutTests(SynchronousTestCase):
         self.clock.getDelayedCalls()[0].reset(0.3 - 1e-12)
         self.clock.advance(0.3 - 1e-12)
         self.assertEqual(len(self.expired), 1)
+
+    def test_timer_that_fires_late_expires_every_overdue_call(self):
+        self.add(5)
+        self.clock.advance(1)
+        self.add(5)
+        [timer] = self.clock.getDelayedCalls()
+        timer.reset(7)
+        self.clock.advance(7)
+        self.assertEqual((self.expired, self.clock.getDelayedCalls()), ([8, 8], []))
