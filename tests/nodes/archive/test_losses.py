@@ -10,7 +10,7 @@ from tests.logs import logged, texts
 from tests.nodes.archive.stage import dialect_of
 from tests.nodes.archive.test_offsets import OffsetCase, values
 from twisted_p2p import Gap
-from twisted_p2p.nodes.archive import client, database, losses
+from twisted_p2p.nodes.archive import client, database, history_reader, losses
 from twisted_p2p.nodes.archive.database import open_sqlite
 
 JOB = "f" * 64
@@ -38,6 +38,15 @@ class LostEndTests(OffsetCase):
         items = self.rest([])
         self.assertEqual(gaps(items), [(JOB, 7, 1, 3, "lost")])
         self.assertEqual(self.rest(items), [])
+
+    def test_reader_that_returns_after_a_long_pause_gets_the_new_gap_but_not_the_old_one_again(self) -> None:
+        self.patch(history_reader, "ABSENCE", 15.0)
+        self.mock()
+        reader = self.network.node().all_messages(after={})
+        self.assertEqual(gaps(self.drain(reader)), [(JOB, 7, 1, 3, "lost")])
+        self.history.add([Gap(JOB, 8, 1, 2)])
+        self.network.advance(20)
+        self.assertEqual(gaps(self.drain(reader)), [(JOB, 8, 1, 2, "lost")])
 
     def test_new_archive_records_the_loss_too(self) -> None:
         self.mock()
