@@ -48,7 +48,27 @@ def _with_default_wants(plan: FaultPlan) -> FaultPlan:
     return attrs.evolve(plan, config=attrs.evolve(plan.config, max_wants=LAN.max_wants))
 
 
+def _with_default_neighbours(plan: FaultPlan) -> FaultPlan:
+    limits = {"active_target": LAN.active_target, "active_max": LAN.active_max}
+    return attrs.evolve(plan, config=attrs.evolve(plan.config, **limits))
+
+
+def _with_logs_that_outlast_a_search(plan: FaultPlan) -> FaultPlan:
+    if plan.feed is None or plan.feed.cover >= plan.config.gap_patience:
+        return plan
+    count = round(2 * plan.config.gap_patience * plan.feed.rate)
+    return attrs.evolve(plan, config=attrs.evolve(plan.config, retention_count=count))
+
+
 KNOWN_FAILURES = (
+    KnownFailure(
+        "searches that displace each other",
+        ("broadcast_fuzz",),
+        "With few neighbours and logs that cover less time than a search, most peers are behind at once. They take "
+        "each other's places at the sender, and each gets one gap after another.",
+        r"^stall: after \d+ s beside a feed, <.*> is \d+ s behind$",
+        (_with_default_neighbours, _with_logs_that_outlast_a_search),
+    ),
     KnownFailure(
         "evicted stream",
         ("release_fuzz", "lines_fuzz", "reach_fuzz"),
