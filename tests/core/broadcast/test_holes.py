@@ -160,11 +160,20 @@ class FullLogTests(HoleCase):
         self.assertEqual(self.stage.seqs(STREAM), [2, 3])
 
     def test_bundle_that_expires_just_after_the_buffered_ones_is_not_sought_at_level_neighbours(self):
-        self.search(2, 5, *map(CAROL.bundle, (2, 3)))
+        self.search(3, 5, *map(CAROL.bundle, (2, 3)))
         level = self.befriend(0x11, 4)
         self.one.send(wire.Floor(*STREAM, 4, 8, 20))
         self.respond(self.one, range(8, 20), 20, RETRY_WINDOW)
         self.assertEqual((self.gaps, self.grafts(level)), ([(1, 1), (4, 7)], []))
+
+    def test_hole_that_ends_exactly_at_a_buffered_bundle_does_not_exempt_the_next_from_its_search(self):
+        """Such holes come from a validator. Without a search that covers them, each would cost a graft timeout."""
+        self.search(2, 4, CAROL.bundle(2))
+        self.one.send(wire.Floor(*STREAM, 3, 4, 9))
+        self.respond(self.one, {2, 4, 6, 8}, 9, CONFIG.gap_patience - 1)
+        self.assertEqual(self.gaps, [(1, 1)])
+        self.respond(self.one, {2, 4, 6, 8}, 9, 8)
+        self.assertEqual(self.stage.seqs(STREAM), [2, 4, 6, 8])
 
     def test_hole_after_a_bundle_that_the_neighbour_has_served_gets_its_own_search(self):
         self.search(2, 4, CAROL.bundle(2))
