@@ -86,6 +86,14 @@ KNOWN_FAILURES = (
         (_without("new address"), _without("corrupts")),
     ),
     KnownFailure(
+        "corrupt holder beside slow, small disks",
+        ("swarm_fuzz",),
+        "The only complete holder corrupts its data, while the receivers' disks are small and slow, and one pauses. A "
+        "fetch raises `FolderIncomplete` for a small file, and writes nothing wrong.",
+        r"^incomplete: the fetch of \w+ failed: FolderIncomplete\(.*No live peer has this version of the file",
+        tuple(map(_without, ("corrupts", "small disks", "slow disk", "disk spins up"))),
+    ),
+    KnownFailure(
         "warning after a restart of all workers",
         ("site_fuzz",),
         "All old workers end while the first new one joins. It warns of a gap for messages from before its start, and "
