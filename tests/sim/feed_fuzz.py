@@ -101,7 +101,6 @@ class Host:
         self.number, self.rate, self.has_validator = len(run.hosts), 0.0, False
         self.newest, self.next_seq = dict[str, float](), dict[tuple[str, int], int]()
         self.last_received = self.last_sent = None
-        self.gap_at = 0.0
         self.longest_wait = 0.0
         """The longest time that a broadcast has waited for the send window."""
         self.peer = run.world.add(**run.world._register(version, **run.settings_of(self)))
@@ -210,9 +209,7 @@ class Host:
     def _on_gap(self, gap: Any) -> None:
         run = self.run
         self._advance(gap, gap.first, gap.last)
-        # A host that has just passed its own gap may have caught bundles that were about to expire.
-        self.gap_at, before = run.world.now, run.world.now - 1
-        holders = [each for each in run.hosts if each.is_active and each.gap_at < before and self._can_ask(each)]
+        holders = [each for each in run.hosts if each is not self and each.is_active and self._can_ask(each)]
         held = count_held(gap, [each.member.log for each in holders])
         rate = next(each.rate for each in run.hosts if each.peer.peer == gap.origin)
         run.happened["gaps"] += 1
