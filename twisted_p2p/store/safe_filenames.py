@@ -5,7 +5,7 @@ from __future__ import annotations
 import ntpath
 import os
 import re
-import unicodedata
+from unicodedata import category
 
 NAME_MAX = 200
 """Maximum length of a name in UTF-8 bytes. Most file systems allow 255, but a download adds a suffix."""
@@ -25,13 +25,13 @@ def safe_name(name: object, fallback: str) -> str:
         fallback: The name to use if nothing is left.
     """
     text = name if isinstance(name, str) else ""
-    from twisted_p2p.core.unicode_forms import normalise  # imported lazily: the `p2p` command must start quickly
+    from twisted_p2p.core.unicode_forms import is_printable, normalise  # imported lazily: `p2p` must start quickly
 
     text = re.split(r"[/\\]", text.rstrip("/\\"))[-1]
     if len(text) > _MAX_EXAMINED:
         text = text[: _MAX_EXAMINED // 2] + text[-_MAX_EXAMINED // 2 :]
     # Drop Unicode category C: control characters, text direction marks, surrogates and unassigned code points.
-    text = "".join(each for each in normalise("NFC", text) if unicodedata.category(each)[0] != "C")
+    text = "".join(char for char in normalise("NFC", text) if is_printable(char) or category(char)[0] != "C")
     text = re.sub(r'[<>:"|?*]', "_", " ".join(text.split())).rstrip(". ")
     if text.startswith((".", "-", "~")):
         text = "_" + text[1:]
