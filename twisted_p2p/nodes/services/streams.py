@@ -102,7 +102,7 @@ class ServiceStream(ReplyStream[ValueT]):
             lambda: services.lease(call.attempt, opening.topic, timeout, retry, MAX_STREAMS_PER_PEER)
         )
         # Until the first page, the timeout is that of the service call.
-        super().__init__(client, "", "", started.addCallback(call.on_started), None, type)
+        super().__init__(client, "", "", started.addCallback(call.on_started), None, type, opening.topic)
         self._item_timeout = timeout
 
     def _request(self, kind: type[PullStream | CloseStream], timeout: float | None = None) -> Deferred[bytes]:
@@ -115,7 +115,8 @@ class ServiceStream(ReplyStream[ValueT]):
             self._call.end(has_failed=False)
 
     def _explain(self, error: P2PError) -> P2PError:
-        return error
+        lease = self._call.lease  # Before the first page, the service call has explained the error.
+        return error if lease is None else self._name_failed_handler(error, lease.peer)
 
     def _release(self) -> None:
         super()._release()
