@@ -33,6 +33,7 @@ FIRST_TASKS = {
     "services": _PROGRAM,
     "streaming": "api/live_streams.py::test_program_in_the_guide",
     "testing": "manual/live_examples.py::test_examples_of_the_testing_guide",
+    "three-machines": "manual/live_draining.py::test_service_moves_to_three_machines",
     "troubleshooting": "manual/live_guides.py::test_doctor_finds",
     "tunnels": "cli/live_tunnel_recipe.py::test_ssh_works",
     "twistd": "manual/live_guides.py::test_twistd_application",
