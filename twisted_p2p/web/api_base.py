@@ -216,6 +216,11 @@ def start_event_stream(request: Request) -> None:
     request.setHeader(b"X-Accel-Buffering", b"no")
 
 
+def is_head(request: Request) -> bool:
+    """Return whether the handler of GET is serving HEAD. A coroutine must then return, instead of streaming events."""
+    return getattr(request, "is_head", False)
+
+
 def is_stream(request: Request) -> bool:
     """Return whether the response is an open-ended stream of server-sent events."""
     return request.responseHeaders.getRawHeaders(b"Content-Type") == [_EVENTS]
