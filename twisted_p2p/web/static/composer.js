@@ -28,7 +28,9 @@ export class Composer {
   onResult = () => {};
   /** Called with the id of a broadcast whose receipt has changed. */
   onReceipt = () => {};
-  #watches = [];
+  #watched = []; // the ids of the latest broadcasts whose receipts are incomplete, newest first
+  #streams = new Map(); // the AbortController of each open stream, by id
+  #maxStreams = MAX_WATCHED;
 
   constructor(form, network) {
     Object.assign(this, { network, fields: form.elements });
@@ -74,16 +76,36 @@ export class Composer {
     }
   }
 
-  /** Stream a message's receipts until every peer has it. */
-  async #watch(id) {
-    const receipt = { has: 0, of: 0, confirmed: new Set() };
-    this.receipts.set(id, receipt);
+  /** Use at most `count` connections for receipts. An interrupted stream continues once there is room again. */
+  limitStreams(count) {
+    this.#maxStreams = count;
+    this.#updateStreams();
+  }
+
+  #watch(id) {
+    this.receipts.set(id, { has: 0, of: 0, confirmed: new Set() });
     if (this.receipts.size > MAX_RECEIPTS) this.receipts.delete(this.receipts.keys().next().value);
-    const watch = new AbortController();
-    this.#watches.push(watch);
-    if (this.#watches.length > MAX_WATCHED) this.#watches.shift().abort();
+    this.#watched = [id, ...this.#watched].slice(0, MAX_WATCHED);
+    this.#updateStreams();
+  }
+
+  #updateStreams() {
+    const wanted = this.#watched.slice(0, this.#maxStreams);
+    for (const [id, stream] of this.#streams) {
+      if (wanted.includes(id)) continue;
+      stream.abort();
+      this.#streams.delete(id);
+    }
+    for (const id of wanted) if (!this.#streams.has(id)) this.#stream(id);
+  }
+
+  /** Stream a message's receipts until every peer has it. */
+  async #stream(id) {
+    const receipt = this.receipts.get(id);
+    const stream = new AbortController();
+    this.#streams.set(id, stream);
     try {
-      for await (const batch of events(`receipts?id=${id}`, watch.signal)) {
+      for await (const batch of events(`receipts?id=${id}`, stream.signal)) {
         for (const { data } of batch) {
           Object.assign(receipt, { has: data.has, of: data.of });
           for (const peer of data.new) receipt.confirmed.add(peer);
@@ -93,6 +115,8 @@ export class Composer {
     } catch {
       // Keep the receipts so far; the next message gets its own stream.
     }
-    this.#watches = this.#watches.filter(other => other !== watch);
+    if (stream.signal.aborted) return;
+    this.#watched = this.#watched.filter(other => other !== id);
+    this.#updateStreams();
   }
 }

@@ -266,8 +266,18 @@ async function readEvents(signal) {
   }
 }
 
+// A browser opens six connections to the peer, for all of its tabs. The messages take one, and requests need another.
+const SPARE_CONNECTIONS = 4;
+
+function shareConnections() {
+  composer.limitStreams(document.hidden ? 0 : SPARE_CONNECTIONS - dictionaryPanel.expanded.length);
+}
+
+dictionaryPanel.onToggle = shareConnections;
+
 function restartPolling() {
   controller.abort();
+  shareConnections();
   if (document.hidden) return;
   controller = new AbortController();
   for (const task of [pollStatus, follow, pollMap, signal => dictionaryPanel.poll(signal)]) repeat(task);
