@@ -172,14 +172,25 @@ from twisted_p2p import __version__
 with Network() as peer:
     print(len(urlopen(peer.open_page()).read()) > 1000, __version__)
 """
+FROZEN_COMMAND = """
+import os
+from twisted_p2p.cli.entrypoint import main
+from twisted_p2p.cli.member_commands import qr_lines
+print(len(qr_lines("invitation")) > 10, flush=True)
+os.environ.update(_ARGCOMPLETE="1", COMP_LINE="p2p invi", COMP_POINT="8", _ARGCOMPLETE_STDOUT_FILENAME="/dev/stdout")
+main()
+"""
 
 
-def test_pyinstaller_bundle_serves_the_page_and_reports_its_version(built: Distributions, tmp_path: Path) -> None:
+def test_pyinstaller_bundle_has_the_page_the_version_qr_codes_and_completion(
+    built: Distributions, tmp_path: Path
+) -> None:
     # PyInstaller finds the hook through the installed package's metadata.
     installed = tmp_path / "installed"
     pip("install", "-q", "--no-deps", "--no-compile", "--target", installed, built.wheel, cwd=tmp_path)
-    (tmp_path / "chat.py").write_text(FROZEN, encoding="utf-8")
+    (tmp_path / "chat.py").write_text(FROZEN + FROZEN_COMMAND, encoding="utf-8")
     left_out = [word for name in ("psycopg", "matplotlib", "numpy", "pytest") for word in ("--exclude-module", name)]
     make = (sys.executable, "-m", "PyInstaller", "-y", "--log-level", "ERROR", *left_out, "chat.py")
     run(*make, cwd=tmp_path, PYTHONPATH=str(installed))
-    assert run(tmp_path / "dist" / "chat" / "chat", cwd=tmp_path).split() == ["True", setting("metadata", "version")]
+    printed = run(tmp_path / "dist" / "chat" / "chat", cwd=tmp_path).split()
+    assert printed == ["True", setting("metadata", "version"), "True", "invite"]
