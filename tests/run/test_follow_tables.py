@@ -38,6 +38,12 @@ class FollowTableTests(ConfigFileCase):
             (entry,) = self.read(FOLLOW.replace(f"releases@{ID}", text)).followed
             self.assertEqual((entry.name, entry.publisher, entry.is_member_name), expected)
 
+    def test_target_may_have_a_japanese_space_but_no_invisible_character(self):
+        (entry,) = self.read(FOLLOW.replace("copy", "photos\\u30002026")).followed
+        self.assertEqual(entry.target, str(self.folder / "photos\u30002026"))
+        for character in "\\u200b", "\\u00a0":
+            self.assertIn("control character", self.error(FOLLOW.replace("copy", f"www{character}")))
+
     def test_error_names_the_wrong_entry(self):
         invitation = Invitation([("127.0.0.1", 1)], key=bytes(32)).line()
         for text, expected in {

@@ -51,6 +51,17 @@ def test_two_peers_in_one_folder_exchange_typed_lines_without_pid_files(peers: P
     assert {name for name in made if name.partition(".")[2] not in ("stdout", "stderr", "events")} == {"state"}
 
 
+@pytest.mark.real_start
+def test_peers_work_if_warnings_are_errors(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONWARNINGS", "error,ignore:'cgi' is deprecated")  # Twisted 23.10 imports that module
+    genesis, other = pair(peers)
+    genesis.say("hello")
+    other.wait_messages("hello")
+    for peer in genesis, other:
+        assert peer.stop() == -signal.SIGTERM
+        assert "Warning" not in peer.output
+
+
 def test_restarted_peer_prints_the_conversation_that_it_missed_in_order(peers: Peers) -> None:
     speakers = pair(peers)
     options = "--data-dir", str(peers.folder / "third")

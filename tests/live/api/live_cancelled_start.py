@@ -1,0 +1,77 @@
+"""A cancelled `AsyncNetwork.start` leaves no peer behind, and stops no peer that the program wants to keep."""
+
+import asyncio
+import threading
+
+import pytest
+
+from tests.live.patient import PATIENT
+from tests.live.processes import wait_until
+from twisted_p2p import AsyncNetwork
+
+
+async def start_in_expired_scope(peer):
+    """Cancel a start in each turn of the loop until it has ended, as a cancel scope of AnyIO does."""
+    task = asyncio.create_task(peer.start())
+    await asyncio.sleep(0)
+    while task.cancel():
+        await asyncio.sleep(0)
+    assert task.cancelled()
+
+
+def wait_for_background_calls():
+    wait_until(lambda: all(each.name != "p2p call" for each in threading.enumerate()), "the end of the start and stop")
+
+
+def is_running(peer):
+    return bool(peer.nodes_in_network)
+
+
+def test_peer_stops_and_frees_its_directory_even_if_the_loop_ends_at_once(tmp_path):
+    peer = AsyncNetwork(config=PATIENT, data_dir=tmp_path)
+    asyncio.run(start_in_expired_scope(peer))
+    wait_for_background_calls()
+    assert not is_running(peer)
+
+    async def start_another():
+        async with AsyncNetwork(config=PATIENT, data_dir=tmp_path) as other:
+            assert is_running(other)
+
+    asyncio.run(start_another())
+
+
+def test_next_start_succeeds_and_its_peer_keeps_running(tmp_path):
+    async def main():
+        peer = AsyncNetwork(config=PATIENT, data_dir=tmp_path)
+        for _ in range(2):
+            await start_in_expired_scope(peer)
+        async with peer:
+            wait_for_background_calls()
+            assert is_running(peer)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_cancelled_start_of_a_running_peer_leaves_it_running(is_repeated):
+    async def main():
+        async with AsyncNetwork(config=PATIENT) as peer:
+            task = asyncio.create_task(peer.start())
+            await asyncio.sleep(0)
+            while task.cancel() and is_repeated:
+                await asyncio.sleep(0)
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            wait_for_background_calls()
+            assert is_running(peer)
+
+    asyncio.run(main())
+
+
+def test_start_outside_asyncio_raises_and_starts_nothing():
+    """Trio drives the coroutine in this way."""
+    peer = AsyncNetwork(config=PATIENT)
+    with pytest.raises(RuntimeError, match="no running event loop"):
+        peer.start().send(None)
+    wait_for_background_calls()
+    assert not is_running(peer)
