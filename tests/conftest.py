@@ -24,8 +24,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the live, tool and long tests. pytest does not ask about a path that is named on its command line."""
-    if collection_path in (LIVE, LIVE / "tools"):
+    """Leave out the live, tool, host and long tests. pytest does not ask about a path that its command line names."""
+    if collection_path in (LIVE, LIVE / "tools", LIVE / "hosts"):
         return True
     if collection_path.suffix == ".py" and collection_path.name.startswith("long_") != config.getoption("long"):
         return True
