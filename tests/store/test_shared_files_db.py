@@ -74,6 +74,32 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
                 self.kept.add(offer)
             self.assertEqual(self.names(), ["1", "2"])
 
+    def test_size_limit_counts_stored_replaced_and_removed_offers_correctly(self) -> None:
+        first, second, third = self.files
+        self.kept.add(first)
+        self.kept.close()
+        self.kept = SharedFilesDatabase(self.path, lists_max=64)
+        self.kept.read()
+        for _ in range(3):
+            self.kept.add(second)
+        self.assertEqual([offer.name for offer in self.kept.read()], ["0", "1"])
+        self.kept.remove(second.manifest.id)
+        self.kept.add(third)
+        self.assertEqual([offer.name for offer in self.kept.read()], ["0", "2"])
+        self.kept.add(second)
+        self.assertEqual(self.names(), ["2", "1"])
+
+    def test_new_offer_does_not_add_up_the_earlier_ones(self) -> None:
+        """A count of calls cannot show this, because `sum` is one call."""
+
+        class UnlistedSizes(dict[str, int]):
+            def values(self):
+                raise AssertionError("The sizes of all offers were read.")
+
+        self.kept._lists = UnlistedSizes()
+        self.kept.add(self.files[0])
+        self.assertEqual(self.names(), ["0"])
+
     def test_invalid_file_is_replaced_and_damaged_row_is_dropped(self) -> None:
         self.path.write_bytes(b"no table" * 1_000)
         self.assertEqual(self.kept.read(), [])

@@ -22,7 +22,7 @@ from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.api_base import start_event_stream
 from twisted_p2p.web.event_stream import MAX_QUEUED_CHANGES, EventId
 from twisted_p2p.web.event_writer import KEEPALIVE_INTERVAL
-from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.monitor.overview import DEPARTED_RETENTION, NodeOverview
 from twisted_p2p.web.responses import ErrorResponse
 from twisted_p2p.web.routing_table import ROUTES, make_root
 from twisted_p2p.web.server import BODY_MAX
@@ -80,6 +80,16 @@ class StatusTests(ApiCase):
         self.assertTrue(peers[0]["self"])
         self.assertEqual({peer["nick"] for peer in peers}, {"ann", "bob", ""})
         self.assertEqual({peer["state"] for peer in peers}, {"here"})
+
+    def test_old_departure_is_forgotten_even_if_no_client_lists_the_peers(self) -> None:
+        self.network.result(self.other.stopService())
+        self.network.advance(1)
+        self.overview.date = lambda: self.network.world.seconds() + DEPARTED_RETENTION
+        self.network.result(self.bob.stopService())
+        self.network.advance(1)
+        self.assertEqual([*self.overview._departed], [self.bob.peer])
+        states = {peer["peer"]: peer["state"] for peer in self.request("GET", "/api/peers").json}
+        self.assertEqual(states, {self.ann.peer: "here", self.bob.peer: "left"})
 
 
 class MessageRouteTests(ApiCase):
