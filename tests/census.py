@@ -11,12 +11,12 @@ from twisted_p2p.sim.clocks import SimDelayedCall
 TABLES = dict, list, set, deque
 
 
-def _is_ours(value):
+def is_ours(value):
     module = type(value).__module__
     return module.startswith("twisted_p2p.") and not module.startswith(("twisted_p2p.sim", "twisted_p2p.testing"))
 
 
-def _attributes(value):
+def attributes_of(value):
     slots = [name for kind in type(value).__mro__ for name in vars(kind).get("__slots__", ()) if name[:2] != "__"]
     return [*getattr(value, "__dict__", {}).items(), *((name, getattr(value, name, None)) for name in slots)]
 
@@ -57,6 +57,6 @@ def census(world, nodes):
             queue += [(name, each) for each in ([*value, *value.values()] if isinstance(value, dict) else value)]
         elif isinstance(value, MethodType):
             queue.append((name, value.__self__))
-        elif _is_ours(value):
-            queue += [(f"{type(value).__name__}.{key}", each) for key, each in _attributes(value)]
+        elif is_ours(value):
+            queue += [(f"{type(value).__name__}.{key}", each) for key, each in attributes_of(value)]
     return +sizes

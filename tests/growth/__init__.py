@@ -1,0 +1,1 @@
+"""Checks that the costs of a peer do not grow with its application, or with its past."""
