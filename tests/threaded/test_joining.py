@@ -192,3 +192,53 @@ class JoinTrackerTests(SynchronousTestCase):
         joining = self.tracker.join(read_invitation(inviter.invite()), 5)
         self.clock.advance(5)
         self.failureResultOf(joining, JoinError)
+
+
+class AdviceTests(SynchronousTestCase):
+    """A join that times out tells how to start alone, but only if absent peers are the cause."""
+
+    ABSENT = "192.0.2.1", 5050
+
+    def setUp(self) -> None:
+        self.network = MemoryNetwork()
+
+    def error_of(self, node, *addresses, reason=None) -> str:
+        tracker = JoinTracker(node, node.shell.clock)
+        node.on_change(tracker.on_change)
+        joining = tracker.join(addresses, 0.5)
+        if reason is not None:
+            tracker.on_change(Changed(Kind.RETRY, "", *self.ABSENT, reason.value))
+            node.remove_callback(tracker.on_change)
+        return str(self.assertRaises(JoinError, self.network.result, joining))
+
+    def former_member(self):
+        other, node = self.network.node(), self.network.node()
+        self.network.settle()
+        self.network.kill(node)
+        self.network.kill(other)
+        return self.network.restart(node)
+
+    def test_former_member_is_told_to_omit_the_call(self) -> None:
+        self.assertIn(
+            "omit join_network, and pass the address as join=", self.error_of(self.former_member(), self.ABSENT)
+        )
+
+    def test_former_member_that_has_another_problem_gets_no_advice(self) -> None:
+        self.assertNotIn("join=", self.error_of(self.former_member(), self.ABSENT, reason=Reason.CLOSED))
+
+    def test_genesis_on_loopback_is_told_how_to_listen_for_its_seeds_on_other_machines(self) -> None:
+        for host, is_told in ("127.0.0.1", True), ("192.0.2.2", False):
+            node = FakeNode(clock := Clock(), port=5050)
+            node.settings, node.address = SimpleNamespace(genesis=True, join=[self.ABSENT]), (host, 5050)
+            node.links = SimpleNamespace(seeds=SimpleNamespace(failures={}))
+            node.baseline = SimpleNamespace(lists_itself=lambda: False)
+            tracker = JoinTracker(node, clock)
+            joining = tracker.join([], 5)
+            tracker.on_change(Changed(Kind.RETRY, "", *self.ABSENT, Reason.UNREACHABLE.value))
+            clock.advance(5)
+            text = str(self.failureResultOf(joining, JoinError).value)
+            self.assertIn(f"includes its own address. This peer is at {host}:5050.", text)
+            self.assertEqual("This peer is at 127.0.0.1:5050. To listen for other machines" in text, is_told)
+
+    def test_first_join_gets_no_advice_because_its_address_may_be_wrong(self) -> None:
+        self.assertNotIn("join=", self.error_of(self.network.node(), self.ABSENT))
