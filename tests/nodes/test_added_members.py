@@ -47,6 +47,11 @@ class AddedMemberTests(SynchronousTestCase):
             self.assertIn("id", [name for name in added_to(type(peer)) if not hasattr(peer, name)])
             self.assertRaises(NotRunning, getattr, peer, "id")
 
+    def test_error_of_a_property_says_that_the_peer_is_not_running(self) -> None:
+        for peer in (Network(), AsyncNetwork()):
+            for name in "id", "address", "network":
+                self.assertEqual(str(self.assertRaises(NotRunning, getattr, peer, name)), str(NotRunning()))
+
     def test_attribute_survives_the_constructor_and_can_be_replaced(self) -> None:
         for peer_class in CLASSES:
             subclass: Any = type("Shop", (peer_class,), {})

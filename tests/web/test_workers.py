@@ -64,6 +64,16 @@ class AnswerTests(WorkerCase):
         self.answer(event, value="done")
         self.assertEqual(self.successResultOf(running), "done")
 
+    def test_peer_is_not_idle_until_the_worker_has_answered_even_if_the_caller_has_given_up(self) -> None:
+        worker, asked = self.worker(), self.ask()
+        (event,) = self.events(worker)
+        idle = self.ann.when_idle()
+        asked.addErrback(lambda _: None).cancel()
+        self.network.advance(1)
+        self.assertNoResult(idle)
+        self.answer(event, value="done")
+        self.successResultOf(idle)
+
     def test_request_names_its_sender_and_is_answered_once(self) -> None:
         worker, asked = self.worker(), self.ask({"n": 3})
         (event,) = self.events(worker)
