@@ -23,11 +23,12 @@ if sys.argv[4:]:
     importlib.import_module("twisted_p2p")
     del sys.path[0]  # import `tests` from this checkout
 
+import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from tests.bench.peers.profiles import uncompressed
-from tests.bench.peers.workers import ADDRESS_VARIABLE, bursts, due_times, respond, serve_commands
+from tests.bench.peers.workers import ADDRESS_VARIABLE, RETENTION_VARIABLE, bursts, due_times, respond, serve_commands
 from tests.bench.results.ledger import Ledger, binary, text
 from tests.bench.systems import FIRST_LATE_PEER, System
 
@@ -75,6 +76,11 @@ class NodeAdapter:
         """The number of duplicate bundles received."""
         return int(self.node.shell.core.turn.counts["duplicate"])
 
+    @property
+    def has_evicted(self) -> bool:
+        """Whether the log has dropped its oldest entry."""
+        return bool(self.node.shell.core.log.first > 1)
+
     def _messages(self, messages: list[Any]) -> None:
         for origin, each in groupby(messages, _origin):
             self._took(origin, [message.message for message in each])
@@ -114,6 +120,12 @@ def make(
     options: dict[str, Any] = {"plaintext": not system.tls}
     if ADDRESS_VARIABLE in os.environ:
         options.update(interface=os.environ[ADDRESS_VARIABLE], config=uncompressed())
+    if RETENTION_VARIABLE in os.environ:
+        from twisted_p2p import LAN
+
+        options["config"] = attrs.evolve(
+            options.get("config", LAN), retention_bytes=int(os.environ[RETENTION_VARIABLE])
+        )
     if sync is not None:
         options.update(data_dir=folder / f"{number}", synchronous=sync)
     if number >= FIRST_LATE_PEER:
@@ -179,6 +191,7 @@ def work(system: System, number: int, folder: Path) -> None:
         "publish": lambda command: Deferred.fromCoroutine(publish(command)),
         "offer": lambda command: Deferred.fromCoroutine(offer(command)),
         "usage": report_usage,
+        "has_evicted": lambda command: respond(has_evicted=isinstance(peer, NodeAdapter) and peer.has_evicted),
         "delays": lambda command: respond(delays=ledger.delays),
     }
     serve_commands(handlers, clock.stop)

@@ -13,6 +13,8 @@ from typing import Any
 
 ADDRESS_VARIABLE = "BENCH_ADDRESS"
 """The environment variable with the address of a worker's emulated host. Without it, the worker uses loopback."""
+RETENTION_VARIABLE = "BENCH_RETENTION"
+"""The environment variable with the size of a worker's log in bytes, if that is not the default."""
 
 
 class Worker:

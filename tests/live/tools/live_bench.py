@@ -46,6 +46,17 @@ def test_tunnel_benchmark_writes_a_row_for_each_figure(tmp_path: Path) -> None:
     assert done.stdout.count("\n") == 13 and marked(docs / "benchmarks.md", "tunnels").lstrip().startswith(done.stdout)
 
 
+def test_benchmark_of_full_logs_writes_a_row_for_each_burst_size(tmp_path: Path) -> None:
+    docs = copy_pages(tmp_path)
+    command = [sys.executable, "-m", "tests.bench.full_logs", "--peers", "3", "--rounds", "1", "--seconds", "1"]
+    command += ["--retention", "4000000", "--folder", str(tmp_path), "--write", f"{docs}:full-logs", *ANY_SPREAD]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    rows = [line.split(" | ") for line in marked(docs / "performance.md", "full-logs").strip().splitlines()[2:]]
+    assert [row[0] for row in rows] == ["| 100", "| 1"]
+    assert "3 peers, logs of 4,000,000 bytes" in (docs / "benchmarks.md").read_text(encoding="utf-8")
+
+
 def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> None:
     """It prints a table per scenario and writes the figures as JSON, for twisted_p2p and for the bare relay."""
     file = tmp_path / "found.json"
