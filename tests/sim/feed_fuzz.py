@@ -101,6 +101,7 @@ class Host:
         self.number, self.rate, self.has_validator = len(run.hosts), 0.0, False
         self.newest, self.next_seq = dict[str, float](), dict[tuple[str, int], int]()
         self.last_received = self.last_sent = None
+        self.gap_at = dict[tuple[str, int], float]()
         self.longest_wait = 0.0
         """The longest time that a broadcast has waited for the send window."""
         self.peer = run.world.add(**run.world._register(version, **run.settings_of(self)))
@@ -206,10 +207,16 @@ class Host:
         is_hidden = other.peer in self.run.world.routers.public_ips
         return not is_hidden or other.peer.peer in self.member.core.overlay.active
 
+    def _has_just_passed(self, stream: tuple[str, int]) -> bool:
+        """guarantees.md: "Another peer passes a gap in the same stream up to a second earlier"."""
+        return stream in self.gap_at and self.gap_at[stream] >= self.run.world.now - 1
+
     def _on_gap(self, gap: Any) -> None:
-        run = self.run
+        run, stream = self.run, (gap.origin, gap.epoch)
         self._advance(gap, gap.first, gap.last)
-        holders = [each for each in run.hosts if each is not self and each.is_active and self._can_ask(each)]
+        self.gap_at[stream] = run.world.now
+        others = (each for each in run.hosts if each is not self and not each._has_just_passed(stream))
+        holders = [each for each in others if each.is_active and self._can_ask(each)]
         held = count_held(gap, [each.member.log for each in holders])
         rate = next(each.rate for each in run.hosts if each.peer.peer == gap.origin)
         run.happened["gaps"] += 1
