@@ -17,7 +17,9 @@ Groups keep no former peers, because they find their members through the main ne
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from heapq import nlargest
+from math import isfinite
 
 import attrs
 import msgspec
@@ -50,6 +52,10 @@ class FormerPeer:
 
     record: Record
     departed_at: int
+
+    def worth(self, now: int) -> float:
+        """Return the ratio of the peer's uptime to its absence, which is low for a short-lived program."""
+        return (self.departed_at - self.record.incarnation) / (abs(now - self.departed_at) + 1)
 
 
 @attrs.define(eq=False, repr=False)
@@ -118,6 +124,28 @@ class FormerPeers:
         """Return the records of the former peers that have not returned to the directory, by peer."""
         return {peer: each.record for peer, each in self.peers.items() if peer not in self.membership.entries}
 
+    def departed(self) -> list[FormerPeer]:
+        """Return the peers that the directory still lists as left or failed."""
+        entries = (self.membership.entries[record.peer] for record in self.membership.departed())
+        return [FormerPeer(entry.record, int(entry.departed_at * 1000)) for entry in entries]
+
+    def likely_partitioned(self, departed: Sequence[Record], count: int) -> list[Record]:
+        """Return up to `count` of `departed` that may be running beyond a partition; none if they are half of all.
+
+        Such peers count as failed, but so do short-lived programs that were killed, and a day's programs may far
+        outnumber them. They are told apart by the ratio of uptime to absence.
+        """
+        now = self.turn.now
+
+        def worth(record: Record) -> float:
+            entry = self.membership.entries[record.peer]
+            # A change of metadata renews the incarnation, so the peer may have been known for longer.
+            known_for = entry.since - entry.known_at if isfinite(entry.known_at) else 0.0
+            return max(entry.departed_at - record.incarnation / 1000, known_for) / (abs(now - entry.since) + 1)
+
+        best = nlargest(count, (each for each in departed if self.membership.has_failed(each.peer)), key=worth)
+        return best if 2 * len(best) < len(departed) else []
+
     def may_probe(self, record: Record) -> bool:
         """Return whether a departed or former peer may be dialled, and no live peer has taken its address."""
         return self.links.may_dial(record) and not self.membership.live_peers.is_occupied(
@@ -144,9 +172,5 @@ def _select(peers: list[FormerPeer], now: int) -> list[FormerPeer]:
     Half are the most recent, so that old entries cannot keep out those of a new outage. The rest have had the longest
     uptime for the length of their absence, so that short-lived programs cannot displace the servers during an outage.
     """
-
-    def worth(each: FormerPeer) -> float:
-        return (each.departed_at - each.record.incarnation) / (abs(now - each.departed_at) + 1)
-
     half = MAX_FORMER_PEERS // 2
-    return peers[:half] + sorted(peers[half:], key=worth, reverse=True)[:half]
+    return peers[:half] + sorted(peers[half:], key=lambda each: each.worth(now), reverse=True)[:half]

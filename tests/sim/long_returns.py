@@ -1,0 +1,253 @@
+"""A peer that has just been alone finds the others again before it answers or stops, with the default settings."""
+
+import hashlib
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p import LAN, WAN, History
+from twisted_p2p.core import wire
+from twisted_p2p.sim.fake_signatures import cheap_signature
+from twisted_p2p.testing import MemoryNetwork
+
+HOUR = 3600
+PUBLIC, BEHIND_NAT = 1e-9, 1.0
+"""The values of `World.at_home` that give the next node a public address, or put it behind a NAT."""
+
+
+class ReturnCase(SynchronousTestCase):
+    def begin(self, seed=0, config=LAN, is_behind_nat=True):
+        """Start a public server and one client."""
+        network = self.network = MemoryNetwork(seed, config, latency=(0.005, 0.02))
+        network.world.at_home = PUBLIC
+        self.server = network.node()
+        network.world.at_home = BEHIND_NAT if is_behind_nat else PUBLIC
+        self.client = network.node(join=None)
+        network.result(self.client.join_network(*self.server.address))
+        network.advance(30)
+
+    def seconds(self, deferred):
+        began = self.network.world.now
+        self.network.result(deferred)
+        return self.network.world.now - began
+
+    def stop(self, *nodes):
+        for node in nodes:
+            self.network.result(node.stopService())
+
+    def group_of(self, node, joins=True, **options):
+        group = node.group("shop", **options)
+        group.startService()
+        if joins:
+            self.network.result(group.join_network())
+        return group
+
+    def assert_complete_with(self, node, value):
+        prices = node.dictionary("prices")
+        self.network.result(prices.when_complete())
+        self.assertEqual((prices.get("tea"), prices.skipped), (value, {}))
+
+
+class ServerRestartTests(ReturnCase):
+    """The client is behind NAT, so the server cannot tell it of its return."""
+
+    def restart_server(self, downtime):
+        self.stop(self.server)
+        self.network.advance(downtime)
+        self.server = self.network.restart(self.server)
+
+    def test_complete_copy_has_the_write_of_a_server_that_has_just_restarted(self):
+        for seed, downtime in enumerate((0.2, 5, 200)):
+            self.begin(seed)
+            self.restart_server(downtime)
+            self.server.dictionary("prices")["tea"] = 2
+            self.assert_complete_with(self.client, 2)
+
+    def test_complete_copy_in_a_group_has_that_write_too(self):
+        for seed, downtime in enumerate((0.2, 200)):
+            self.begin(seed)
+            _, group = self.group_of(self.server), self.group_of(self.client)
+            self.network.advance(3)
+            self.restart_server(downtime)
+            self.group_of(self.server).dictionary("prices")["tea"] = 2
+            self.assert_complete_with(group, 2)
+
+    def test_request_works_three_seconds_after_a_quick_restart(self):
+        for seed in range(4):
+            self.begin(seed, WAN if seed % 2 else LAN)
+            self.restart_server(2 + 2 * seed)
+            self.server.on_direct(lambda request: "tea")
+            self.network.advance(3)
+            self.assertEqual(self.network.result(self.client.ask(self.server.id, None), 1), "tea")
+
+    def test_job_delivers_its_last_message_to_a_server_that_is_back(self):
+        for seed, downtime in enumerate((3, 12, 150) * 2):
+            self.begin(seed)
+            self.network.kill(self.server) if seed < 3 else self.stop(self.server)
+            self.network.advance(downtime)
+            got = []
+            self.network.restart(self.server).on_message(lambda message, got=got: got.append(message.value))
+            self.client.broadcast("result")
+            self.network.advance(0)
+            self.network.result(self.network.world.peers[1].leave(is_volatile=True))
+            self.network.advance(1)
+            self.assertEqual(got, ["result"], seed)
+
+    def test_lone_peer_answers_at_once_if_refused_and_soon_beside_a_silent_address(self):
+        self.begin()
+        self.stop(self.server)
+        self.network.advance(200)
+        self.assertLess(self.seconds(self.client.when_caught_up()), 0.11)
+        self.network.partition([self.client], [self.network.restart(self.server)])
+        self.assertLess(self.seconds(self.client.when_caught_up()), 0.5)
+        self.assertLess(self.seconds(self.client.when_caught_up(0.2)), 0.2)
+
+
+class AbsenceTests(ReturnCase):
+    def test_complete_copy_has_the_write_of_a_server_that_had_left_before_the_absence(self):
+        for hours in 10, 30, 64:
+            self.begin()
+            self.stop(self.server, self.client)
+            self.network.advance(hours * HOUR)
+            self.network.restart(self.server).dictionary("prices")["tea"] = 2
+            self.network.advance(20)
+            self.assert_complete_with(self.network.restart(self.client), 2)
+
+    def test_requests_to_all_and_any_reach_the_server_right_after_a_weekend(self):
+        for call, expected in ("ask_any", "tea"), ("ask_all", None):
+            self.begin()
+            self.stop(self.client, self.server)
+            self.network.advance(64 * HOUR)
+            self.network.restart(self.server).on_direct(lambda request: "tea", topic="order")
+            result = self.network.result(getattr(self.network.restart(self.client), call)(None, topic="order"))
+            self.assertEqual(result, expected or {self.server.id: "tea"})
+
+    def test_returning_peer_that_is_alone_waits_only_for_a_silent_address(self):
+        self.begin(is_behind_nat=False)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+        server = self.network.restart(self.server)
+        for node in server, self.group_of(server, joins=False):
+            self.assertLess(self.seconds(node.when_caught_up()), 0.2)
+        self.stop(server)
+        self.network.partition([server], [self.network.restart(self.client)])
+        server = self.network.restart(server)
+        self.assertTrue(2 < self.seconds(server.when_caught_up()) < 5.5)
+        self.assertLess(self.seconds(server.when_caught_up()), 0.5)
+
+    def test_groups_that_are_only_opened_link_after_a_weekend_in_any_order(self):
+        for step in 1, -1:
+            self.begin(is_behind_nat=False)
+            nodes = [self.server, self.client]
+            for node in nodes:
+                self.group_of(node)
+            self.network.advance(3)
+            self.stop(*nodes[::step])
+            self.network.advance(64 * HOUR)
+            groups = [self.group_of(self.network.restart(node), joins=False) for node in nodes]
+            self.network.advance(5)
+            self.assertEqual([len(group.peers) for group in groups], [1, 1])
+
+    def test_group_without_autojoin_stays_apart_after_a_weekend(self):
+        self.begin(is_behind_nat=False)
+        for node in self.server, self.client:
+            self.group_of(node)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+        joined = self.group_of(self.network.restart(self.server))
+        self.group_of(self.network.restart(self.client), joins=False, autojoin=False)
+        self.network.advance(30)
+        self.assertEqual(joined.peers, [])
+
+    def test_complete_copy_in_a_group_is_current_after_a_long_sleep(self):
+        self.begin(is_behind_nat=False)
+        _, group = self.group_of(self.server), self.group_of(self.client)
+        group.dictionary("prices")["tea"] = 1
+        self.network.advance(3)
+        self.network.freeze(self.client)
+        self.network.advance(60)
+        self.stop(self.server)
+        self.network.advance(64 * HOUR)
+        self.group_of(self.network.restart(self.server)).dictionary("prices")["tea"] = 2
+        self.network.thaw(self.client)
+        self.assert_complete_with(group, 2)
+
+    def test_lone_member_does_not_wait_for_a_private_namesake(self):
+        self.begin(is_behind_nat=False)
+        public, other = self.group_of(self.server), self.network.node(genesis=True)
+        self.group_of(other, private=True)
+        self.network.result(other.join_network(*self.server.address))
+        self.network.advance(2)
+        self.assertLess(self.seconds(public.when_caught_up()), 0.2)
+
+
+class HistoryTests(ReturnCase):
+    def test_joiner_gets_the_history_that_only_a_restarted_hub_holds(self):
+        for seed in range(2):
+            network = self.network = MemoryNetwork(seed, latency=(0.002, 0.02))
+            hub, script, got = network.node(), network.node(), []
+            network.settle()
+            network.result(script.broadcast("first"))
+            network.result(script.broadcast("second"))
+            self.stop(script)
+            members = []
+            for _ in range(14):
+                members.append(network.node())
+                network.advance(0.3)
+            network.advance(3)
+            self.stop(hub)
+            network.restart(hub)
+            network.advance(8)
+            joiner = network.node(join=members[-1:], history=History())
+            joiner.on_message(lambda message, got=got: got.append(message.value))
+            network.result(joiner.when_caught_up())
+            self.assertEqual(got, ["first", "second"])
+
+
+class PartitionTests(ReturnCase):
+    """Two sites lose contact for two minutes after a day with a script a minute. Their bootstrap peer is off."""
+
+    def add_scripts(self, node, template, were_killed):
+        """Give a node the entries that 1,400 scripts like `template` leave behind."""
+        core, now = node.shell.core, int(self.network.world.now * 1000)
+        for number in range(1, 1401):
+            peer, ended = hashlib.sha256(b"script %d" % number).hexdigest(), now - 60_000 * number
+            state, incarnation = ("alive", ended - 15_000) if were_killed else ("left", ended)
+            fields = peer, incarnation, state, template.ip_addr, 20_000 + number, template.more
+            record = wire.Record(
+                *fields[:5], cheap_signature(peer, wire.record_bytes(core.network, *fields)), fields[5]
+            )
+            claim = wire.claim_bytes(core.network, peer, incarnation, core.peer, ended)
+            claims = [wire.Claim(peer, incarnation, core.peer, ended, cheap_signature(core.peer, claim))] * were_killed
+            self.assertTrue(core.membership.merge([record], claims))
+
+    def seconds_to_heal(self, seed, were_killed, is_behind_nat):
+        network = self.network = MemoryNetwork(seed)
+        network.world.at_home = PUBLIC if is_behind_nat else 0.0
+        laptop = network.node()
+        network.world.at_home = BEHIND_NAT if is_behind_nat else 0.0
+        script = network.node()
+        network.advance(10)
+        self.stop(script)
+        self.add_scripts(laptop, script.shell.core.membership.own, were_killed)
+        peers, got = [network.node() for _ in range(4)], []
+        network.advance(60)
+        self.stop(laptop)
+        network.advance(10)
+        network.partition(peers[:2], peers[2:])
+        network.advance(120)
+        self.assertEqual([len(each.peers) for each in peers], [1] * 4)
+        peers[0].on_message(got.append)
+        peers[3].broadcast("sent during the outage")
+        network.heal()
+        began = network.world.now
+        network.world.run_until(lambda: got, 90)
+        return network.world.now - began
+
+    def test_scripts_that_have_left_do_not_prolong_it(self):
+        self.assertLess(max(self.seconds_to_heal(seed, False, False) for seed in range(2)), 60)
+
+    def test_scripts_that_were_killed_do_not_prolong_it(self):
+        self.assertLess(max(self.seconds_to_heal(seed, True, False) for seed in range(2)), 60)
+
+    def test_scripts_do_not_prolong_it_behind_nat(self):
+        self.assertLess(max(self.seconds_to_heal(seed, bool(seed), True) for seed in range(2)), 60)
