@@ -62,10 +62,11 @@ class ServerRestartTests(ReturnCase):
             self.server.dictionary("prices")["tea"] = 2
             self.assert_complete_with(self.client, 2)
 
-    def test_complete_copy_in_a_group_has_that_write_too(self):
-        for seed, downtime in enumerate((0.2, 200)):
+    def test_complete_copy_in_a_private_group_has_that_write_too(self):
+        for seed, downtime in enumerate((0.2, 200, 200)):
             self.begin(seed)
-            _, group = self.group_of(self.server), self.group_of(self.client)
+            founder, group = self.group_of(self.server, private=True), self.group_of(self.client, joins=False)
+            self.network.result(group.join_network(founder.invite(name="client")))
             self.network.advance(3)
             self.restart_server(downtime)
             self.group_of(self.server).dictionary("prices")["tea"] = 2
@@ -111,6 +112,18 @@ class AbsenceTests(ReturnCase):
             self.network.restart(self.server).dictionary("prices")["tea"] = 2
             self.network.advance(20)
             self.assert_complete_with(self.network.restart(self.client), 2)
+
+    def test_complete_copy_in_a_group_has_that_write_too(self):
+        for hours in 10, 30, 64:
+            self.begin(is_behind_nat=False)
+            for node in self.server, self.client:
+                self.group_of(node)
+            self.network.advance(3)
+            self.stop(self.server, self.client)
+            self.network.advance(hours * HOUR)
+            self.group_of(self.network.restart(self.server)).dictionary("prices")["tea"] = 2
+            self.network.advance(20)
+            self.assert_complete_with(self.group_of(self.network.restart(self.client), joins=False), 2)
 
     def test_requests_to_all_and_any_reach_the_server_right_after_a_weekend(self):
         for call, expected in ("ask_any", "tea"), ("ask_all", None):
@@ -178,6 +191,23 @@ class AbsenceTests(ReturnCase):
         self.network.result(other.join_network(*self.server.address))
         self.network.advance(2)
         self.assertLess(self.seconds(public.when_caught_up()), 0.2)
+
+    def test_opening_a_group_beside_a_private_namesake_does_not_mark_its_name_as_private(self):
+        for hours in 1, 64:
+            self.begin(is_behind_nat=False)
+            self.group_of(self.server)
+            self.stop(self.server)
+            self.network.advance(60)
+            namesake = self.group_of(self.client, private=True)
+            self.network.freeze(self.client)
+            self.network.advance(hours * HOUR)
+            self.network.thaw(self.client)
+            group = self.group_of(self.network.restart(self.server), joins=False)
+            self.network.advance(20)
+            self.assertLess(self.seconds(group.when_caught_up()), 0.2)
+            self.stop(namesake)
+            self.network.advance(5)
+            self.assertIsNone(self.network.result(group.join_network()))
 
 
 class HistoryTests(ReturnCase):

@@ -3,6 +3,7 @@
 import shutil
 
 from tests.net.machines import MachinesCase
+from twisted_p2p.core.queries import network_keys
 from twisted_p2p.errors import JoinError
 
 HOUR = 3600
@@ -110,9 +111,14 @@ class KeyTests(WeekendCase):
         self.assertTrue(self.join(self.bob, self.ann.invite(), seconds=3))
         self.stop(self.bob)
         self.pass_hours(64)
-        self.assertTrue(self.join(self.run_peer("bob"), self.first_invitation, seconds=5))
+        bob = self.run_peer("bob")
+        self.join(bob, self.first_invitation, seconds=5)
+        self.assertEqual(network_keys(bob.shell.core), network_keys(self.ann.shell.core))
+        self.assert_logged("has an earlier key")
 
     def test_member_that_was_live_before_a_holiday_confirms_a_new_key(self):
+        self.bob.shell.run(lambda core, now: core.overlay.forget_anchors() or core.wake(now))  # as if Cy had dialled
+        self.bob.broadcast("see you")
         self.stop(self.bob)
         self.pass_hours(66)
         self.rotate()
