@@ -669,7 +669,7 @@ def followed(n, busy_bytes):
     return run_a_minute
 
 
-@row("followers beside a busy file: a second, each", 1, 2, "Once a minute, each follower asks all others.")
+@row("followers beside a busy file: a second, each", 1)
 def busy_followers(n):
     return followed(n, 2_000), 60 * n
 
