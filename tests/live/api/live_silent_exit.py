@@ -8,7 +8,7 @@ import pytest
 from twisted_p2p import Network
 
 HANDLES = """
-import itertools, threading
+import itertools
 from twisted_p2p import Network
 
 def count(request):  # a function keeps the module's globals alive until late in the exit
@@ -42,15 +42,24 @@ async def main():
 
 handles = asyncio.run(main())
 """
-PROGRAMS = {"running": HANDLES, "stopped": f"{HANDLES}peer.stop()\nother.stop()\n", "asyncio": ASYNC_HANDLES}
-EXCEPTION_HOOK = "import sys; sys.excepthook = lambda *error: print(error)\n"
-"""With a hook, the handles outlive even the globals of the library's modules."""
+EXCEPTION_HOOK = """
+import sys, twisted_p2p
+
+sys.excepthook = lambda *error: print(error)  # the handle now outlives even the globals of the library's modules
+with twisted_p2p.Network() as peer, peer.subscribe("orders") as orders:
+    pass
+"""
+PROGRAMS = {
+    "running": HANDLES,
+    "stopped": f"{HANDLES}peer.stop()\nother.stop()\n",
+    "asyncio": ASYNC_HANDLES,
+    "hook": EXCEPTION_HOOK,
+}
 
 
-@pytest.mark.parametrize("prefix", ["", EXCEPTION_HOOK], ids=["plain", "hook"])
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_open_subscriptions_readers_and_reply_streams_print_nothing(peers, program, prefix):
-    (peers.folder / "program.py").write_text(prefix + PROGRAMS[program], encoding="utf-8")
+def test_open_subscriptions_readers_and_reply_streams_print_nothing(peers, program):
+    (peers.folder / "program.py").write_text(PROGRAMS[program], encoding="utf-8")
     process = peers.process(sys.executable, "program.py")
     assert (process.wait_end(), process.stdout, process.stderr) == (0, "", "")
 
