@@ -4,6 +4,7 @@ A trace function plays the handler: like a handler, it runs in the interrupted t
 """
 
 import contextlib
+import functools
 import itertools
 import sys
 import threading
@@ -44,6 +45,23 @@ class SignalStopTests(NetworkCase):
         super().setUp()
         self.patch(reactor_thread, "END_TIMEOUT", THREAD_TIMEOUT)
         self.patch(node_thread, "STOP_TIMEOUT", THREAD_TIMEOUT)
+
+    def test_stop_while_start_enables_the_callbacks_does_not_deadlock(self) -> None:
+        """`set` covers a `threading.Event`, whose lock is not reentrant."""
+        functions = "start_delivery", "_allow_delivery", "set"
+
+        def start(peer: Any, line: int) -> bool:
+            with contextlib.suppress(NotRunning):
+                return interrupt(peer.start, functions, line, peer.stop)
+            return True
+
+        for line in itertools.count():
+            peer = self.make()
+            was_interrupted = self.in_thread(functools.partial(start, peer, line)).get(timeout=THREAD_TIMEOUT)
+            peer.stop()
+            if not was_interrupted:
+                break
+        self.assertGreater(line, 1)
 
     def stop_at_each_line(self, call: Callable[[], object], *functions: str) -> None:
         for line in itertools.count():
