@@ -39,6 +39,7 @@ class ReturnCase(SynchronousTestCase):
         group.startService()
         if joins:
             self.network.result(group.join_network())
+            self.network.advance(0)  # The simulator stores the membership in a turn of its own.
         return group
 
     def assert_complete_with(self, node, value):
@@ -183,6 +184,34 @@ class AbsenceTests(ReturnCase):
         self.group_of(self.network.restart(self.server)).dictionary("prices")["tea"] = 2
         self.network.thaw(self.client)
         self.assert_complete_with(group, 2)
+
+    def test_returning_member_of_a_group_waits_for_a_stalled_server(self):
+        for is_linked, stall in (False, 4.9), (True, 15):
+            self.begin(is_behind_nat=False)
+            for node in self.server, self.client:
+                self.group_of(node)
+            self.stop(self.client, self.server)
+            self.network.advance(64 * HOUR)
+            server = self.network.restart(self.server)
+            self.group_of(server).dictionary("prices")["tea"] = 2
+            self.network.advance(1)
+            client = self.network.restart(self.client)
+            client.join_network(*server.address)
+            if is_linked:
+                self.network.result(client.when_ready())
+            self.network.freeze(server)
+            self.network.world.callLater(stall, self.network.thaw, server)
+            self.assert_complete_with(self.group_of(client, joins=False), 2)
+
+    def test_returning_member_of_a_group_does_not_wait_for_a_join_whose_dials_are_refused(self):
+        self.begin(is_behind_nat=False)
+        for node in self.server, self.client:
+            self.group_of(node)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+        client = self.network.restart(self.client)
+        client.join_network(*self.server.address)
+        self.assertLess(self.seconds(self.group_of(client, joins=False).when_caught_up()), 0.3)
 
     def test_lone_member_does_not_wait_for_a_private_namesake(self):
         self.begin(is_behind_nat=False)
