@@ -65,6 +65,17 @@ class OpenNetworkTests(WeekendCase):
         invitation = self.run_peer("member", genesis=True).invite()
         self.assertTrue(self.join(self.run_peer("home"), invitation, seconds=2))
 
+    def test_genesis_accepts_it_too_if_another_member_was_still_running(self):
+        self.stop(self.member)
+        self.pass_hours(1)
+        late = self.run_peer("late")
+        self.assertTrue(self.join(late, *self.home.address, seconds=1))
+        for node in self.home, late:
+            self.stop(node)
+        self.pass_hours(64)
+        invitation = self.run_peer("member", genesis=True).invite()
+        self.assertTrue(self.join(self.run_peer("home"), invitation, seconds=2))
+
     def test_peer_that_was_always_alone_takes_its_messages_to_its_first_network(self):
         lone = self.run_peer("lone", genesis=True)
         lone.broadcast("hello")
