@@ -6,6 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, WAN, History
 from twisted_p2p.core import wire
+from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.sim.fake_signatures import cheap_signature
 from twisted_p2p.testing import MemoryNetwork
 
@@ -62,6 +63,16 @@ class ServerRestartTests(ReturnCase):
             self.restart_server(downtime)
             self.server.dictionary("prices")["tea"] = 2
             self.assert_complete_with(self.client, 2)
+
+    def test_client_that_has_restarted_during_the_outage_gets_that_write_too(self):
+        self.begin()
+        self.stop(self.server, self.client)
+        client = self.network.restart(self.client)
+        for _ in range(10):
+            self.assert_complete_with(client, None)
+            self.network.advance(1)
+        self.network.restart(self.server).dictionary("prices")["tea"] = 2
+        self.assert_complete_with(client, 2)
 
     def test_complete_copy_in_a_private_group_has_that_write_too(self):
         for seed, downtime in enumerate((0.2, 200, 200)):
@@ -148,6 +159,34 @@ class AbsenceTests(ReturnCase):
         self.assertTrue(2 < self.seconds(server.when_caught_up()) < 5.5)
         self.assertLess(self.seconds(server.when_caught_up()), 0.5)
 
+    def restart_beside_silent_address(self, hours):
+        """Return the restarted server, whose only client had left."""
+        self.begin(is_behind_nat=False)
+        self.stop(self.client, self.server)
+        self.network.advance(hours * HOUR)
+        self.network.partition([self.server], [self.network.restart(self.client)])
+        return self.network.restart(self.server)
+
+    def test_silent_address_does_not_make_a_short_call_time_out_after_a_weekend(self):
+        self.assertLess(self.seconds(self.restart_beside_silent_address(64).when_caught_up(2)), 2)
+
+    def test_script_without_unsent_messages_stops_at_once_beside_a_silent_address(self):
+        for hours in 1, 64:
+            server = self.restart_beside_silent_address(hours)
+            self.network.advance(0.1)
+            self.assertLess(self.seconds(server.stopService()), 0.1)
+
+    def test_script_that_stops_right_after_its_start_delivers_its_message_to_a_server_that_is_back(self):
+        self.begin()
+        self.stop(self.server, self.client)
+        got = []
+        self.network.restart(self.server).on_message(lambda message: got.append(message.value))
+        client = self.network.restart(self.client)
+        self.network.result(client.broadcast("result"))
+        self.network.advance(0.001)
+        self.stop(client)
+        self.assertEqual(got, ["result"])
+
     def test_groups_that_are_only_opened_link_after_a_weekend_in_any_order(self):
         for step in 1, -1:
             self.begin(is_behind_nat=False)
@@ -212,6 +251,24 @@ class AbsenceTests(ReturnCase):
         client = self.network.restart(self.client)
         client.join_network(*self.server.address)
         self.assertLess(self.seconds(self.group_of(client, joins=False).when_caught_up()), 0.3)
+
+    def test_opened_group_does_not_wait_for_an_advertiser_that_it_cannot_link_to(self):
+        for hours, is_denied_here in (1, True), (64, True), (1, False):
+            self.begin(is_behind_nat=False)
+            self.group_of(self.client)
+            self.stop(self.client, self.server)
+            self.network.advance(hours * HOUR)
+            hub = self.network.restart(self.server)
+            denied = self.network.node(join=[hub])
+            self.group_of(denied)
+            client = self.network.restart(self.client)
+            denier, target = (client, denied) if is_denied_here else (denied, client)
+            denier.shell.admit(AccessRules(deny=PeerList.of([target.id])))
+            self.network.advance(5)
+            self.assertEqual(len(client.peers), 2)
+            group = self.group_of(client, joins=False)
+            self.network.advance(0 if is_denied_here else 60)
+            self.assertLess(self.seconds(group.when_caught_up()), 0.5)
 
     def test_lone_member_does_not_wait_for_a_private_namesake(self):
         self.begin(is_behind_nat=False)

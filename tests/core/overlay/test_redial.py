@@ -184,6 +184,18 @@ class EarlierPeerTests(RedialCase):
         self.stage.pass_time(LAN.redial_first)
         self.assertEqual(len(self.redial()), 1)
 
+    def test_last_neighbour_is_redialled_despite_its_backoff_and_a_stranger_there_is_refused(self):
+        self.leave(self.choose(SERVER))
+        self.restart(3600)
+        self.stage.fail(*self.first_dials())
+        self.stage.core.detection.set_genesis_addresses([SERVER.address])
+        self.stage.core.screening.add_explicit([SERVER.address])
+        [dial] = self.redial()
+        self.assertEqual(self.redial(), [])
+        line = self.stage.connect(STRANGER, dial, host=SERVER.address[0])
+        line.send(line.hello())
+        self.assertIsNotNone(line.ended)
+
     def test_returning_peer_dials_them_only_after_its_join_has_failed(self):
         self.leave(self.stage.befriend(SERVER))
         self.restart(64 * 3600)
