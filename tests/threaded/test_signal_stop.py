@@ -6,6 +6,7 @@ A trace function plays the handler: like a handler, it runs in the interrupted t
 import contextlib
 import functools
 import itertools
+import queue
 import sys
 import threading
 import time
@@ -62,6 +63,12 @@ class SignalStopTests(NetworkCase):
             if not was_interrupted:
                 break
         self.assertGreater(line, 1)
+
+    def test_peer_starts_if_the_reentrant_queue_is_not_generic(self) -> None:
+        """gevent 25.4.1 replaces `SimpleQueue` with a class that cannot be subscripted."""
+        self.patch(queue, "SimpleQueue", functools.partial(queue.SimpleQueue))
+        self.peer.start()
+        self.assertIn(self.peer, self.peer.running())
 
     def stop_at_each_line(self, call: Callable[[], object], *functions: str) -> None:
         for line in itertools.count():
