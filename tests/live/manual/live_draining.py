@@ -132,9 +132,21 @@ def in_lab(line: str) -> str:
     return line.replace("10.0.0.", "10.99.0.")
 
 
-def serve(machine: Machine, line: str) -> Process:
+LATE_UVICORN = """
+import time
+import uvicorn
+
+real_time, real_gettime = time.time, time.clock_gettime
+time.time = lambda: real_time() + 64 * 3600
+time.clock_gettime = lambda clock: real_gettime(clock) + 64 * 3600
+uvicorn.main()
+"""
+"""Runs uvicorn after a weekend."""
+
+
+def serve(machine: Machine, line: str, module: str = "uvicorn") -> Process:
     """Run a uvicorn command of the guide, without a shell in between, and wait until it serves."""
-    server = machine.start("exec env " + in_lab(line).replace("uvicorn", f"{sys.executable} -m uvicorn").strip())
+    server = machine.start("exec env " + in_lab(line).replace("uvicorn", f"{sys.executable} -m {module}").strip())
     server.wait_output("Uvicorn running")
     return server
 
@@ -192,12 +204,20 @@ def test_service_moves_to_three_machines_and_loses_nothing_in_a_rolling_restart(
     client.end_input()
     assert client.wait_end() == 0, client.output
     expected = sorted([first_result, *map(int, client.stdout.split())])
-    for address in addresses(hosts):
-        read = f"curl http://{address}:8000/squares"
-        wait_until(lambda line=read: len(json.loads(laptop.run(line))) >= len(expected), "all events")
-        assert json.loads(laptop.run(read)) == expected
+    check_results(laptop, hosts, expected)
     for server in *ended, *servers.values():
         assert not re.search("Traceback|has lost|ERROR", server.stderr), server.stderr
+
+    # After 48 hours, a peer with a history gets the retained events again, under new cursors.
+    for server in servers.values():
+        server.stop(signal.SIGTERM)
+    for host in hosts:
+        (host.folder / "late_uvicorn.py").write_text(LATE_UVICORN, encoding="utf-8")
+        servers[host] = serve(host, command, "late_uvicorn")
+    for number, host in enumerate(hosts, 5):
+        servers[host].wait_output("is connected to its network")
+        expected.append(int(laptop.run(f"curl -X POST http://{host.host.address}:8000/squares/{number}")))
+    check_results(laptop, hosts, sorted(expected))
 
     servers[hosts[1]].stop(signal.SIGKILL)
     lost, survivor = as_pattern(shown("three-machines", "has lost")), servers[hosts[0]]
@@ -206,6 +226,14 @@ def test_service_moves_to_three_machines_and_loses_nothing_in_a_rolling_restart(
 
 def addresses(machines: list[Machine]) -> list[str]:
     return [machine.host.address for machine in machines]
+
+
+def check_results(client: Machine, hosts: list[Machine], expected: list[int]) -> None:
+    """Check that each host stores each expected result once."""
+    for address in addresses(hosts):
+        read = f"curl http://{address}:8000/squares"
+        wait_until(lambda line=read: {*json.loads(client.run(line))} >= {*expected}, "all events")
+        assert json.loads(client.run(read)) == expected
 
 
 def wait_for_more_jobs(client: Process) -> None:
