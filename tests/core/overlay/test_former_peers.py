@@ -131,3 +131,53 @@ class FormerPeerTests(SynchronousTestCase):
         self.stage.core.baseline.mark_shared()
         self.depart([hidden])
         self.assertEqual(self.former, {hidden.peer})
+
+
+class LikelyPartitionedTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        self.stage = Stage(attrs.evolve(LAN, probe_interval=1e6, refill_interval=1e6, redial_first=0.1, redial_max=0.1))
+        self.membership = self.stage.core.membership
+
+    def add(self, peers: Iterable[Puppet], state: str, uptime: float = 1.0, absence: float = 0.0) -> None:
+        ended = self.stage.now - absence
+        life = round(1000 * (ended - uptime)) - ALICE.record(0).incarnation
+        for each in peers:
+            claims = [each.claim(each.peer, life, ended)] if state == "alive" else []
+            self.assertTrue(self.membership.merge([each.record(life, state)], claims))
+
+    def likely(self, count: int) -> list[str]:
+        return [
+            each.peer for each in self.stage.core.former_peers.likely_partitioned(self.membership.departed(), count)
+        ]
+
+    def test_failed_peers_are_ranked_by_the_ratio_of_uptime_to_absence(self) -> None:
+        self.add(puppets(10, 5), "left", uptime=1000)
+        self.add([ALICE], "alive", uptime=100, absence=1000)
+        self.add([BOB], "alive", uptime=100, absence=10)
+        self.add([CAROL], "alive", uptime=10, absence=10)
+        self.assertEqual(self.likely(3), [BOB.peer, CAROL.peer, ALICE.peer])
+
+    def test_uptime_counts_from_the_first_record_although_a_later_one_has_renewed_the_incarnation(self) -> None:
+        self.add(puppets(10, 5), "left")
+        self.membership.merge([ALICE.record()])
+        self.stage.stall(100)
+        self.stage.pass_time(0)
+        self.add([BOB], "alive", uptime=50)
+        self.add([ALICE], "alive", uptime=1)
+        self.assertEqual(self.likely(1), [ALICE.peer])
+
+    def test_there_are_none_while_they_are_half_of_the_departed_peers(self) -> None:
+        self.add([ALICE], "alive")
+        self.add([BOB], "left")
+        self.assertEqual(self.likely(8), [])
+        self.add([CAROL], "left")
+        self.assertEqual(self.likely(8), [ALICE.peer])
+
+    def test_their_probe_refuses_a_stranger(self) -> None:
+        self.add(puppets(10, 100), "left")
+        self.add([ALICE], "alive")
+        self.stage.pass_time(1.5 * LAN.departed_probe_interval)
+        [dial] = [each for each in self.stage.take_dials() if each.host == ALICE.address[0]]
+        line = self.stage.connect(BOB, dial, host=ALICE.address[0])
+        line.send(line.hello())
+        self.assertIsNotNone(line.ended)
