@@ -3,6 +3,8 @@
 import contextlib
 import itertools
 
+from twisted.internet.task import LoopingCall
+
 from tests.nodes.folders.test_sharing import LARGE, FolderCase
 from tests.nodes.folders.trees import write_tree
 from twisted_p2p import FolderIncomplete
@@ -26,8 +28,9 @@ class SmallFileTests(FolderCase):
 
         self.patch(finder, "find_all", counted)
         self.begin_minute()
-        self.publish()
-        self.assertFalse(self.follow())
+        for _ in range(2):
+            self.publish()
+            self.assertFalse(self.follow())
 
     def begin_minute(self):
         self.network.advance(61 - self.network.world.seconds() % 60)
@@ -59,11 +62,45 @@ class SmallFileTests(FolderCase):
             self.assertEqual((self.target / "page").read_bytes(), b"%d" % number)
         self.assertEqual(self.searches, 0)
 
+    def test_fetch_that_tries_several_versions_searches_for_only_two(self):
+        self.begin_minute()
+        self.publish()
+        self.searches = 0
+        self.assertFalse(self.follow())
+        for_one_version = self.searches
+
+        def publish_again():
+            self.rewrite()
+            return self.ann.share(self.source).addCallback(lambda _: self.rewrite())
+
+        self.begin_minute()
+        loop = LoopingCall(publish_again)
+        loop.clock = self.network.clock(self.ann)
+        loop.start(0.1)
+        self.addCleanup(loop.stop)
+        self.network.advance(1)
+        self.searches = 0
+        self.assertFalse(self.follow())
+        self.assertIn(self.searches, range(1, 2 * for_one_version + 1))
+
     def test_retry_of_a_version_gets_the_file_from_another_follower(self):
         self.publish(is_caught=True)
         self.assertTrue(self.follow() or self.follow())
 
     def test_first_version_of_a_minute_gets_the_file_from_another_follower(self):
+        self.begin_minute()
+        self.publish(is_caught=True)
+        self.assertTrue(self.follow())
+
+    def test_second_version_of_a_minute_gets_the_file_from_another_follower(self):
+        self.begin_minute()
+        self.publish()
+        self.assertFalse(self.follow())
+        self.publish(is_caught=True)
+        self.assertTrue(self.follow())
+
+    def test_search_of_each_minute_continues_after_the_publishers_clock_was_set_back(self):
+        internals_of(self.ann).folders._publisher.date = lambda: self.network.world.seconds() - 3600
         self.begin_minute()
         self.publish(is_caught=True)
         self.assertTrue(self.follow())
