@@ -170,6 +170,31 @@ class AbsenceTests(ReturnCase):
     def test_silent_address_does_not_make_a_short_call_time_out_after_a_weekend(self):
         self.assertLess(self.seconds(self.restart_beside_silent_address(64).when_caught_up(2)), 2)
 
+    def test_silent_address_delays_a_call_only_briefly_after_a_short_absence(self):
+        self.assertLess(self.seconds(self.restart_beside_silent_address(1).when_caught_up()), 0.5)
+
+    def test_returning_peer_waits_beyond_half_of_its_timeout_for_a_server_that_has_accepted_its_dial(self):
+        self.begin(is_behind_nat=False)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+        server = self.network.restart(self.server)
+        server.dictionary("prices")["tea"] = 2
+        self.network.advance(5)
+        self.network.freeze(server)
+        self.network.world.callLater(3.3, self.network.thaw, server)
+        prices = self.network.restart(self.client).dictionary("prices")
+        self.network.result(prices.when_complete(4.2))
+        self.assertEqual(prices.get("tea"), 2)
+
+    def test_discovery_of_a_returning_peer_waits_for_its_former_server(self):
+        self.begin()
+        self.stop(self.server, self.client)
+        self.network.advance(64 * HOUR)
+        self.network.restart(self.server)
+        client = self.network.restart(self.client)
+        self.network.result(client.join_network())
+        self.assertEqual(len(client.peers), 1)
+
     def test_script_without_unsent_messages_stops_at_once_beside_a_silent_address(self):
         for hours in 1, 64:
             server = self.restart_beside_silent_address(hours)
@@ -199,6 +224,26 @@ class AbsenceTests(ReturnCase):
             groups = [self.group_of(self.network.restart(node), joins=False) for node in nodes]
             self.network.advance(5)
             self.assertEqual([len(group.peers) for group in groups], [1, 1])
+
+    def test_group_that_was_never_joined_is_not_joined_by_opening_it(self):
+        self.begin()
+        joined = self.group_of(self.server)
+        self.group_of(self.client, joins=False)
+        self.network.advance(5)
+        self.assertEqual(joined.peers, [])
+
+    def test_group_waits_for_the_dials_of_a_main_peer_that_was_only_started(self):
+        self.begin(is_behind_nat=False)
+        for node in self.server, self.client:
+            self.group_of(node)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+        server = self.network.restart(self.server)
+        self.group_of(server).dictionary("prices")["tea"] = 2
+        self.network.advance(1)
+        self.network.freeze(server)
+        self.network.world.callLater(4, self.network.thaw, server)
+        self.assert_complete_with(self.group_of(self.network.restart(self.client), joins=False), 2)
 
     def test_group_without_autojoin_stays_apart_after_a_weekend(self):
         self.begin(is_behind_nat=False)

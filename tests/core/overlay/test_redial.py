@@ -7,7 +7,7 @@ from tests.core.puppet import Puppet, Stage
 from twisted_p2p.core import queries, wire
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.links.access import AccessRules, PeerList
-from twisted_p2p.core.overlay.redial import MAX_EARLIER_PEERS, MAX_LAST_NEIGHBOURS
+from twisted_p2p.core.overlay.redial import MAX_EARLIER_PEERS
 
 CONFIG = attrs.evolve(LAN, refill_interval=1e6, probe_interval=1e6, departed_probe_interval=1e6, alone_interval=1e6)
 """No other component dials."""
@@ -70,7 +70,7 @@ class LastNeighbourTests(RedialCase):
     def test_only_the_last_three_neighbours_are_redialled(self):
         puppets = [Puppet(number) for number in range(1, 6)]
         self.leave(*map(self.choose, puppets))
-        self.assertEqual(self.hosts(self.redial()), [each.address[0] for each in puppets[-MAX_LAST_NEIGHBOURS:]])
+        self.assertEqual(self.hosts(self.redial()), [each.address[0] for each in puppets[-3:]])
 
     def test_neighbour_that_had_dialled_us_is_not_redialled(self):
         self.leave(self.stage.befriend(SERVER))
@@ -168,6 +168,14 @@ class EarlierPeerTests(RedialCase):
         hosts = self.hosts(self.first_dials())
         self.assertEqual(len(hosts), MAX_EARLIER_PEERS)
         self.assertLessEqual({SERVER.address[0], old.address[0]}, {*hosts})
+
+    def test_group_dials_no_peer(self):
+        network = "p2p-group/shop"
+        first = Stage(CONFIG, network=network)
+        self.stage = first
+        self.leave(first.befriend(Puppet(1, network)))
+        self.stage = Stage(CONFIG, joined=False, log=first.log, now=first.now + 3600, network=network)
+        self.assertEqual([*self.first_dials(), *self.redial()], [])
 
     def test_stranger_is_refused(self):
         self.leave(self.stage.befriend(SERVER))

@@ -76,6 +76,17 @@ class OpenNetworkTests(WeekendCase):
         invitation = self.run_peer("member", genesis=True).invite()
         self.assertTrue(self.join(self.run_peer("home"), invitation, seconds=2))
 
+    def test_genesis_with_a_live_member_refuses_the_new_network_of_a_former_one(self):
+        self.stop(self.member)
+        self.pass_hours(30)
+        self.assertTrue(self.join(self.run_peer("late"), *self.home.address, seconds=1))
+        self.ports["member"] = 7000
+        for path in self.folders["member"].glob("messages.sqlite*"):
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        moved = self.run_peer("member", genesis=True)
+        self.assertIn(moved.peer, self.home.shell.core.former_peers.peers)
+        self.assertRaises(JoinError, self.home.join_network, moved.invite())
+
     def test_peer_that_was_always_alone_takes_its_messages_to_its_first_network(self):
         lone = self.run_peer("lone", genesis=True)
         lone.broadcast("hello")
