@@ -1,8 +1,8 @@
 """Reliable broadcast: Plumtree pushes bundles along a spanning tree, and anti-entropy finds the missing ones.
 
-docs/reference/glossary.md defines bundle, stream, origin, gap and turn. docs/internals/names.md defines position,
-baseline, eager and lazy links, graft, promise and wave. The terms below belong to this package. "We" are the local
-peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/protocol/core.md.
+docs/reference/glossary.md defines bundle, stream, origin, epoch, gap and turn. docs/internals/names.md defines
+position, baseline, eager and lazy links, graft, promise and wave. The terms below belong to this package. "We" are the
+local peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/protocol/core.md.
 
 Positions:
 
@@ -51,6 +51,8 @@ Sending (`broadcast.sender`):
 - A stream's *backlog* on a link is the stored bundles that the neighbour lacks. The class `Backlog` instead tracks our
   own unconfirmed bundles. `broadcast.uplink`, `broadcast.poll_pacing` and `broadcast.validation` each define their own.
 - The *send window* pauses the application's broadcasts while too many of our bundles have been sent to no neighbour.
+- The *marker* is the one bundle at a time whose first arrival decides which links stay eager (`broadcast.tree`).
+- A link is *queued* if its data waits for more than half of the graft timeout (`broadcast.queues`).
 - A *line* is one encoded frame. A slow, fast or full line is a peer's *access line*, its connection to the Internet.
 
 Joining and polls:
