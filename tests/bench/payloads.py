@@ -2,10 +2,10 @@
 
     python -m tests.bench.payloads [--rounds 7] [--versions VERSION...] [--write docs]
 
-The networks stay up, and take turns in each round. A ratio is the median of the rounds' ratios to NATS. An *awaiting*
-sender waits for the commit of each message. A *pipelining* one waits for every 16th, much like `Network.broadcast` and
-the NATS client, which pipelines in all rows. The rows for 100 Mbit/s have two peers, limit the sender's uplink, and
-need root. Linux only.
+Each load on loopback gets new networks, so that its cost does not depend on the earlier loads. They take turns in each
+round. A ratio is the median of the rounds' ratios to NATS. An *awaiting* sender waits for the commit of each message. A
+*pipelining* one waits for every 16th, much like `Network.broadcast` and the NATS client, which pipelines in all rows.
+The rows for 100 Mbit/s have two peers, limit the sender's uplink, and need root. Linux only.
 """
 
 from __future__ import annotations
@@ -83,11 +83,10 @@ def start(stack: ExitStack, system: System, peers: int, hosts: Sequence[Host] = 
 
 def lines(systems: Sequence[System], options: argparse.Namespace) -> Iterator[str]:
     """Run the loads, and yield the lines of the table."""
-    with ExitStack() as stack:
-        networks = [start(stack, system, options.peers) for system in systems]
-        for title in options.loads:
-            rounds = alternate(networks, LOADS[title], options)
-            yield from (line(title, name, rounds) for name in FIGURES if name != "wire" or "pipelining" in title)
+    for title in options.loads:
+        with ExitStack() as stack:
+            rounds = alternate([start(stack, system, options.peers) for system in systems], LOADS[title], options)
+        yield from (line(title, name, rounds) for name in FIGURES if name != "wire" or "pipelining" in title)
     if options.loopback or (obstacle := natlab.available()):
         print(f"Skipping the slow link: {'not requested' if options.loopback else obstacle}.", file=sys.stderr)
         return
