@@ -90,7 +90,7 @@ def test_async_generator_runs_in_the_loop_and_a_cancelled_wait_closes_it() -> No
             server.on_direct(numbers)
             await caller.join_network("127.0.0.1", server.port, timeout=TIMEOUT)
             assert [item async for item in caller.ask_stream(server.peer, 2_000)] == [*range(2_000)]
-            async with caller.ask_stream(server.peer, 1, topic="open") as stream:
+            async with caller.ask_stream(server.peer, 1, topic="open", timeout=None) as stream:
                 assert await anext(stream) == 0
                 with pytest.raises(asyncio.TimeoutError):
                     await asyncio.wait_for(anext(stream), 0.01)

@@ -9,9 +9,11 @@ from twisted.logger import LogLevel
 from tests.logs import logged, texts
 from tests.nodes.archive.stage import dialect_of
 from tests.nodes.archive.test_offsets import OffsetCase, values
-from twisted_p2p import Gap
+from twisted_p2p import Gap, Message
+from twisted_p2p.core.wire import bundle_bytes, bundle_line
 from twisted_p2p.nodes.archive import client, database, history_reader, losses
 from twisted_p2p.nodes.archive.database import open_sqlite
+from twisted_p2p.sim.fake_signatures import CheapSigner
 
 JOB = "f" * 64
 
@@ -47,6 +49,21 @@ class LostEndTests(OffsetCase):
         self.history.add([Gap(JOB, 8, 1, 2)])
         self.network.advance(20)
         self.assertEqual(gaps(self.drain(reader)), [(JOB, 8, 1, 2, "lost")])
+
+    def test_bundle_that_is_stored_after_the_last_page_precedes_the_gap_of_its_lost_end(self) -> None:
+        signer, body = CheapSigner("e" * 64), b'[{"id":"%064x","time":1.5,"values":["late"]}]' % 1
+        node, honest = self.network.node(), dialect_of(self.history).honest
+        signature = signer.sign(bundle_bytes(node.shell.core.network, signer.peer, 7, 1, body))
+        late = Message(bundle_line(signer.peer, 7, 1, signature, body), 0.0, signer.peer, 7, 1, "")
+
+        def reply(request: Any) -> Any:
+            if "lost_behind" in request:
+                self.history.add([late, Gap(signer.peer, 7, 2, 3)])
+            return honest(request)
+
+        self.mock(reply)
+        items = self.rest([], node)
+        self.assertEqual(values(items), [0, 1, "late", (2, 3), (1, 3)])
 
     def test_new_archive_records_the_loss_too(self) -> None:
         self.mock()
