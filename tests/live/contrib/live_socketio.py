@@ -7,6 +7,7 @@ import logging
 import math
 import queue
 import tempfile
+import time
 
 import pytest
 
@@ -31,6 +32,7 @@ class Server(socketio.Server):
 def test_first_client_gets_later_events_in_order_and_no_earlier_ones(process_options):
     emitter, server = PeerManager(write_only=True, **process_options()), Server(PeerManager(**process_options()))
     emitter.emit("old", 0)
+    time.sleep(1)  # A new receiver may get the events of the last half second.
     server.manager.initialize()
     server.manager.connect("client", "/")
     for data in {1: math.nan}, b"\x80binary", "x" * 1_000_000:
