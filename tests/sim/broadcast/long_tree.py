@@ -53,7 +53,7 @@ class TreeTests(TreeCase):
         self.talk(self.members, 1)
         for peer in self.world.rng.sample(self.members[1:], PEERS // 3):
             peer.kill()
-        self.talk(self.members, 6)
+        self.talk(self.members, 10)  # About one network in twenty takes longer than 6 s.
         self.assertEqual(self.links(), len(self.world.running) - 1)
         self.assertEqual(tree_connected(self.world, self.world.running), [])
         self.assertEqual(settles(self.world, 30), [])
