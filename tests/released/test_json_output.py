@@ -145,7 +145,7 @@ class CommandTests(FolderCommandCase):
         self.network.settle()
         self.check("follow --after", 0)
 
-    def test_dictionaries(self):
+    def test_dictionary_commands_keep_their_json_fields(self):
         self.check("set", "scores", "ann", "text")
         self.run_p2p("get", "scores", "--json")
         self.assertEqual(json.loads(self.printed()), {"ann": "text"})
@@ -153,13 +153,13 @@ class CommandTests(FolderCommandCase):
         self.check("unset", "scores", "ann")
         self.check("forget", "scores")
 
-    def test_members(self):
+    def test_member_commands_keep_their_json_fields(self):
         self.check("invite NAME", "carl", "--yes")
         self.check("members")
         self.check("members --accept")
         self.check("expel", "bob")
 
-    def test_groups(self):
+    def test_group_commands_keep_their_json_fields(self):
         peer = MemoryControlClient(self.network, self.overview)
         peer._owner.groups = GroupKeeper(self.overview, {})
         peer._owner.groups.start()
@@ -167,7 +167,7 @@ class CommandTests(FolderCommandCase):
         self.check("group list", peer=peer)
         self.check("group leave", "team", peer=peer)
 
-    def test_files(self):
+    def test_file_commands_keep_their_json_fields(self):
         file = self.source / "a.txt"
         self.check("share FILE", file, "--topic", "files")
         self.check("share")
@@ -177,7 +177,7 @@ class CommandTests(FolderCommandCase):
         self.check("share --wait-all", file)
         self.check("unshare FILE", file)
 
-    def test_folders(self):
+    def test_folder_commands_keep_their_json_fields(self):
         self.check("share --dry-run", self.source)
         self.check("share FOLDER", self.source)
         self.run_p2p("share", "--json")
