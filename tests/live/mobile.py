@@ -87,6 +87,7 @@ class Program:
 
 
 if __name__ == "__main__":
+    sys.stdout.reconfigure(line_buffering=True, write_through=False)  # Several threads print.
     program = Program(*sys.argv[1:])
     print("started")
     for line in sys.stdin:

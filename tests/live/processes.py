@@ -23,6 +23,8 @@ from tests.live.nursery import Child, can_fork, nursery
 TIMEOUT = 60.0  # seconds; turns a hang into a failure
 POLL = 0.02  # seconds between checks of a file
 ROOT = Path(__file__).resolve().parents[2]
+WHOLE_LINES = '__import__("sys").stdout.reconfigure(line_buffering=True, write_through=False)\n'
+"""A prefix for programs that print from two threads. Unbuffered, `print` writes each part of a line separately."""
 
 Event = dict[str, Any]
 T = TypeVar("T")
@@ -86,6 +88,14 @@ def python_environment(folder: Path) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": path, "PYTHONUNBUFFERED": "1", "XDG_STATE_HOME": str(folder / "state")}
 
 
+def with_whole_lines(words: list[str]) -> list[str]:
+    """Put `WHOLE_LINES` in place of the empty first line of a program that is passed with `python -c`."""
+    for index in range(2, len(words)):
+        if words[index - 2 : index] == [sys.executable, "-c"] and words[index].startswith("\n"):
+            return [*words[:index], WHOLE_LINES + words[index][1:], *words[index + 1 :]]
+    return words
+
+
 class Process:
     """A child process. Its output goes to files, so that it never blocks on a full pipe.
 
@@ -110,7 +120,7 @@ class Process:
         """The texts that `wait_output` has already found."""
         self.stdout_path = folder / f"{name}.stdout"
         self.stderr_path = folder / f"{name}.stderr"
-        words, env = [str(word) for word in command], python_environment(folder)
+        words, env = with_whole_lines([str(word) for word in command]), python_environment(folder)
         self.popen: subprocess.Popen[bytes] | Child
         with self.stdout_path.open("wb") as out, self.stderr_path.open("wb") as err:
             if forks and can_fork(words):

@@ -14,13 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.processes import ROOT, TIMEOUT, Peers, Process, free_port, is_listening
+from tests.live.processes import ROOT, TIMEOUT, WHOLE_LINES, Peers, Process, free_port, is_listening
 from twisted_p2p import Network
 
 DOCS = ROOT / "docs"
 EXAMPLES = DOCS / "examples"
-WHOLE_LINES = "import sys; sys.stdout.reconfigure(line_buffering=True, write_through=False)\n"
-"""A prefix for programs that print from two threads. Unbuffered, `print` writes each part of a line separately."""
 
 
 def example(peers: Peers, program: str, *arguments: str, name: str = "") -> Process:
