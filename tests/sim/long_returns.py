@@ -116,6 +116,13 @@ class ServerRestartTests(ReturnCase):
 
 
 class AbsenceTests(ReturnCase):
+    def stop_group_for_a_weekend(self):
+        self.begin(is_behind_nat=False)
+        for node in self.server, self.client:
+            self.group_of(node)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+
     def test_complete_copy_has_the_write_of_a_server_that_had_left_before_the_absence(self):
         for hours in 10, 30, 64:
             self.begin()
@@ -233,11 +240,7 @@ class AbsenceTests(ReturnCase):
         self.assertEqual(joined.peers, [])
 
     def test_group_waits_for_the_dials_of_a_main_peer_that_was_only_started(self):
-        self.begin(is_behind_nat=False)
-        for node in self.server, self.client:
-            self.group_of(node)
-        self.stop(self.client, self.server)
-        self.network.advance(64 * HOUR)
+        self.stop_group_for_a_weekend()
         server = self.network.restart(self.server)
         self.group_of(server).dictionary("prices")["tea"] = 2
         self.network.advance(1)
@@ -246,11 +249,7 @@ class AbsenceTests(ReturnCase):
         self.assert_complete_with(self.group_of(self.network.restart(self.client), joins=False), 2)
 
     def test_group_without_autojoin_stays_apart_after_a_weekend(self):
-        self.begin(is_behind_nat=False)
-        for node in self.server, self.client:
-            self.group_of(node)
-        self.stop(self.client, self.server)
-        self.network.advance(64 * HOUR)
+        self.stop_group_for_a_weekend()
         joined = self.group_of(self.network.restart(self.server))
         self.group_of(self.network.restart(self.client), joins=False, autojoin=False)
         self.network.advance(30)
@@ -271,11 +270,7 @@ class AbsenceTests(ReturnCase):
 
     def test_returning_member_of_a_group_waits_for_a_stalled_server(self):
         for is_linked, stall in (False, 4.9), (True, 15):
-            self.begin(is_behind_nat=False)
-            for node in self.server, self.client:
-                self.group_of(node)
-            self.stop(self.client, self.server)
-            self.network.advance(64 * HOUR)
+            self.stop_group_for_a_weekend()
             server = self.network.restart(self.server)
             self.group_of(server).dictionary("prices")["tea"] = 2
             self.network.advance(1)
@@ -288,11 +283,7 @@ class AbsenceTests(ReturnCase):
             self.assert_complete_with(self.group_of(client, joins=False), 2)
 
     def test_returning_member_of_a_group_does_not_wait_for_a_join_whose_dials_are_refused(self):
-        self.begin(is_behind_nat=False)
-        for node in self.server, self.client:
-            self.group_of(node)
-        self.stop(self.client, self.server)
-        self.network.advance(64 * HOUR)
+        self.stop_group_for_a_weekend()
         client = self.network.restart(self.client)
         client.join_network(*self.server.address)
         self.assertLess(self.seconds(self.group_of(client, joins=False).when_caught_up()), 0.3)

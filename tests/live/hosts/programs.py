@@ -347,11 +347,11 @@ def run_pytest(plugin, source):
     import pytest
 
     imports = "import pytest\nfrom tests.live.hosts.conversation import AsyncConversation\n"
-    Path("test_it.py").write_text(imports + source, encoding="utf-8")
+    Path("test_conversation.py").write_text(imports + source, encoding="utf-8")
     options = "asyncio_default_fixture_loop_scope = function" if "asyncio" in plugin else ""
     Path("pytest.ini").write_text(f"[pytest]\n{options}", encoding="utf-8")
     os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    sys.exit(pytest.main(["-qsx", "--tb=short", "-Werror", "-p", plugin, "test_it.py"]))
+    sys.exit(pytest.main(["-qsx", "--tb=short", "-Werror", "-p", plugin, "test_conversation.py"]))
 
 
 FIXTURE = """
@@ -362,7 +362,7 @@ async def conversation():
     await conversation.stop()
 """
 TEST = """
-async def test_it(conversation):
+async def test_conversation(conversation):
     await conversation.talk()
 """
 
