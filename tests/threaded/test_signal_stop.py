@@ -64,9 +64,9 @@ class SignalStopTests(NetworkCase):
                 break
         self.assertGreater(line, 1)
 
-    def test_peer_starts_if_the_reentrant_queue_is_not_generic(self) -> None:
-        """gevent 25.4.1 replaces `SimpleQueue` with a class that cannot be subscripted."""
-        self.patch(queue, "SimpleQueue", functools.partial(queue.SimpleQueue))
+    def test_peer_starts_without_a_usable_simple_queue(self) -> None:
+        """gevent patches `queue` and `threading` separately, so a `SimpleQueue` may not work between threads."""
+        self.patch(queue, "SimpleQueue", None)
         self.peer.start()
         self.assertIn(self.peer, self.peer.running())
 
