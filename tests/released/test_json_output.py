@@ -15,7 +15,7 @@ from tests.cli.test_folder_commands import FolderCommandCase
 from tests.cli.test_one_off import BlockingPeer, OneOffCase
 from tests.released.test_keys import run_command
 from twisted_p2p.cli import one_off, temporary_peer, tunnel_commands
-from twisted_p2p.cli.client import ControlClient
+from twisted_p2p.cli.client import ControlClient, RequestRejected
 from twisted_p2p.cli.entrypoint import COMMANDS
 from twisted_p2p.cli.join_diagnosis import check_steps
 from twisted_p2p.cli.stdio import Screen
@@ -42,6 +42,7 @@ FIELDS = {
         conflicts deleted entries entries.modified entries.path entries.size entries.type failed folder lacked_room name
         path publisher skipped transferred unchanged unconfirmed version warnings written
     """,
+    "fetch ABSENT": "error not_found",
     "fetch FILE": "done path peers size",
     "fetch FOLDER": """
         conflicts deleted done entries failed folder lacked_room name path peers publisher size skipped transferred
@@ -69,16 +70,17 @@ FIELDS = {
     "share --once FILE": "executable file invitation modified name private size verified",
     "share --once FOLDER": "folder invitation name private size verified",
     "share --wait-all": "file has name new of size waiting",
+    "share COPY": "path served status.confirmed status.error status.failed status.skipped status.updated watch",
     "share FILE": "file name size",
     "share FOLDER": "files folder name publisher signature size version",
     "share LISTING": """
-        aliases durable exclude exclude_from files folder gitignore name path publisher signature size status version
-        watch
+        aliases durable exclude exclude_from files folder gitignore name path publisher signature size status
+        status.confirmed status.error status.failed status.skipped status.updated version watch
     """,
     "status": """
         address banned_senders behind fetches followed group groups in kept log_since member_list neighbours network
         nick out page peer peers port_mapping reachable reached ready rejected relay_rate relayed relays reply_streams
-        running_fetches since span trip tunnels unsent upload_limit warnings
+        reply_streams.abandoned reply_streams.open running_fetches since span trip tunnels unsent upload_limit warnings
     """,
     "unset": "deleted",
     "unshare FILE": "file",
@@ -86,7 +88,7 @@ FIELDS = {
     "upload-rate": "rate",
     "watch": "key peer value",
 }
-"""For each form of a command, the fields of all its lines. `a.b` is the field `b` of the objects in the list `a`."""
+"""For each form of a command, the fields of all its lines. `a.b` is the field `b` of the object or objects in `a`."""
 
 
 def fields_of(values):
@@ -94,7 +96,7 @@ def fields_of(values):
     for value in values:
         for name, inner in value.items() if isinstance(value, dict) else ():
             yield name
-            yield from (f"{name}.{each}" for each in fields_of(inner if isinstance(inner, list) else ()))
+            yield from (f"{name}.{each}" for each in fields_of(inner if isinstance(inner, list) else [inner]))
 
 
 def check_fields(case, form, output):
@@ -185,6 +187,10 @@ class CommandTests(FolderCommandCase):
         ann, self.overview = self.overview, NodeOverview(self.bob, self.network.world.seconds)
         self.check("fetch --list", "project")
         self.check("fetch FOLDER", "project", self.target)
+        self.check("share COPY")
+        with self.assertRaises(RequestRejected):
+            self.check("fetch ABSENT", f"other@{self.ann.peer}", self.target.with_name("other"), "--timeout", 1)
+        check_fields(self, "fetch ABSENT", self.printed())
         self.overview = ann
         self.check("unshare FOLDER", "project")
 
