@@ -52,7 +52,7 @@ Sending (`broadcast.sender`):
   own unconfirmed bundles. `broadcast.uplink`, `broadcast.poll_pacing` and `broadcast.validation` each define their own.
 - The *send window* pauses the application's broadcasts while too many of our bundles have been sent to no neighbour.
 - The *marker* is the one bundle at a time whose first arrival decides which links stay eager (`broadcast.tree`).
-- A link is *queued* if its data waits for more than half of the graft timeout (`broadcast.queues`).
+- A link is *queued* if its data waits for more than half of the setting `graft_timeout` (`broadcast.queues`).
 - A *line* is one encoded frame. A slow, fast or full line is a peer's *access line*, its connection to the Internet.
 
 Joining and polls:
