@@ -173,6 +173,13 @@ class LikelyPartitionedTests(SynchronousTestCase):
         self.add([CAROL], "left")
         self.assertEqual(self.likely(8), [ALICE.peer])
 
+    def test_there_are_none_unless_most_departed_peers_were_short_lived(self) -> None:
+        self.add(puppets(10, 18), "alive", uptime=3600)
+        self.add(puppets(100, 18), "left", uptime=3599)
+        self.assertEqual(self.likely(8), [])
+        self.add([ALICE], "left", uptime=3599)
+        self.assertEqual(len(self.likely(8)), 8)
+
     def test_their_probe_refuses_a_stranger(self) -> None:
         self.add(puppets(10, 100), "left")
         self.add([ALICE], "alive")

@@ -38,6 +38,8 @@ MAX_FORMER_PEERS = 32
 """How many publicly reachable peers are kept, and how many behind NAT. A guess: an isolated peer dials them all within
 about five minutes.
 """
+_SHORT_LIFE = 3600.0
+"""The seconds of uptime below which a departed peer counts as a short-lived program. A guess."""
 _PREFIX = "former "
 """Log key prefix: when a former peer departed, in ms since 1970. Its record follows, as JSON."""
 
@@ -133,16 +135,22 @@ class FormerPeers:
         """Return up to `count` of `departed` that may be running beyond a partition; none if they are half of all.
 
         Such peers count as failed, but so do short-lived programs that were killed, and a day's programs may far
-        outnumber them. They are told apart by the ratio of uptime to absence.
+        outnumber them. They are told apart by the ratio of uptime to absence. There are also none unless most of
+        `departed` were short-lived, so that other networks pay for no further dials.
         """
-        now = self.turn.now
+        now, entries = self.turn.now, self.membership.entries
 
-        def worth(record: Record) -> float:
-            entry = self.membership.entries[record.peer]
+        def uptime(record: Record) -> float:
+            entry = entries[record.peer]
             # A change of metadata renews the incarnation, so the peer may have been known for longer.
             known_for = entry.since - entry.known_at if isfinite(entry.known_at) else 0.0
-            return max(entry.departed_at - record.incarnation / 1000, known_for) / (abs(now - entry.since) + 1)
+            return max(entry.departed_at - record.incarnation / 1000, known_for)
 
+        def worth(record: Record) -> float:
+            return uptime(record) / (abs(now - entries[record.peer].since) + 1)
+
+        if 2 * sum(uptime(each) < _SHORT_LIFE for each in departed) <= len(departed):
+            return []
         best = nlargest(count, (each for each in departed if self.membership.has_failed(each.peer)), key=worth)
         return best if 2 * len(best) < len(departed) else []
 
