@@ -45,6 +45,14 @@ class ExpectedFloorTests(SynchronousTestCase):
         self.report(100, 140, 900)
         self.assertEqual(self.want.expected_floor(LINK, 100), 910)
 
+    def test_reports_that_a_draining_queue_delivers_close_together_do_not_increase_the_lead(self) -> None:
+        """The floor rises by 10 per second, and the first reports wait behind the download of another stream."""
+        for asked_at, now in (94, 98), (98, 99), (99, 99.25):
+            self.want.asked_at = asked_at
+            self.want.on_floor(LINK, 10 * asked_at, 10_000, now)
+        self.want.trends[LINK].misses = 1
+        self.assertEqual(self.want.expected_floor(LINK, 99.25), 995)
+
     def test_lead_covers_at_most_half_of_the_log(self) -> None:
         self.report(100, 140, 180, end=191)
         self.assertEqual(self.want.expected_floor(LINK, 101), 185)
