@@ -177,6 +177,10 @@ class AbsenceTests(ReturnCase):
     def test_silent_address_does_not_make_a_short_call_time_out_after_a_weekend(self):
         self.assertLess(self.seconds(self.restart_beside_silent_address(64).when_caught_up(2)), 2)
 
+    def test_silent_address_does_not_make_a_short_join_time_out_after_a_weekend(self):
+        for timeout in 0.6, 1, 2:
+            self.assertLess(self.seconds(self.restart_beside_silent_address(64).join_network(timeout=timeout)), timeout)
+
     def test_silent_address_delays_a_call_only_briefly_after_a_short_absence(self):
         self.assertLess(self.seconds(self.restart_beside_silent_address(1).when_caught_up()), 0.5)
 

@@ -2,6 +2,8 @@
 
 One old member behind a firewall would otherwise fail every join with a short timeout, although the contact has admitted
 the peer. The peer joins with the history that it has been offered, and warns if older members may have more.
+
+The same deadline ends the wait of a returning peer for its former peers, in a join without an address.
 """
 
 from __future__ import annotations
