@@ -236,6 +236,21 @@ class AbsenceTests(ReturnCase):
             self.network.advance(5)
             self.assertEqual([len(group.peers) for group in groups], [1, 1])
 
+    def test_join_of_a_group_that_was_opened_before_the_main_join_waits_for_its_members(self):
+        self.begin()
+        for node in self.server, self.client:
+            self.group_of(node)
+        self.stop(self.client, self.server)
+        self.network.advance(64 * HOUR)
+        client = self.network.restart(self.client)
+        group = self.group_of(client, joins=False)
+        self.network.advance(2)
+        server = self.network.restart(self.server)
+        self.group_of(server).on_direct(lambda request: 3, topic="price")
+        self.network.result(client.join_network(*server.address))
+        self.network.result(group.join_network())
+        self.assertEqual(self.network.result(group.ask(server.id, "tea", topic="price")), 3)
+
     def test_group_that_was_never_joined_is_not_joined_by_opening_it(self):
         self.begin()
         joined = self.group_of(self.server)
