@@ -116,8 +116,8 @@ class ServerRestartTests(ReturnCase):
 
 
 class AbsenceTests(ReturnCase):
-    def stop_group_for_a_weekend(self):
-        self.begin(is_behind_nat=False)
+    def stop_group_for_a_weekend(self, is_behind_nat=False):
+        self.begin(is_behind_nat=is_behind_nat)
         for node in self.server, self.client:
             self.group_of(node)
         self.stop(self.client, self.server)
@@ -237,11 +237,7 @@ class AbsenceTests(ReturnCase):
             self.assertEqual([len(group.peers) for group in groups], [1, 1])
 
     def test_join_of_a_group_that_was_opened_before_the_main_join_waits_for_its_members(self):
-        self.begin()
-        for node in self.server, self.client:
-            self.group_of(node)
-        self.stop(self.client, self.server)
-        self.network.advance(64 * HOUR)
+        self.stop_group_for_a_weekend(is_behind_nat=True)
         client = self.network.restart(self.client)
         group = self.group_of(client, joins=False)
         self.network.advance(2)
@@ -266,6 +262,16 @@ class AbsenceTests(ReturnCase):
         self.network.freeze(server)
         self.network.world.callLater(4, self.network.thaw, server)
         self.assert_complete_with(self.group_of(self.network.restart(self.client), joins=False), 2)
+
+    def test_group_waits_for_the_dial_of_a_main_join_to_a_distant_server(self):
+        self.stop_group_for_a_weekend()
+        self.network.world.latency = 0.15, 0.15
+        server = self.network.restart(self.server)
+        self.group_of(server).dictionary("prices")["tea"] = 2
+        self.network.advance(1)
+        client = self.network.restart(self.client)
+        client.join_network(*server.address)
+        self.assert_complete_with(self.group_of(client, joins=False), 2)
 
     def test_group_without_autojoin_stays_apart_after_a_weekend(self):
         self.stop_group_for_a_weekend()
