@@ -116,8 +116,8 @@ class ServerRestartTests(ReturnCase):
 
 
 class AbsenceTests(ReturnCase):
-    def stop_group_for_a_weekend(self, is_behind_nat=False):
-        self.begin(is_behind_nat=is_behind_nat)
+    def stop_group_for_a_weekend(self, seed=0, is_behind_nat=False):
+        self.begin(seed, is_behind_nat=is_behind_nat)
         for node in self.server, self.client:
             self.group_of(node)
         self.stop(self.client, self.server)
@@ -272,6 +272,19 @@ class AbsenceTests(ReturnCase):
         client = self.network.restart(self.client)
         client.join_network(*server.address)
         self.assert_complete_with(self.group_of(client, joins=False), 2)
+
+    def test_group_finds_its_server_while_the_main_join_tries_silent_addresses(self):
+        """The join tries those and the server's address in a random order."""
+        for seed in range(5):
+            self.stop_group_for_a_weekend(seed, is_behind_nat=True)
+            self.network.world.at_home = PUBLIC
+            server = self.network.restart(self.server)
+            self.group_of(server).dictionary("prices")["tea"] = 2
+            silent = [self.network.node(join=None) for _ in range(6)]
+            client = self.network.restart(self.client)
+            self.network.partition([client], silent)
+            client.join_network([node.address for node in silent], timeout=60)
+            self.assert_complete_with(self.group_of(client, joins=False), 2)
 
     def test_group_without_autojoin_stays_apart_after_a_weekend(self):
         self.stop_group_for_a_weekend()
