@@ -178,7 +178,7 @@ class AbsenceTests(ReturnCase):
         self.assertLess(self.seconds(self.restart_beside_silent_address(64).when_caught_up(2)), 2)
 
     def test_silent_address_does_not_make_a_short_join_time_out_after_a_weekend(self):
-        for timeout in 0.6, 1, 2:
+        for timeout in 0.3, 0.5, 0.6, 1, 2:
             self.assertLess(self.seconds(self.restart_beside_silent_address(64).join_network(timeout=timeout)), timeout)
 
     def test_silent_address_delays_a_call_only_briefly_after_a_short_absence(self):
@@ -285,6 +285,33 @@ class AbsenceTests(ReturnCase):
             self.network.partition([client], silent)
             client.join_network([node.address for node in silent], timeout=60)
             self.assert_complete_with(self.group_of(client, joins=False), 2)
+
+    def join_beside_silent_server(self, seed=0, **options):
+        """Return the opened group of the returning client, whose join of the main network is pending."""
+        self.stop_group_for_a_weekend(seed)
+        server, client = self.network.restart(self.server), self.network.restart(self.client)
+        self.network.partition([client], [server])
+        client.join_network(*server.address, timeout=None)
+        return self.group_of(client, joins=False, **options)
+
+    def test_idle_group_waits_only_five_seconds_for_silent_addresses(self):
+        for seed in range(3):
+            self.assertLess(self.seconds(self.join_beside_silent_server(seed).when_caught_up()), 5.5)
+
+    def test_group_without_autojoin_waits_for_no_dial(self):
+        self.assertLess(self.seconds(self.join_beside_silent_server(autojoin=False).when_caught_up()), 0.3)
+
+    def test_resumed_group_does_not_fail_a_short_join_beside_a_stalled_member(self):
+        for timeout in 0.3, 0.8, 2:
+            self.stop_group_for_a_weekend(is_behind_nat=True)
+            client = self.network.restart(self.client)
+            group = self.group_of(client, joins=False)
+            self.network.advance(2)
+            server = self.network.restart(self.server)
+            self.group_of(server)
+            self.network.result(client.join_network(*server.address))
+            self.network.freeze(server)
+            self.assertLess(self.seconds(group.join_network(timeout=timeout)), timeout + 0.1)
 
     def test_group_without_autojoin_stays_apart_after_a_weekend(self):
         self.stop_group_for_a_weekend()

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
+from twisted_p2p.core.queries import is_returning
 from twisted_p2p.core.shell_interface import IPeerShell
 
 MARGIN = 0.5
@@ -22,9 +23,9 @@ T = TypeVar("T")
 
 def limit_history_search(shell: IPeerShell, joined: Deferred[None], timeout: float) -> None:
     """Let the peer wait for no older member during the last moments of a pending join."""
-    if timeout <= MARGIN:
+    if timeout <= MARGIN and not is_returning(shell.core):
         return
-    timer = shell.clock.callLater(timeout - MARGIN, lambda: shell.core.hurry_join(True))
+    timer = shell.clock.callLater(max(0.0, timeout - MARGIN), lambda: shell.core.hurry_join(True))
 
     def on_ended(result: T) -> T:
         if timer.active():

@@ -173,9 +173,9 @@ class LikelyPartitionedTests(SynchronousTestCase):
         self.add([CAROL], "left")
         self.assertEqual(self.likely(8), [ALICE.peer])
 
-    def test_there_are_none_unless_most_departed_peers_were_short_lived(self) -> None:
+    def test_there_are_none_unless_short_lived_peers_outnumber_them(self) -> None:
         self.add(puppets(10, 18), "alive", uptime=3600)
-        self.add(puppets(100, 18), "left", uptime=3599)
+        self.add(puppets(100, 8), "left", uptime=3599)
         self.assertEqual(self.likely(8), [])
         self.add([ALICE], "left", uptime=3599)
         self.assertEqual(len(self.likely(8)), 8)

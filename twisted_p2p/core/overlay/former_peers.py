@@ -135,8 +135,8 @@ class FormerPeers:
         """Return up to `count` of `departed` that may be running beyond a partition; none if they are half of all.
 
         Such peers count as failed, but so do short-lived programs that were killed, and a day's programs may far
-        outnumber them. They are told apart by the ratio of uptime to absence. There are also none unless most of
-        `departed` were short-lived, so that other networks pay for no further dials.
+        outnumber them. They are told apart by the ratio of uptime to absence. There are also none unless more of
+        `departed` were short-lived, so that networks without such programs pay for no further dials.
         """
         now, entries = self.turn.now, self.membership.entries
 
@@ -149,10 +149,9 @@ class FormerPeers:
         def worth(record: Record) -> float:
             return uptime(record) / (abs(now - entries[record.peer].since) + 1)
 
-        if 2 * sum(uptime(each) < _SHORT_LIFE for each in departed) <= len(departed):
-            return []
         best = nlargest(count, (each for each in departed if self.membership.has_failed(each.peer)), key=worth)
-        return best if 2 * len(best) < len(departed) else []
+        is_crowded = 2 * len(best) < len(departed) and sum(uptime(each) < _SHORT_LIFE for each in departed) > len(best)
+        return best if is_crowded else []
 
     def may_probe(self, record: Record) -> bool:
         """Return whether a departed or former peer may be dialled, and no live peer has taken its address."""
