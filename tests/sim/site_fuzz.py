@@ -10,7 +10,8 @@ kills.
 takes over a second. A difference fails the run unless it cites a row of the tables in docs/reference/web-workers.md,
 and that row's case has occurred. A loss also needs its warning: the sender's notice of an unreachable receiver, between
 its last new link and the send's return; the receiver's gap for that bundle; or a notice of discarded messages from a
-process that had the message. The summary counts the seeds for each row. No peer may dial a process without a port.
+process that had the message, unless all of those were killed during one stall of the receiver. The summary counts the
+seeds for each row. No peer may dial a process without a port.
 
 With `--release 1.10.0` or `--release 1.11.1`, all processes run that release, and many seeds fail.
 """
