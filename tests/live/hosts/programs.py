@@ -362,7 +362,7 @@ async def conversation():
     await conversation.stop()
 """
 TEST = """
-async def test_conversation(conversation):
+async def test_peers_of_an_async_fixture_complete_the_conversation(conversation):
     await conversation.talk()
 """
 
