@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from twisted_p2p import Gap, Message
 
-MARKS = "replayed", "late", "early"
+MARKS = "replayed", "late", "early", "repeated"
 
 
 @dataclasses.dataclass

@@ -13,6 +13,9 @@ from twisted_p2p.net.log_limits import RateLimitedLog
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.codec.typed import restore
 
+MISMATCHED = object()
+"""The result of a call whose message does not have the type."""
+
 _log = Logger()
 
 
@@ -37,7 +40,7 @@ class TypedCallback:
         return replace(message, message=restore(message.value, self.type))
 
     def __call__(self, message: Message) -> object:
-        """Return the function's result, or None if the value does not match."""
+        """Return the function's result, or MISMATCHED if the value does not match."""
         try:
             converted = self.convert(message)
         except TypeMismatch as error:
@@ -49,7 +52,7 @@ class TypedCallback:
                 error="".join(c if c.isprintable() else " " for c in str(error)),  # it may quote the sender
             )
             self._on_mismatch()
-            return None
+            return MISMATCHED
         return self.function(converted)
 
     def __eq__(self, other: object) -> bool:

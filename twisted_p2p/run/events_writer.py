@@ -38,11 +38,12 @@ from twisted_p2p.run.events_resume import (
     rewrite_end,
     synced_size,
 )
+from twisted_p2p.run.resumed_output import ResumedOutput, resume_output
 from twisted_p2p.system import disk, machine
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.codec.messages import Message
-    from twisted_p2p.nodes.listener_queue import TimedItem
+    from twisted_p2p.nodes.listener_queue import Item, TimedItem
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import Item as Read
     from twisted_p2p.nodes.reader import MessageReader
@@ -131,7 +132,8 @@ class EventsWriter:
 
     Messages and gaps come from the node's callbacks or, if `resume` is set, from its log. Reading the log starts after
     the last cursor in the file, so each message is written exactly once, even across crashes. A new file continues from
-    the previous file of the same name, or else from the end of the log.
+    the previous file of the same name, or else from the end of the log. Standard output cannot be read back, so it
+    continues at a stored position.
     """
 
     log = Logger()
@@ -153,6 +155,8 @@ class EventsWriter:
         self._bookmark = Bookmark(bookmark, path) if self._reads_log and bookmark is not None else None
         self._fd = -1
         self._output: LineWriter | None = None
+        self._resumes_stdout = resume and path == STDOUT
+        self._resumed: ResumedOutput | None = None
         self._is_moved = False
         """Whether `reopen` was called, meaning that the file may have been rotated."""
         self._written = 0
@@ -175,8 +179,8 @@ class EventsWriter:
         limits = {"limit": _READ_AHEAD_MESSAGES, "limit_bytes": _READ_AHEAD_BYTES} if self._reads_log else {}
         self._backlog = EventBacklog(self._write, wall_clock_of(clock), "events", **limits)
         if not self._reads_log:
-            node.on_messages(self._backlog.put_messages)
-            node.on_gap(self._backlog.put)
+            node.on_messages(self._backlog.put_messages, resume=False)
+            node.on_gap(self._backlog.put_gap)
         node.on_fork(self._backlog.put)
         node.on_change(self._on_change)
 
@@ -194,11 +198,19 @@ class EventsWriter:
         is_new = after is None
         if is_new and self._is_file and self._bookmark is not None:
             after = self._bookmark.read()
+        if self._resumes_stdout:
+            self._node.when_listening().addCallbacks(self._resume_stdout, lambda _: None, (self._output,))
         self._backlog.start()
         if self._reads_log:
             self._following = defer.Deferred.fromCoroutine(self._follow(after, is_new)).addErrback(
                 self._on_follow_failed
             )
+
+    def _resume_stdout(self, _: None, output: LineWriter) -> None:
+        def render(at: float, item: Item) -> list[bytes]:
+            return encode_lines(events_of(at, item)).splitlines(keepends=True)
+
+        self._resumed = resume_output(self._node, self._backlog, render, output.write)
 
     @property
     def _is_file(self) -> bool:
@@ -330,6 +342,8 @@ class EventsWriter:
         output = self._output
         if output is None:
             return False
+        if self._resumed is not None:
+            return self._resumed.write(entries)
         lines = [event for at, item in entries for event in events_of(at, item)]
         is_written = output.write(encode_lines(lines))
         if is_written and self._is_file:

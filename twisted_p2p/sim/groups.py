@@ -15,6 +15,7 @@ from twisted_p2p.settings import Settings
 from twisted_p2p.sim.clocks import SimDelayedCall
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
+from twisted_p2p.store.delivery_positions import MemoryPositions
 
 _SEGMENT = 2**16
 """The largest part of a trunk's byte stream that the simulated connection carries as one unit."""
@@ -115,6 +116,7 @@ class GroupWorld(World):
         else:
             name = f"{host.name}/{port.name}/{len(self.peers)}"
             member = host.groups[port.name] = self.add(name, settings.config, host.signer, address_of(host.peer))
+            member.delivered = None if is_ephemeral or host.delivered is None else MemoryPositions()
         if settings.history is not None:
             member.history = settings.history
         member.clock_error, member.boot = host.clock_error, host.boot
