@@ -116,7 +116,8 @@ def test_command_with_a_blocked_output_shows_each_message_once_or_marked(tmp_pat
     def read_until(process, number):
         data = b""
         while f"item {number} ".encode() not in data or not data.endswith(b"\n"):
-            assert (more := os.read(process.stdout.fileno(), 4096)), "The command has ended."
+            more = os.read(process.stdout.fileno(), 4096)
+            assert more, "The command has ended."
             data += more
         return data
 
