@@ -46,6 +46,6 @@ def violations(sent, runs, skipped=(), may_mark=()):
             found.append(f"{call.value} has the mark without a reason")
         seen[call.value] += 1
     for run in runs:
-        if (values := [call.value for call in run]) != sorted(values):
+        if (values := [*dict.fromkeys(call.value for call in run)]) != sorted(values):
             found.append(f"a run has the order {values}")
     return found

@@ -64,7 +64,7 @@ def cells():
                 yield consumer, ending
 
 
-@pytest.mark.parametrize(("consumer", "ending"), cells())
+@pytest.mark.parametrize(("consumer", "ending"), [*cells()])
 def test_each_message_is_handled_once_or_marked_or_in_a_gap(peers, alice, consumer, ending):
     folder = peers.folder / "bob"
     earlier = miss(alice, folder, [*SENT], has_group=consumer.endswith("group"))
