@@ -101,7 +101,7 @@ class GroupDirectoryTests(DataDirCase):
         for path in (self.path, self.path / "groups" / "staff"):
             with contextlib.closing(DataDir.open(path)) as folder, contextlib.closing(folder.log(LAN)) as log:
                 log.load()
-                counts.append(len(log.jumps))
+                counts.append(len(log.jumps) - 1)  # the first is that of a new log
         return counts
 
     def test_deleting_the_peers_marker_counts_as_one_restore_of_each_group(self) -> None:

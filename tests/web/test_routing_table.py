@@ -406,6 +406,6 @@ class DifferentLogTests(StreamCase):
 
     def test_cursor_beyond_the_log_warns_and_malformed_cursor_gets_400(self) -> None:
         self.broadcast(self.bob, "a")
-        self.assertEqual(self.reconnect(f"?after={99 << 20}")[0], ["forgotten"])
+        self.assertEqual(self.reconnect(f"?after={99 << 20}")[0], ["forgotten", "gap", "a"])
         for wrong in ("1" * 17, "1" * 39, "-1", "%C2%B2", "1e3"):
             self.assertEqual(self.request("GET", f"/api/events?after={wrong}").status, 400, wrong)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -59,3 +60,48 @@ def test_errors_and_warnings_reach_the_configured_logger_once_with_their_level(
     for text in (WARNING, "as refusals are"):
         [line] = [line for line in log_lines if text in line]
         assert line.startswith(prefixes[1].partition(" reader.py")[0].removesuffix("The cursor"))
+
+
+IN_DICT_CONFIG = """
+import asyncio, logging, logging.config, sys
+from twisted_p2p import AsyncNetwork, Network
+
+def converse():
+    with Network(genesis=True, data_dir=sys.argv[1]) as one, Network() as other:
+        other.join_network("127.0.0.1", one.port)
+        other.on_message(lambda message: 1 / 0)  # logs an error
+        one.who_has(one.broadcast("hello"))
+        other.when_caught_up()
+        other.dictionary("d").when_complete()
+        one.join_group("staff")
+
+async def start_and_stop():
+    async with AsyncNetwork(genesis=True) as peer:
+        await peer.when_caught_up()
+
+class Forwarder(logging.NullHandler):
+    def __init__(self):
+        super().__init__()
+        converse()
+        asyncio.run(start_and_stop())
+        self.peer = Network(genesis=True)
+        self.peer.start()
+
+    def close(self):
+        self.peer.stop()
+        print("stopped")
+        super().close()
+
+logging.basicConfig(level=logging.DEBUG)
+plain = {"version": 1, "disable_existing_loggers": False}
+logging.config.dictConfig({**plain, "handlers": {"peer": {"()": Forwarder}}, "loggers": {"a": {"handlers": ["peer"]}}})
+print("started")
+logging.config.dictConfig(plain)  # closes the handler
+print("configured")
+"""
+
+
+def test_peers_start_and_stop_while_dict_config_holds_the_lock_of_logging(tmp_path: Path) -> None:
+    program = [sys.executable, "-c", IN_DICT_CONFIG, str(tmp_path / "data")]
+    printed = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True).stdout
+    assert printed.split() == ["started", "stopped", "configured"]

@@ -111,6 +111,38 @@ def test_collector_stores_each_reading_once_although_it_starts_late_and_all_prog
     assert "Traceback" not in roof.stderr
 
 
+def test_office_counts_each_sale_once_although_both_ends_are_killed(peers: Peers) -> None:
+    run_office, run_till = shown("sales", "till.py").replace("5050", str(free_port())).splitlines()
+
+    def query(name: str, statement: str) -> list[Any]:
+        with contextlib.closing(sqlite3.connect(peers.folder / f"{name}.db", timeout=TIMEOUT)) as database, database:
+            return database.execute(statement).fetchall()
+
+    def sales(name: str) -> list[Any]:
+        return query(name, "SELECT id, cents FROM sales ORDER BY id")
+
+    for number in range(3):
+        office, till = start(peers, run_office), start(peers, run_till)
+        till.say("\n".join(map(str, range(1, 2000))))
+        office.wait_for(lambda each=office: each.stdout.count("Stored") > 5, "sales at the office")
+        till.wait_for(lambda each=till: each.stdout.count("Sold") > 5, "sales at the till")
+        for program in [office, till][:: (-1) ** number]:
+            program.stop(signal.SIGKILL)
+    # The kills may have missed the two short windows: before a broadcast, and before its mark.
+    query("front", "INSERT INTO sales VALUES ('never sent', 7, 0)")
+    query("front", "UPDATE sales SET is_sent = 0 WHERE rowid = 1")
+    office, till = start(peers, run_office), start(peers, run_till)
+    office.wait_output("Stored never sent")
+    assert sales("office") == sales("front")
+
+    office.stop(signal.SIGKILL)
+    till.say("100")
+    till.wait_output("Sold")
+    office = start(peers, run_office)
+    office.wait_output(f"Total: {sum(cents for _, cents in sales('front'))}\n")
+    assert "Gap" not in office.stdout
+
+
 def test_candidates_agree_on_the_lowest_id_and_replace_a_killed_leader(peers: Peers) -> None:
     with Network(network="leader") as seed:
         started = [start(peers, shown("leader", "leader.py"), f"127.0.0.1:{seed.port}") for _ in range(3)]

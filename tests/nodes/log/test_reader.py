@@ -198,15 +198,15 @@ class ReadingTests(ReaderCase):
         self.assertEqual(values(oldest.items), ["a", "b", "c"])
         self.assertEqual(values(behind.items), ["b", "c"])
 
-    def test_cursor_beyond_the_log_warns_and_continues_from_the_end(self) -> None:
+    def test_cursor_beyond_the_log_warns_and_gets_a_gap_and_the_messages_of_this_run(self) -> None:
         events = logged(self)
         self.broadcast("a")
         cursor = self.collect(0).items[-1].cursor
         collector = self.collect(cursor + 1)
         self.assertEqual([str(e["log_format"])[:11] for e in events if e.get("after") == cursor + 1], ["The cursor "])
         self.broadcast("b")
-        self.assertEqual(values(collector.items), ["b"])
-        [again] = collector.items
+        gap, *_, again = collector.items
+        self.assertEqual((type(gap), values(collector.items[1:])), (Gap, ["a", "b"]))
         self.assertEqual(collector.reader.cursor, again.cursor)
 
     def test_negative_cursor_is_rejected(self) -> None:
@@ -332,7 +332,8 @@ class MissingMessageTests(MissingMessageCase):
         for number in range(20):
             self.two.broadcast(number)
             self.world.run(1)
-        self.assertEqual(values(self.collect(collector.items[0].cursor).items), [(22, 37)])
+        self.assertEqual(values(self.collect(collector.items[0].cursor).items), [])
+        self.assertEqual(values(self.collect(collector.items[0].cursor, own=True).items)[0], (22, 37))
         self.assertEqual(self.collect(collector.reader.cursor).items, [])
 
     def test_flood_evicts_only_its_own_stream_and_a_slow_reader_gets_that_gap(self) -> None:

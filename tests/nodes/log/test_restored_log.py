@@ -12,10 +12,11 @@ from tests.logs import logged, texts
 from tests.net.memory import Net, NullDiscovery
 from tests.systems import skip_fsync, write_secret
 from tests.web.client import connect
-from twisted_p2p import Message, Node
-from twisted_p2p.core.actions import CURSOR_BITS
+from twisted_p2p import Gap, Message, Node
+from twisted_p2p.core.actions import CURSOR_BITS, cursor_after
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.nodes.reader import MessageReader
+from twisted_p2p.store.log.numbering import jump_distance
 from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.routing_table import make_root
 
@@ -140,14 +141,35 @@ class RestoredLogTests(SynchronousTestCase):
         [cursor] = self.broadcast("new")
         self.assertGreater((cursor - self.lost) >> CURSOR_BITS, 16_000_000)
 
-    def test_missing_log_is_reported_and_stored_cursors_skip_nothing(self) -> None:
+    def test_missing_log_is_reported_and_stored_cursors_get_a_gap_and_skip_nothing(self) -> None:
         self.stop()
         for file in self.folder.glob("messages.sqlite*"):
             file.unlink()
         self.start()
         self.broadcast(*NEW)
-        self.assertEqual(self.values_after(self.lost), NEW)
+        self.assert_gap_and_new_messages(self.lost)
         self.assertEqual(sum("joins as a new member" in text for text in texts(self.events)), 1)
+
+    def assert_gap_and_new_messages(self, cursor: int) -> None:
+        reader = self.node.messages(cursor, own=True)
+        [gap] = self.read(reader)
+        self.assertIsInstance(gap, Gap)
+        self.assertEqual([item.value for item in self.read(reader)], NEW)
+        self.assertEqual(self.values_after(gap.cursor), NEW)
+
+    def test_cursor_of_a_replaced_data_directory_gets_a_gap_whether_it_is_lower_or_higher(self) -> None:
+        self.stop()
+        shutil.rmtree(self.folder)
+        self.start()
+        cursors = self.broadcast(*NEW)
+        for cursor in self.lost, cursor_after(3), cursors[-1] + cursor_after(1000):
+            self.assert_gap_and_new_messages(cursor)
+
+    def test_cursors_stay_below_2_to_the_53_after_a_hundred_thousand_restores(self) -> None:
+        last = 0
+        for _ in range(100_000):
+            last += 2 * jump_distance(last, 0)  # more than the longest jump
+        self.assertLess(cursor_after(last), 2**53)
 
     def test_missing_key_is_reported(self) -> None:
         self.stop()

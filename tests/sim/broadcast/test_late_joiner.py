@@ -74,7 +74,7 @@ class LateJoinerTests(SynchronousTestCase):
         self.world.run(1)
         self.server.restart()
         self.assertEqual(self.server.gaps, [])
-        self.world.run(120)
+        self.world.run(320)  # the gap waits five minutes for a sender that has just left
         self.assertEqual((len(self.server.received), len(self.server.gaps)), (0, 1))
 
     def test_restarted_peer_that_has_the_messages_is_no_newcomer(self):

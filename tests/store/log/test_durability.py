@@ -145,11 +145,15 @@ class StartTests(SpaceCase):
 
     def test_copy_jumps_by_one_to_two_parts_of_the_remaining_numbers_and_logs_that(self):
         marker, events = self.folder / "marker", logged(self)
-        filled(self.opened(marker=marker), A, 1, 2).close()
+        original = filled(self.opened(marker=marker), A, 1, 2)
+        last = original.last
+        original.close()
         marker.unlink()
-        log, part = self.opened(marker=marker), (2**32 - 2) // 256
-        self.assertTrue(part <= log.last - 2 < 2 * part)
-        self.assertEqual((log.jumps, "was restored, copied or changed" in texts(events)[0]), ([(2, log.last)], True))
+        log, part = self.opened(marker=marker), (2**32 - last) // 256
+        self.assertTrue(2**24 <= last - 2 < 2**25)
+        self.assertTrue(part <= log.last - last < 2 * part)
+        self.assertEqual(log.jumps, [(0, last - 2), (last, log.last)])
+        self.assertIn("was restored, copied or changed", texts(events)[0])
         self.assertEqual(([*self.folder.glob("marker*")], [*log.load().values]), ([marker], [numbering.COPIED_KEY]))
 
 

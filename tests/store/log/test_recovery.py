@@ -31,7 +31,7 @@ class ReplayCase(SqliteLogCase):
 
     def reopen(self, boot: str | None = "one start") -> tuple[SqliteLog, SavedState]:
         """Open the log as the next run does, with this boot id."""
-        log = SqliteLog(self.path, LAN, boot_id=lambda: boot)
+        log = SqliteLog(self.path, LAN, boot_id=lambda: boot, has_group_commit=False)
         self.addCleanup(log.close)
         return log, log.load()
 

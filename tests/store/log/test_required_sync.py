@@ -13,14 +13,14 @@ from twisted_p2p.store.log.sqlite_log import SqliteLog
 from twisted_p2p.system import disk
 
 
-class RequiredSyncTests(ReplayCase):
+class PowerFailureCase(ReplayCase):
     """A power failure is modelled by a copy of the files, each as it was at its last fsync."""
 
-    def start(self, synchronous: str = "NORMAL") -> SqliteLog:
+    def start(self, synchronous: str = "NORMAL", **settings: bool) -> SqliteLog:
         """Open a log with three unsynced bundles."""
         self.path = self.folder / synchronous / "messages.sqlite"
         self.path.parent.mkdir()
-        log = self.opened(synchronous=synchronous, boot_id=lambda: "first")
+        log = self.opened(synchronous=synchronous, boot_id=lambda: "first", **settings)
         self.on_disk = {path.name: path.read_bytes() for path in self.files()}
         self.patch(disk, "sync", self.record_sync)
         return filled(log, A, 1, 3)
@@ -42,6 +42,8 @@ class RequiredSyncTests(ReplayCase):
         log = self.opened(path=folder / self.path.name, boot_id=lambda: "second")
         return seqs(log, A, 1), log.load()
 
+
+class RequiredSyncTests(PowerFailureCase):
     def test_synced_and_earlier_turns_survive_and_later_turns_are_not_synced(self) -> None:
         for synchronous in ("NORMAL", "OFF"):
             log = self.start(synchronous)

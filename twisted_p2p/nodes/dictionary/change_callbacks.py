@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -59,6 +59,15 @@ class ChangeQueue:
         """Whether a call of `_deliver` is scheduled."""
         self._result: Any = None
         self._log = RateLimitedLog(Logger())
+
+    def preload(self, keys: Iterable[str]) -> None:
+        """Queue keys that have changed before the registration. May be called in any thread, before the first `add`."""
+        self._keys.update(dict.fromkeys(keys))
+
+    def start(self) -> None:
+        """Deliver the preloaded keys."""
+        if self._keys:
+            self._schedule_delivery()
 
     def add(self, key: str) -> None:
         """Queue a changed key for delivery."""
