@@ -20,7 +20,7 @@ def send_stored(peer):
             db.executemany("UPDATE sales SET is_sent = 1 WHERE id = ?", [(sale,) for sale, _ in sales])
 
 
-with Network(network="shop", join=[address], data_dir=name) as peer:
+with Network(network="sales", join=[address], data_dir=name) as peer:
     send_stored(peer)  # what a crash has left
     print("Open.", flush=True)
     for line in sys.stdin:

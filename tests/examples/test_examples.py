@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.testing import MemoryNetwork
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
-COMPANIONS = {EXAMPLES / "collector.py", EXAMPLES / "durable_jobs.py"}
+COMPANIONS = {EXAMPLES / "collector.py", EXAMPLES / "durable_jobs.py", EXAMPLES / "office.py"}
 """These programs join the network of another example."""
 
 
@@ -49,7 +49,7 @@ class RecipeTests(SynchronousTestCase):
             for name in re.findall(r"]\(\.\./examples/(\w+\.py)\)", text):
                 shown[name] = (EXAMPLES / name).read_text(encoding="utf-8") in blocks
         names = "cache.py", "collector.py", "durable_jobs.py", "jobs.py", "leader.py", "sensor.py"
-        self.assertEqual(shown, dict.fromkeys((*names, "consensus.py"), True))
+        self.assertEqual(shown, dict.fromkeys((*names, "consensus.py", "office.py", "till.py"), True))
 
 
 class LeaderTests(SynchronousTestCase):

@@ -18,7 +18,7 @@ BOUNDED = """
     Screening._met PenaltyTracker._former_links FadeTolerance._least_rtts Shortfalls._notes StreamSources.last_link
     Tombstones.positions Tombstones.epochs GraftTimeout._last_requests PullClient._kept _LinkGroups.name_of
     FileServer._proposals FetchHistory._done TrafficMeter.uploads TrafficMeter.downloads
-    DictionaryKeeper._removers StoredHashes._sums SideDatabase._database
+    MissedChanges._keys DictionaryKeeper._removers StoredHashes._sums SideDatabase._database
 """
 """What keeps its most recent entries, up to a fixed number. An SQLite connection does that with its cursors."""
 KEPT = {

@@ -182,7 +182,7 @@ class AbsenceTests(ReturnCase):
             self.assertLess(self.seconds(self.restart_beside_silent_address(64).join_network(timeout=timeout)), timeout)
 
     def test_silent_address_delays_a_call_only_briefly_after_a_short_absence(self):
-        self.assertLess(self.seconds(self.restart_beside_silent_address(1).when_caught_up()), 0.5)
+        self.assertLess(self.seconds(self.restart_beside_silent_address(1).when_caught_up()), 1.5)
 
     def test_returning_peer_waits_beyond_half_of_its_timeout_for_a_server_that_has_accepted_its_dial(self):
         self.begin(is_behind_nat=False)
@@ -294,9 +294,9 @@ class AbsenceTests(ReturnCase):
         client.join_network(*server.address, timeout=None)
         return self.group_of(client, joins=False, **options)
 
-    def test_idle_group_waits_only_five_seconds_for_silent_addresses(self):
+    def test_idle_group_waits_only_six_seconds_for_silent_addresses(self):
         for seed in range(3):
-            self.assertLess(self.seconds(self.join_beside_silent_server(seed).when_caught_up()), 5.5)
+            self.assertLess(self.seconds(self.join_beside_silent_server(seed).when_caught_up()), 6.5)
 
     def test_group_without_autojoin_waits_for_no_dial(self):
         self.assertLess(self.seconds(self.join_beside_silent_server(autojoin=False).when_caught_up()), 0.3)

@@ -39,7 +39,7 @@ def test_blocking_peer_its_group_its_dictionary_and_its_http_api(tmp_path: Path,
     with Network(genesis=True, data_dir=tmp_path / "data") as peer:
         peer.who_has(peer.broadcast("by the peer"), timeout=0)
         assert b"by the peer" in synced
-        group = peer.join_group("staff")
+        group = peer.group("staff")
         group.who_has(group.broadcast("by the group"), timeout=0)
         assert b"by the group" in synced
         peer.dictionary("d")["key"] = "by the dictionary"

@@ -73,7 +73,7 @@ def converse():
         one.who_has(one.broadcast("hello"))
         other.when_caught_up()
         other.dictionary("d").when_complete()
-        one.join_group("staff")
+        one.group("staff")
 
 async def start_and_stop():
     async with AsyncNetwork(genesis=True) as peer:

@@ -45,6 +45,14 @@ class FirstCallbackTests(SynchronousTestCase):
         self.network.advance(1)
         self.assertEqual((first[3:], second), ([("later", 3)], [("later", 3)]))
 
+    def test_reopened_dictionary_reports_the_changes_since_it_was_closed(self):
+        self.network.advance(10)
+        self.listen()
+        self.laptop.dictionary("d").close()
+        self.server.dictionary("d")["later"] = 3
+        self.network.advance(1)
+        self.assertEqual(self.listen(), [("later", 3)])
+
     def test_restart_without_changes_reports_nothing(self):
         self.network.advance(10)
         self.network.result(self.laptop.stopService())

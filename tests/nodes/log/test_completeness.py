@@ -97,6 +97,11 @@ class DepartedSenderTests(SynchronousTestCase):
         self.network.advance(300)
         self.assertEqual([gap.last - gap.first + 1 for gap in self.gaps], [2])
 
+    def test_memory_network_settles_although_the_gap_takes_longer_than_its_limit(self):
+        self.begin()
+        self.network.settle()
+        self.assertEqual(len(self.gaps), 1)
+
     def test_later_message_is_not_held_back_for_the_sender(self):
         self.begin(later=[3])
         self.network.result(self.bob.when_caught_up())

@@ -58,11 +58,11 @@ class KilledStartTests(SynchronousTestCase):
         return folder
 
     def reopen(self, folder):
-        """Return whether the log counts as whole and as a copy, its number of jumps, and its bundles."""
+        """Return whether the log counts as whole and as a copy, its jumps since its creation, and its bundles."""
         log = log_in(folder)
         try:
             saved = log.load()
-            return saved.is_whole, COPIED_KEY in saved.values, len(log.jumps), seqs(log, A, 1)
+            return saved.is_whole, COPIED_KEY in saved.values, len(log.jumps) - 1, seqs(log, A, 1)
         finally:
             log.close()
 

@@ -39,7 +39,7 @@ class CheckpointCase(SynchronousTestCase):
     def setUp(self) -> None:
         """Open a log, and record the threads that call fsync."""
         self.path = Path(self.mktemp())
-        self.log = SqliteLog(self.path, LAN)
+        self.log = SqliteLog(self.path, LAN, has_group_commit=False)
         self.log.load()
         self.addCleanup(self.log.close)
         self.threads = list[str]()

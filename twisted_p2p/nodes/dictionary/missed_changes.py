@@ -39,6 +39,13 @@ class MissedChanges:
                 self._count -= len(self._keys.pop(largest))
                 self._overflowed.add(largest)
 
+    def forget(self, name: str) -> None:
+        """Start afresh for a dictionary that the application has closed or removed."""
+        with self._lock:
+            self._count -= len(self._keys.pop(name, ()))
+            self._overflowed.discard(name)
+            self._taken.discard(name)
+
     def take(self, name: str) -> Iterable[str] | None:
         """Return the changed keys of a dictionary, or None if any key may have changed. Later calls return no key."""
         with self._lock:
