@@ -162,6 +162,14 @@ def test_peer_that_has_just_been_restored_keeps_its_id_and_its_log(machine: Mach
     assert machine.call("[item.value for item in peer.messages(after=0, timeout=0)]") == [1, 2]
 
 
+def test_only_copy_that_who_has_has_confirmed_survives(machine: Machine) -> None:
+    machine.start()
+    machine.call("[peer.who_has(peer.broadcast(number), timeout=0) for number in range(20)]")
+    machine.lose_power()
+    machine.start()
+    assert machine.call("[each.value for each in peer.messages(after=0, own=True, timeout=0)]") == [*range(20)]
+
+
 def test_peer_that_has_not_joined_yet_keeps_its_id_and_accepts_any_invitation(machine: Machine, tmp_path: Path) -> None:
     machine.start()
     identity = machine.call("peer.peer")
