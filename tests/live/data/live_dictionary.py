@@ -179,6 +179,8 @@ def test_asyncio_peer_shares_dictionary_and_runs_callbacks_in_its_loop() -> None
             await there.when_complete()
             assert dict(there) == {"ann": 1}
             there.on_change(on_change)
+            earlier, _ = await asyncio.wait_for(changes.get(), TIMEOUT)
+            assert (earlier.key, earlier.value) == ("ann", 1)
             there["bob"] = 2
             await there.set("cid", 3)
             assert (await there.who_has("cid")).complete
