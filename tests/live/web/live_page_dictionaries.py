@@ -28,7 +28,7 @@ STREAMS = "streams.filter(signal => !signal.aborted).length"
 
 @pytest.fixture
 def peer():
-    with Network(config=PATIENT) as peer:
+    with Network(config=PATIENT, genesis=True) as peer:  # a peer without a network soon shows a warning
         for name in NAMES:
             peer.dictionary(name)["key"] = f"first {name}"
         yield peer
