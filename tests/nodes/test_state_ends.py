@@ -44,7 +44,7 @@ SERVICES = """
 DICTIONARIES = """
     RecordTable.kept RecordTable.opened StoredHashes._roots StoredHashes._sums RepairState.unchecked
     DictionaryAntiEntropy._previous DictionaryAntiEntropy._reconciled CallbackRegistry._by_kind LogWaiters.waiting
-    LogIndexer._on_timer() DictionaryRegistry._on_timer()
+    LogIndexer._on_timer() DictionaryRegistry._on_timer() MissedChanges._keys
 """
 """A peer keeps and repairs a closed dictionary."""
 TRANSFERS = """
