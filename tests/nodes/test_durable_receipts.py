@@ -73,3 +73,9 @@ class DurableReceiptTests(SynchronousTestCase):
         self.syncs.pop()(OSError(errno.EIO, "Input/output error"))
         self.node.stopService()
         self.failureResultOf(asked, LogError)
+        function, *arguments = self.calls.pop()
+        function(*arguments)  # the sync thread's own report comes too late, and is ignored
+
+    def test_sync_that_has_ended_at_once_needs_no_call_from_a_thread(self):
+        self.patch(MemoryLog, "when_synced", lambda log, notify: notify(None))
+        self.assertEqual((self.successResultOf(self.ask()).only_copy, self.calls), (True, []))
