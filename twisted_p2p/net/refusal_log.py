@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
+from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
 from twisted_p2p.net.log_limits import BoundedLog
 
 REPEAT_INTERVAL = 600.0
 """Seconds until the same peer or address is logged again for the same reason."""
+
+
+_LOGGED_ONCE = RefusalReason.OTHER_NETWORK, RefusalReason.EXPECTS_ANOTHER, RefusalReason.NOT_SUCCESSOR
+"""Two projects may share a machine or a LAN for good, and keep dialling each other."""
+_MAX_LOGGED = 256
 
 
 class RefusalLog:
@@ -16,11 +22,16 @@ class RefusalLog:
     def __init__(self, network: str = "") -> None:
         self._group = network.removeprefix(GROUP_NETWORK_PREFIX) if network.startswith(GROUP_NETWORK_PREFIX) else ""
         self._log = BoundedLog("", "more links were refused for similar reasons.", REPEAT_INTERVAL, is_warning=True)
+        self._logged: dict[object, None] = {}
 
     def record(self, refused: AdmissionRefused, now: float) -> None:
         """Log a refusal, unless it is a repetition or exceeds the rate limit."""
         peer, host = refused.peer or "an unidentified peer", refused.host or "an unknown address"
         key = refused.peer or refused.host, refused.why, refused.is_poll
+        if key in self._logged:
+            return
+        if refused.why in _LOGGED_ONCE:
+            put_bounded(self._logged, key, None, _MAX_LOGGED)
         text = "Refused a poll (ask_all, or a look-up) from {peer}" if refused.is_poll else "No link with {peer}"
         text += " in the group {group}: {why}." if self._group else " at {host}: {why}."
         if refused.why is RefusalReason.LIST_UNCHECKED:

@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from twisted.python import usage
 
 from twisted_p2p.core.directory.metadata import write_about
+from twisted_p2p.core.queries import compresses_together
 from twisted_p2p.core.trunks.naming import network_of
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import DataDirError
@@ -92,8 +93,8 @@ def archive(words: Sequence[str]) -> int:
                 writer.is_withheld,
                 progress_of=writer.progress_of,
                 on_suspect=DamageLog(node).check,
+                compresses=partial(_compresses_pages, node),
             )
-            pages.compresses = options.protocol.compression > 0
             node.directs.set_internal_handler(TOPIC, pages.answer)
             for end in (writer.stop, worker.stop, reading.stop):
                 reactor.addSystemEventTrigger("before", "shutdown", end)
@@ -109,6 +110,10 @@ def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
         if _is_url(word) and not is_value:
             return [word], [*words[:index], *words[index + 1 :]]
     return [], [*words]
+
+
+def _compresses_pages(node: Node) -> bool:
+    return compresses_together(node.shell.core)
 
 
 def _warnings(writer: ArchiveWriter) -> list[Finding]:

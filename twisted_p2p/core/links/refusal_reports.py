@@ -5,7 +5,11 @@ from __future__ import annotations
 from twisted_p2p.core.actions import Reason, RefusalReason
 from twisted_p2p.core.memberlist.admission_rules import FINAL_DENIALS, Denial
 
-_REFUSED_US = {Reason.NOT_ADMITTED: RefusalReason.REFUSES_US, Reason.FOREIGN_LAN: RefusalReason.FOREIGN_TO_IT}
+_REFUSED_US = {
+    Reason.NOT_ADMITTED: RefusalReason.REFUSES_US,
+    Reason.FOREIGN_LAN: RefusalReason.FOREIGN_TO_IT,
+    Reason.UNEXPECTED_PEER: RefusalReason.OTHER_NETWORK,
+}
 
 
 def local_refusal(denial: Denial) -> RefusalReason | None:

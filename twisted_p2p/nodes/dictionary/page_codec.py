@@ -65,10 +65,10 @@ def check(key: object, stamp: object, value: bytes) -> str:
 class PageBuilder:
     """Collects entries into a page of up to `limit` bytes."""
 
-    def __init__(self, limit: int = PAGE_MAX, config: Config = LAN) -> None:
+    def __init__(self, limit: int = PAGE_MAX, config: Config = LAN, compresses: bool = True) -> None:
         # Base64 adds a third to a page that does not shrink.
         self._limit = min(limit, PAGE_MAX, config.message_max * 7 // 10)
-        self._zlib_level = ZLIB_LEVEL if config.compression else 0
+        self._zlib_level = ZLIB_LEVEL if compresses else 0
         self._writers: dict[str, int] = {}
         self._rows: list[list[Any]] = []
         self._size = 0
