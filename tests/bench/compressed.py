@@ -1,11 +1,11 @@
-"""Measure what the compression of messages gains on real data: the default settings against `--compression off`.
+"""Measure what the compression of messages gains on real data: `--compression broadcasts` against `off`.
 
     python -m tests.bench.compressed [--rounds 3 --write docs]
 
 A round takes about a minute. Exits with 1 if a delivery is missing or wrong. Needs Linux and root, and on the first run
 pip and npm, which download 10 MB of data (see `datasets.py`).
 
-The benchmark starts new networks in each round, with the default settings and with compression off. Every peer has a
+The benchmark starts new networks in each round, with `--compression broadcasts` and with `off`. Every peer has a
 data directory and an emulated host, and compares what it receives with the original. The bytes are the Ethernet frames
 on all uplinks, divided by the receivers.
 
@@ -39,7 +39,7 @@ from tests.live import netlab
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = str(ROOT / "tests/bench/peers/dataset_peer.py")
-MODES = ("default", "off")
+MODES = ("broadcasts", "off")
 RATES = {2: 2 * MBIT, 8: 4 * MBIT}
 """The bytes per second of each line, by the number of peers."""
 DELAY = 0.025
@@ -119,7 +119,7 @@ def report(rows: Sequence[Row]) -> str:
             cells += [median_of(rows, name, case=case, mode=mode) for mode in MODES]
             cells.append(ratio_with_range(*(rounds_of(rows, name, case=case, mode=mode) for mode in MODES)))
         lines.append(cells)
-    return table(["data", "default, kB", "off, kB", "ratio", "default, s", "off, s", "ratio"], *lines)
+    return table(["data", "broadcasts, kB", "off, kB", "ratio", "broadcasts, s", "off, s", "ratio"], *lines)
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -77,7 +77,7 @@ def forwarders(server: Host, client: Host) -> Iterator[list[psutil.Process]]:
         peers = Peers(Path(folder))
         stack.callback(peers.destroy)
         peers.process(*server.command, sys.executable, "-c", SERVER_PROGRAM).wait_output("listening")
-        home = peers.genesis("--data-dir", "home", host=server)
+        home = peers.genesis("--open", "--data-dir", "home", host=server)
         laptop = peers.peer("--port", "0", "--data-dir", "laptop", join=home, host=client)
         laptop.wait("ready")
         for host, words in (

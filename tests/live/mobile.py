@@ -7,6 +7,7 @@ The peer with the seed "-" is the server. Each line on standard input names a co
 
 from __future__ import annotations
 
+import inspect
 import random
 import sys
 import threading
@@ -24,7 +25,9 @@ class Program:
     def __init__(self, profile: str, seed: str, *features: str) -> None:
         self.is_server = seed == "-"
         config = getattr(twisted_p2p, profile)
-        self.peer: Any = twisted_p2p.Network("0.0.0.0", port=PORT, genesis=self.is_server, config=config)
+        # Earlier releases lack the setting, and are always open.
+        consent = {"open": self.is_server} if "open" in inspect.signature(twisted_p2p.Network).parameters else {}
+        self.peer: Any = twisted_p2p.Network("0.0.0.0", port=PORT, genesis=self.is_server, config=config, **consent)
         self.peer.start()
         self.serve(self.peer)
         if not self.is_server:

@@ -5,7 +5,7 @@ Public hosts are at 198.51.100.1, .2, …, the first router is at 198.51.100.101
 network are at 192.168.7.2, .3, …. Requires root, iproute2 and nftables.
 
     with NatLab(public=1, machines=[1, 1, 3]) as lab:
-        peers.peer("--genesis", host=lab.public[0])
+        peers.peer("--genesis", "--open", host=lab.public[0])
         peers.peer("--join", f"{lab.public[0].address}:5050", host=lab.lans[0][0])
         lab.cut(2)
         lab.reconnect(2)

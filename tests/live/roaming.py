@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import signal
 import subprocess
@@ -27,6 +28,9 @@ class RoamingNetwork:
         self.hosts = {"relay": lab.public[0], "home": lab.lans[0][0], "laptop": lab.lans[1][0]}
         self._changes = {"relay.example.org": lab.public[0].address, **(changes or {})}
         self._last_address = 150
+        (home := peers.folder / "relay").joinpath("p2p").mkdir(parents=True)
+        make_key = shown("tunnels", "openssl rand").splitlines()[0]
+        subprocess.run(["sh", "-ec", make_key], env=os.environ | {"HOME": str(home)}, check=True)
         self._install("relay", "genesis = true")
         for who, line in zip(ROUTERS, shown("tunnels", "invite home").splitlines(), strict=True):
             self._changes[f"{who.upper()}_INVITATION"] = finish(self.run("relay", line)).strip()
@@ -37,7 +41,7 @@ class RoamingNetwork:
         text = shown("tunnels", mark)
         for old, new in self._changes.items():
             text = text.replace(old, new)
-        (file := self.peers.folder / who / "p2p/peer.toml").parent.mkdir(parents=True)
+        (file := self.peers.folder / who / "p2p/peer.toml").parent.mkdir(parents=True, exist_ok=True)
         file.write_text(text, encoding="utf-8")
         file.chmod(0o600)
         self.boot(who)

@@ -233,7 +233,7 @@ class ProxiedPeerTests(SynchronousTestCase):
         self.net, self.proxy = Net(), Factory.forProtocol(MemoryProxy)
         self.proxy.reactor, self.proxy.ports, self.proxy.targets = self.net.reactor, [443], []
         self.net.reactor.listenTCP(3128, self.proxy)
-        self.relay = self.net.service(443, plaintext=False, advertise="198.51.100.1")
+        self.relay = self.net.service(443, plaintext=False, advertise="198.51.100.1", open=True)
         self.relay.start()
         self.relay.join([], genesis=True)
         self.peer = self.net.service(6000, plaintext=False, proxy=HTTP)

@@ -222,7 +222,7 @@ class PeerFoundTests(SearchCase):
         self.assertNoResult(joined)
         self.assertTrue(one.is_refused)
         self.assertEqual(self.warnings, [])
-        self.peers[genesis].admit(AccessRules())
+        self.peers[one].admit(AccessRules(keys=(derive_key(b"secret", "sim"),)))
         self.world.run(10)
         self.successResultOf(joined)
 

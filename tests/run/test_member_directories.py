@@ -129,7 +129,9 @@ class MemberDirectoryTests(SynchronousTestCase):
     def test_every_way_to_resume_keeps_every_option(self) -> None:
         words = EVERY_OPTION.split()
         untested = {*Options().known.names} - {word[2:].partition("=")[0] for word in [*words, "--group"]}
-        self.assertEqual(untested, {"config", "data-dir", "ephemeral", "join", "trust-lan", "begin", "help", "version"})
+        self.assertEqual(
+            untested, {"config", "data-dir", "ephemeral", "join", "trust-lan", "open", "begin", "help", "version"}
+        )
         self.assert_resumes_with(words)
 
     def test_every_way_to_resume_keeps_the_groups(self) -> None:

@@ -97,6 +97,7 @@ class FakeNode:
         self.change: list[Any] = []
         self._Node__parts = self.wait = self
         self.discarded = 0
+        self.shell = SimpleNamespace(core=SimpleNamespace(consent=SimpleNamespace(is_needed_to_create=False)))
         self.error: Exception | None = None
 
     def about(self, peer: str) -> dict[str, str]:
@@ -110,7 +111,8 @@ class FakeNode:
     def privilegedStartService(self) -> None:
         if self.error is not None:
             raise self.error
-        self.steps.append("listen")
+        if "listen" not in self.steps:
+            self.steps.append("listen")
 
     def reopen_dictionaries(self) -> None:
         """Do nothing, because there are no dictionaries."""
@@ -216,8 +218,15 @@ class PeerProcessTests(SynchronousTestCase):
         service.startService()
         self.addCleanup(self.node.stopped.callback, None)
         self.addCleanup(service.stopService)
-        self.assertEqual(earlier, ["events open", "node starts"])
+        self.assertEqual(earlier, ["events open", "listen", "node starts"])
         self.assertIn("events ready", self.steps)
+
+    def test_peer_that_may_not_create_its_network_exits_before_it_starts_unless_it_joins(self) -> None:
+        self.node.shell.core.consent.is_needed_to_create = True
+        self.assertRaises(SystemExit, self.service().startService)
+        self.assertIn("needs --network-key-file FILE or --open", self.stderr.getvalue())
+        self.assertNotIn("node starts", self.steps)
+        self.started("--join", "192.0.2.1:5050")
 
     def test_banner_and_join_are_logged(self) -> None:
         self.started()

@@ -149,7 +149,7 @@ class Cluster:
         folder = self.directory.disks / f"moved-{next(self._starts)}"
         folder.mkdir()
         run("cp", *machine.data.glob("archive.sqlite*"), folder)
-        options = ["--genesis", "--port", "0", "--data-dir", folder / "data"]
+        options = ["--genesis", "--open", "--port", "0", "--data-dir", folder / "data"]
         command = [*machine.command, *P2P, "archive", f"sqlite:///{folder / 'archive.sqlite'}", *options]
         try:
             output = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT).stderr

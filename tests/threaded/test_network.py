@@ -36,6 +36,7 @@ class NetworkTests(NetworkCase):
             "allow_file": None,
             "deny_file": None,
             "map_port": False,
+            "open": False,
         }
         nothing |= {"advertise": None, "lan": False, "trust_lan": False, "genesis": False, "join": [], "about": None}
         self.assertEqual(self.node.arguments, expected | nothing)

@@ -68,6 +68,14 @@ class RouteTests(MemberApiCase):
                 response = self.send("DELETE", f"/api/members/{quote(name, safe=safe)}")
                 self.assertEqual((response.status, response.json["invitations"]), (200, 1), name)
 
+    def test_expulsion_needs_a_valid_choice_if_a_member_does_not_enforce_the_list(self) -> None:
+        self.club.discover("tom")
+        self.club.add("eve")
+        queries = "", "?not_enforcing=yes", "?not_enforcing=cut-off"
+        responses = [self.send("DELETE", f"/api/members/eve{query}") for query in queries]
+        self.assertEqual([each.status for each in responses], [409, 400, 200])
+        self.assertEqual([each["name"] for each in responses[-1].json["cut_off"]], ["tom"])
+
     def test_errors_have_distinct_statuses(self) -> None:
         self.assertEqual(self.send("DELETE", "/api/members/bob").status, 409)
         self.club.add("bob")
@@ -146,7 +154,7 @@ class MonitoringTests(MemberApiCase):
         self.assertEqual(state(), (200, True, True))
 
     def test_peer_that_does_not_enforce_the_list_warns_if_it_serves_a_tunnel(self) -> None:
-        self.club.start("tom")
+        self.club.discover("tom")
         self.club.run()
         self.overview("tom")
         self.club.invite("bob")
@@ -157,7 +165,7 @@ class MonitoringTests(MemberApiCase):
         self.assertIn("still admit expelled peers", self.warnings("tom")["list-not-enforced"])
 
     def test_member_that_does_not_enforce_is_named_but_the_reporter_is_not_blamed(self) -> None:
-        self.club.start("tom")
+        self.club.discover("tom")
         self.club.run()
         self.overview("ann")
         self.club.invite("bob")
@@ -170,12 +178,12 @@ class MonitoringTests(MemberApiCase):
         self.club.run(10)
         self.assertEqual(self.warnings("ann"), {})
 
-    def test_missing_network_key_opens_only_a_network_without_a_list(self) -> None:
+    def test_missing_network_key_keeps_out_unknown_peers_only_without_a_list(self) -> None:
         self.patch(type(self.club["ann"].shell.core), "lacks_key", True)
-        self.assertIn("anyone can join", self.warnings("ann")["no-key"])
+        self.assertIn("admits no unknown peer", self.warnings("ann")["no-key"])
         self.club.invite("bob")
         self.club.run()
-        self.assertNotIn("anyone can join", self.warnings("ann")["no-key"])
+        self.assertNotIn("admits no unknown peer", self.warnings("ann")["no-key"])
 
     def test_every_refusal_reason_has_its_own_metric_label(self) -> None:
         self.club.peers["ann"].refused += [AdmissionRefused("", "192.0.2.1", why) for why in RefusalReason]

@@ -21,6 +21,7 @@ from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, o
 from twisted_p2p.nodes.archive.database_thread import DatabaseWorker
 from twisted_p2p.nodes.archive.page_server import ARCHIVE, ROLES, TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.user_text import count, sanitise_text
 from twisted_p2p.run.database_urls import is_connection_string
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_USAGE

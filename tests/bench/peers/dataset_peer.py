@@ -15,9 +15,11 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[3]))
 
-from tests.bench.peers.profiles import uncompressed
+import attrs
+
 from tests.bench.peers.workers import respond
 from twisted_p2p import LAN, Message, Network
+from twisted_p2p.run.option_values import parse_compression
 
 PORT, TIMEOUT = 5050, 120.0
 
@@ -27,7 +29,7 @@ class DatasetPeer:
 
     def __init__(self, address: str, genesis: str, folder: str, mode: str) -> None:
         self._address, self._genesis, self._folder = address, genesis, folder
-        self._config = uncompressed() if mode == "off" else LAN
+        self._config = attrs.evolve(LAN, compression=parse_compression(mode))
         self._values, self._received, self._last_arrival = list[Any](), list[Any](), 0.0
 
     def start(self) -> None:

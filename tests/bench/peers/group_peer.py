@@ -36,7 +36,9 @@ class BenchPeer:
         """Join a network of its own, and return the seconds that this took."""
         began = time.monotonic()
         folder, is_genesis = Path(self._folder, network), not self._genesis
-        peer = Network(self._address, data_dir=folder, network=network, genesis=is_genesis, config=uncompressed())
+        peer = Network(
+            self._address, data_dir=folder, network=network, genesis=is_genesis, open=True, config=uncompressed()
+        )
         peer.start(port)
         if self._genesis:
             peer.join_network(self._genesis, port, timeout=TIMEOUT)

@@ -21,7 +21,7 @@ ORDERS = [*permutations(("laptop", "home", "relay"))]
 SERVER = """
 import time
 from twisted_p2p import Network
-with Network("0.0.0.0", port=5050, genesis=True) as peer:
+with Network("0.0.0.0", port=5050, genesis=True, open=True) as peer:
     peer.serve_tunnel("echo", lambda sock, _: sock.sendall(sock.recv(4)), allow=lambda _: True)
     print("serving", flush=True)
     time.sleep(600)

@@ -24,7 +24,7 @@ import json, sys
 from twisted_p2p import Network
 
 settings, seed = json.loads(sys.argv[1]), json.loads(sys.argv[2])
-with Network(**settings, genesis=not seed) as peer:
+with Network(**settings, **{} if seed else {"genesis": True, "open": True}) as peer:
     if seed:
         peer.join_network(*seed)
     print("joined with", sys.modules["twisted_p2p"].__file__)

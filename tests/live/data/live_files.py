@@ -205,7 +205,7 @@ import sys, time
 from tests.fakenode import threaded
 from twisted_p2p import Network
 host, path, *rest = sys.argv[1:]
-peer = Network(host)
+peer = Network(host, open=True)
 peer.start(5050)
 with peer:
     if rest:

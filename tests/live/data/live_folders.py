@@ -101,7 +101,7 @@ NAT_PEER_PROGRAM = """
 import sys
 from twisted_p2p import Network
 address, role, folder, *join = sys.argv[1:]
-peer = Network(address)
+peer = Network(address, open=True)
 peer.start(5050)
 if join:
     peer.join_network(join[0], 5050)

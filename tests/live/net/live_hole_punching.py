@@ -26,7 +26,7 @@ from twisted_p2p.system import machine
 
 def start(network: LiveNetwork, lab: NatLab, *old: Host) -> tuple[TwistdPeer, list[TwistdPeer]]:
     """Start a public genesis and a peer on each NATed host. `old` is a host that runs another genesis version."""
-    genesis = network.start("--genesis", host=(*old, lab.public[0])[0])
+    genesis = network.start("--genesis", *([] if old else ["--open"]), host=(*old, lab.public[0])[0])
     genesis.wait("ready")
     nat_peers = [network.start("--join", genesis.address, host=host) for lan in lab.lans for host in lan]
     for peer in nat_peers:
@@ -76,7 +76,7 @@ def test_restarted_nat_peer_reconnects_and_catches_up_without_the_public_peer(
     internet: Internet, network: LiveNetwork, tmp_path: Path
 ) -> None:
     lab = internet(1, [1] * 4)
-    genesis = network.start("--genesis", host=lab.public[0])
+    genesis = network.start("--genesis", "--open", host=lab.public[0])
     genesis.wait("ready")
     options = "--join", genesis.address, "--data-dir", f"{tmp_path / 'away'}"
     away = network.start(*options, host=lab.lans[0][0])

@@ -87,9 +87,9 @@ class MappingLab:
         return command.stdout
 
     def create(self, machine: tuple[int, int], *options: str) -> Process:
-        (peer := self.p2p(machine, "run", "--genesis", "--map-port", "--data-dir", "data", *options)).wait_output(
-            "is up"
-        )
+        (
+            peer := self.p2p(machine, "run", "--genesis", "--open", "--map-port", "--data-dir", "data", *options)
+        ).wait_output("is up")
         return peer
 
     def join(self, machine: tuple[int, int], *options: str, code: Path | None = None) -> Process:
@@ -193,17 +193,17 @@ def show(line, address):
     print(address[0], read_invitation(line).addresses[0] == address)
 
 async def with_asyncio():
-    async with AsyncNetwork(genesis=True, map_port=True) as peer:
+    async with AsyncNetwork(genesis=True, open=True, map_port=True) as peer:
         show(await peer.invite(), await peer.when_port_mapped())
 
 async def with_twisted(reactor):
-    node = Node(reactor, genesis=True, map_port=True)
+    node = Node(reactor, genesis=True, open=True, map_port=True)
     node.startService()
     address = await node.when_port_mapped()
     show(node.invite(), address)
     await node.stopService()
 
-never_stopped = Network(genesis=True, map_port=True)
+never_stopped = Network(genesis=True, open=True, map_port=True)
 never_stopped.start()
 show(never_stopped.invite(), never_stopped.when_port_mapped())
 asyncio.run(with_asyncio())
@@ -272,7 +272,9 @@ runpy.run_module("twisted_p2p", run_name="__main__")
 @pytest.mark.parametrize("protocol", ["UPnP", "PCP"])
 def test_host_with_a_new_private_address_warns_and_returns_to_its_public_port(lans: MappingLab, protocol: str) -> None:
     lans.boot_router(protocol)
-    host = lans.python(HOST, "-c", SHORT_LEASES, "run", "--genesis", "--lan", "--map-port", "--data-dir", "data")
+    host = lans.python(
+        HOST, "-c", SHORT_LEASES, "run", "--genesis", "--open", "--lan", "--map-port", "--data-dir", "data"
+    )
     host.wait_output(f"forwards {PUBLIC}:5050")
     stranger = lans.join(STRANGER)
     script = (

@@ -29,7 +29,7 @@ def wait(find):
     return found
 
 nick, settings, seed = sys.argv[1], json.loads(sys.argv[2]), json.loads(sys.argv[3])
-peer, offered, greetings = Network(**settings, about={"nick": nick}, genesis=not seed), {}, []
+peer, offered, greetings = Network(**settings, about={"nick": nick}, genesis=not seed, open=not seed), {}, []
 peer.on_change(lambda change: change.kind is Kind.FAILED and print("reported as failed:", change.peer))
 peer.on_change(lambda change: change.kind is Kind.HIDDEN and print("uses a relay"))
 peer.on_message(lambda message: offered.update(message.value))

@@ -68,7 +68,7 @@ def crowd(request: pytest.FixtureRequest) -> NatWorkload:
 
 def start(network: LiveNetwork, lab: NatLab) -> tuple[list[TwistdPeer], list[TwistdPeer]]:
     """Start a peer on each host, joining through the first public host. Return the public and the NATed peers."""
-    genesis = network.start("--genesis", host=lab.public[0])
+    genesis = network.start("--genesis", "--open", host=lab.public[0])
     genesis.wait("ready")
     public = [genesis, *(network.start("--join", genesis.address, host=host) for host in lab.public[1:])]
     nat_peers = [network.start("--join", genesis.address, host=host) for home in lab.lans for host in home]
@@ -183,7 +183,7 @@ def test_first_release_and_current_peers_interoperate_across_nat(
     lab = internet(2, [1] * (crowd.nat_peers // 2 * 2))
     began = [*lab.public, *(host for [host] in lab.lans)]
     old = [attrs.evolve(host, command=(*host.command, "env", f"PYTHONPATH={code}")) for host in began[1::2]]
-    genesis = network.start("--genesis", host=lab.public[0])
+    genesis = network.start("--genesis", "--open", host=lab.public[0])
     genesis.wait("ready")
     for host in (*began[2::2], *old):
         network.start("--join", genesis.address, host=host)
@@ -203,7 +203,7 @@ def test_nat_peers_reconnect_after_the_only_public_peer_restarts(
     lab = internet(1, [1] * 4)
     for home in range(len(lab.lans)):
         lab.make_symmetric(home)  # hole punching fails, so no link outlives the public peer
-    options = "--genesis", "--data-dir", str(tmp_path / "genesis")
+    options = "--genesis", "--open", "--data-dir", str(tmp_path / "genesis")
     genesis = network.start(*options, host=lab.public[0])
     genesis.wait("ready")
     nat_peers = [network.start("--join", genesis.address, host=home[0]) for home in lab.lans]
@@ -225,7 +225,7 @@ def test_peer_becomes_reachable_when_its_router_starts_forwarding_a_port(
     internet: Internet, network: LiveNetwork
 ) -> None:
     lab = internet(1, [1, 1, 1])
-    genesis = network.start("--genesis", host=lab.public[0])
+    genesis = network.start("--genesis", "--open", host=lab.public[0])
     genesis.wait("ready")
     home = lab.lans[0][0]
     options = "--interface", home.address, "--port", f"{PORT}", "--ephemeral"
@@ -248,7 +248,7 @@ def test_peers_behind_one_nat_keep_communicating_while_the_uplink_is_down(
     internet: Internet, network: LiveNetwork
 ) -> None:
     lab = internet(1, [3, 1])
-    genesis = network.start("--genesis", host=lab.public[0])
+    genesis = network.start("--genesis", "--open", host=lab.public[0])
     genesis.wait("ready")
     family = [network.start("--join", genesis.address, "--interface", host.address, host=host) for host in lab.lans[0]]
     network.start("--join", genesis.address, host=lab.lans[1][0])
@@ -271,7 +271,7 @@ def test_map_port_opens_renews_and_removes_a_port_mapping(
 ) -> None:
     """The peer renews the mapping after the router restarts, publishes a changed one, and removes it when leaving."""
     lab = internet(1, [1, 1])
-    genesis = network.start("--genesis", host=lab.public[0])
+    genesis = network.start("--genesis", "--open", host=lab.public[0])
     genesis.wait("ready")
     program = Path(__file__).parents[1] / "router.py"
     router = peers.process(*lab.on_router(0), sys.executable, program, lab.inner, lab.router(0), name="router")

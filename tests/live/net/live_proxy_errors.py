@@ -21,7 +21,7 @@ def lab(peers: Peers) -> Iterator[NatLab]:
     if why_not := available():
         pytest.skip(why_not)
     with NatLab(public=2, machines=[1]) as lab:
-        peers.peer("--genesis", "--port", "443", "--ephemeral", host=lab.public[0]).wait("ready")
+        peers.peer("--genesis", "--open", "--port", "443", "--ephemeral", host=lab.public[0]).wait("ready")
         yield lab
         peers.destroy()
 
@@ -54,7 +54,7 @@ def test_squid_resolves_names_and_its_refusals_are_explained(peers: Peers, lab: 
 
 
 def test_ssh_resolves_names_and_its_failures_are_explained(peers: Peers, lab: NatLab) -> None:
-    peers.peer("--genesis", "--ephemeral", host=attrs.evolve(lab.public[1], options=())).wait("ready")
+    peers.peer("--genesis", "--open", "--ephemeral", host=attrs.evolve(lab.public[1], options=())).wait("ready")
     url = SSHServer(peers, lab.public[1]).socks_proxy(lab.lans[0][0])
     assert "this machine can join" in diagnose(peers, lab, "localhost:5050", url, exit_code=0)
     assert "The proxy cannot reach" in diagnose(peers, lab, f"{lab.public[0].address}:5050", url)

@@ -13,7 +13,7 @@ PROGRAM = """
 import sys, time
 from twisted_p2p import Network
 host, nick, *rest = sys.argv[1:]
-peer = Network(host, about={"nick": nick})
+peer = Network(host, open=not rest, about={"nick": nick})
 peer.on_direct(lambda question: f"{nick} has heard {len(question.message)} letters")
 peer.start(5050)
 with peer:

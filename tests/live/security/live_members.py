@@ -249,7 +249,7 @@ def test_expulsion_ends_a_transfer_and_a_request_through_a_relay(named: NamedPee
     with NatLab(public=1, machines=[1, 1]) as lab:
         for lan in (0, 1):
             lab.make_symmetric(lan)  # hole punching fails, so all traffic passes the relay
-        named.begin(lab.public[0])
+        named.begin(lab.public[0], "--open")
 
         def start(program: str, host: Host, name: str, *arguments: str) -> Process:
             command = (*host.command, sys.executable, "-c", program, host.address, named.invite(name), *arguments)

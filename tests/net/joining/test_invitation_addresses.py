@@ -42,7 +42,7 @@ class UnrelatedPeerTests(MachinesCase):
     def setUp(self):
         super().setUp()
         self.public = self.machine(INTERNET)
-        self.server = self.start(self.public, lan=True, genesis=True, port=5050)
+        self.server = self.start(self.public, lan=True, genesis=True, open=True, port=5050)
         self.inviter = self.start(self.machine(), port=5050)
         self.assertTrue(self.join(self.inviter, *self.server.address, seconds=3))
         self.machine_of_newcomer = self.machine(CAFE)
@@ -65,7 +65,7 @@ class UnrelatedPeerTests(MachinesCase):
         line = self.server.invite()
         self.stop(self.inviter)
         self.stop(self.server)
-        self.start(self.public, lan=True, genesis=True, port=5050)
+        self.start(self.public, lan=True, genesis=True, open=True, port=5050)
         self.assertTrue(self.join(self.newcomer, line))
 
     def test_member_of_another_open_network_refuses_the_invitation(self):

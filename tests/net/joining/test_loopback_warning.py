@@ -7,7 +7,7 @@ from twisted_p2p.nodes.user_text import LOOPBACK_WARNING
 
 class LoopbackWarningTests(MachinesCase):
     def warnings_when_joining(self, machine):
-        server, events = self.start(machine, lan=True, genesis=True), logged(self)
+        server, events = self.start(machine, lan=True, genesis=True, open=True), logged(self)
         self.assertTrue(self.join(self.start(self.machine()), *server.address))
         return texts(events).count(LOOPBACK_WARNING)
 

@@ -65,7 +65,7 @@ class PlaintextRoamingTests(RoamingTests):
 
 class DiscoveryTests(MachinesCase):
     def test_peers_with_a_server_address_meet_offline_and_ignore_unknown_peers(self):
-        server = self.start(self.machine(INTERNET), lan=True, genesis=True)
+        server = self.start(self.machine(INTERNET), lan=True, genesis=True, open=True)
         laptops = {self.machine(): self.folder() for _ in range(2)}
 
         def start():
@@ -91,7 +91,7 @@ class DiscoveryTests(MachinesCase):
             self.assert_delivers(node, first, 1)
 
     def test_stranger_at_the_address_of_a_peer_on_another_lan_with_our_subnet_is_refused(self):
-        server = self.start(self.machine(INTERNET), lan=True, genesis=True)
+        server = self.start(self.machine(INTERNET), lan=True, genesis=True, open=True)
         stranger = self.start(self.machine(HOME, 20), lan=False, interface="0.0.0.0", genesis=True, port=5050)
         away = self.start(self.machine(CAFE, 20), lan=True, join=[server.address], port=5050)
         self.net.run(1)

@@ -50,7 +50,7 @@ class ExclusionTests(FolderCase):
     def setUp(self) -> None:
         super().setUp()
         shutil.rmtree(self.source)
-        write_tree(self.source, dict.fromkeys([".env", "app/.env", "docs/a.pdf", "docs/old/b.pdf", "main"], b"x"))
+        write_tree(self.source, dict.fromkeys([".cfg", "app/.cfg", "docs/a.pdf", "docs/old/b.pdf", "main"], b"x"))
 
     def published(self, **options: Any) -> list[str]:
         self.target = Path(self.mktemp()).resolve()
@@ -58,19 +58,19 @@ class ExclusionTests(FolderCase):
         return [*read_files(self.target)]
 
     def test_double_star_includes_the_top_level_and_a_star_stops_at_a_slash(self) -> None:
-        self.assertEqual(self.published(exclude=["**/.env", "./docs/*.pdf"]), ["docs/old/b.pdf", "main"])
+        self.assertEqual(self.published(exclude=["**/.cfg", "./docs/*.pdf"]), ["docs/old/b.pdf", "main"])
 
     def test_sharing_again_keeps_each_option_until_it_is_changed(self) -> None:
         write_tree(self.root, {"patterns": b"# private\ndocs/\n"})
-        self.share(exclude=[".env"], exclude_from=self.root / "patterns", watch=True)
+        self.share(exclude=[".cfg"], exclude_from=self.root / "patterns", watch=True)
         self.assertEqual((self.published(), self.ann.shared_folders[0]["watch"]), (["main"], True))
-        self.assertEqual(self.share(exclude=[])["warnings"], ["The earlier exclusion '.env' no longer applies."])
-        self.assertEqual(self.published(watch=False), [".env", "app/.env", "main"])
+        self.assertEqual(self.share(exclude=[])["warnings"], ["The earlier exclusion '.cfg' no longer applies."])
+        self.assertEqual(self.published(watch=False), [".cfg", "app/.cfg", "main"])
         self.assertFalse(self.ann.shared_folders[0]["watch"])
 
     def test_missing_or_undecodable_pattern_file_stops_the_publication(self) -> None:
         self.assertRaisesRegex(FileError, "cannot read the patterns", self.share, exclude_from=self.root / "patterns")
-        write_tree(self.root, {"patterns": ".env".encode("utf-16-le")})
+        write_tree(self.root, {"patterns": ".cfg".encode("utf-16-le")})
         self.assertRaisesRegex(FileError, "not UTF-8", self.share, exclude_from=[self.root / "patterns"])
         self.assertEqual(self.ann.shared_folders, [])
 
@@ -80,8 +80,8 @@ class ExclusionTests(FolderCase):
         self.assertIn("'docs/old/b.pdf' is not excluded", narrowed)
 
     def test_pattern_that_starts_with_the_path_of_the_folder_is_refused(self) -> None:
-        for pattern in ("project/.env", "./project/.env", f"{self.source.as_posix()}/.env"):
-            self.assertRaisesRegex(FileError, "Use '/.env'", self.share, exclude=[pattern])
+        for pattern in ("project/.cfg", "./project/.cfg", f"{self.source.as_posix()}/.cfg"):
+            self.assertRaisesRegex(FileError, "Use '/.cfg'", self.share, exclude=[pattern])
         self.assertEqual(self.ann.shared_folders, [])
 
     def test_pattern_for_a_subdirectory_with_the_name_of_the_folder_is_accepted(self) -> None:
@@ -93,7 +93,7 @@ class ExclusionTests(FolderCase):
         self.assertRaisesRegex(ValueError, "Invalid pattern", self.share, exclude=["notes["])
         self.assertEqual(self.ann.shared_folders, [])
         self.share()
-        offers, stored = self.ann._Node__parts.folders._offers, ["notes[", "!", "a\\", "project/main", "docs", ".env"]
+        offers, stored = self.ann._Node__parts.folders._offers, ["notes[", "!", "a\\", "project/main", "docs", ".cfg"]
         offers.add(attrs.evolve(offers.current[str(self.source), True], source=SourceSettings(stored, True, [])))
         self.assertEqual((self.published(), self.published(exclude=stored)), (["main"], ["main"]))
 
@@ -101,17 +101,17 @@ class ExclusionTests(FolderCase):
         store = self.ann._Node__parts.folders._offers.store = HeldFolderStore(self.root / "store")
         self.share(watch=True)
         with mock.patch.object(HeldFolderStore, "save", side_effect=OSError(errno.ENOSPC, "No space left")):
-            self.assertRaisesRegex(FileError, "restart", self.share, exclude=[".env"])
+            self.assertRaisesRegex(FileError, "restart", self.share, exclude=[".cfg"])
             self.network.advance(3)
             self.assertIn("No space left", self.ann.shared_folders[0]["status"]["error"])
         self.network.advance(3)
-        self.assertEqual([held.exclude for held in store.load()], [[".env"]])
+        self.assertEqual([held.exclude for held in store.load()], [[".cfg"]])
         self.assertEqual(self.ann.shared_folders[0]["status"]["error"], "")
 
     def test_watcher_does_not_publish_files_while_their_pattern_file_is_being_rewritten(self) -> None:
-        write_tree(self.root, {"patterns": b".env"})
+        write_tree(self.root, {"patterns": b".cfg"})
         self.share(exclude_from=self.root / "patterns", watch=True)
-        for content, files in ((b"*.o", 3), (b".env", 3), (b"*.o", 3), (b"*.o", 5)):
+        for content, files in ((b"*.o", 3), (b".cfg", 3), (b"*.o", 3), (b"*.o", 5)):
             write_tree(self.root, {"patterns": content})
             self.network.advance(1.01)
             self.assertEqual(self.ann.shared_folders[0]["files"], files)
@@ -127,25 +127,25 @@ class ExclusionTests(FolderCase):
         path.write_bytes(json.dumps(json.loads(head) | {"source": old}).encode() + b"\n" + rest)
         (loaded,) = store.load()
         self.ann._Node__parts.folders._offers.add(loaded)
-        self.assertEqual(self.published(), [".env", "app/.env", "main"])
-        self.assertEqual(self.published(exclude=["docs/*.pdf", ".env", "!b.pdf"]), ["main"])
+        self.assertEqual(self.published(), [".cfg", "app/.cfg", "main"])
+        self.assertEqual(self.published(exclude=["docs/*.pdf", ".cfg", "!b.pdf"]), ["main"])
         self.assertEqual(ShareOptions(exclude=["*.o"]).apply_to(loaded.source).legacy, [])
 
     def test_edit_of_a_pattern_file_withdraws_the_previous_version(self) -> None:
         write_tree(self.source, {".gitignore": b"*.o"})
         old = self.share(gitignore=True)
-        write_tree(self.source, {".gitignore": b".env"})
+        write_tree(self.source, {".gitignore": b".cfg"})
         self.share()
         self.assertRaises(FileAbsent, self.fetch, old, timeout=2)
 
     def test_gitignore_leaves_out_what_git_ignores_in_a_repository_and_in_its_subdirectory(self) -> None:
         git(self.source, "init", "-q", "--template=")
-        write_tree(self.source, {".gitignore": b".env\n*.pdf\nrefs\n", "docs/.gitignore": b"!/a.pdf\n"})
+        write_tree(self.source, {".gitignore": b".cfg\n*.pdf\nrefs\n", "docs/.gitignore": b"!/a.pdf\n"})
         write_tree(self.source, {".git/info/exclude": b"main\n"})
         for root in (self.source, self.source / "docs"):
             paths, self.source = [*read_tree(root)], root
             ignored = ignored_by_git(root, [path for path in paths if not path.startswith(".git/")])
-            listed = self.share(gitignore=True, dry_run=True)["paths"]
+            listed = self.share(gitignore=True, exclude=["!.git"], dry_run=True)["paths"]
             self.assertEqual({path.rstrip("/") for path in listed}, {*paths} - ignored)
             self.assertTrue(ignored)
 
@@ -153,16 +153,16 @@ class ExclusionTests(FolderCase):
         git(self.source, "init", "-q", "--template=")
         git(self.source, "-c", "user.name=a", "-c", "user.email=a@b", "commit", "-q", "--allow-empty", "-m", "first")
         git(self.source, "worktree", "add", "-q", "../linked")
-        write_tree(self.source, {".git/info/exclude": b".env"})
+        write_tree(self.source, {".git/info/exclude": b".cfg"})
         self.source = self.root / "linked"
-        write_tree(self.source, {".env": b"x", "main": b"x"})
-        self.assertEqual(ignored_by_git(self.source, [".env", "main"]), {".env"})
+        write_tree(self.source, {".cfg": b"x", "main": b"x"})
+        self.assertEqual(ignored_by_git(self.source, [".cfg", "main"]), {".cfg"})
         self.assertEqual(self.share(gitignore=True, dry_run=True)["paths"], [".git", "main"])
 
     def test_folder_whose_saved_options_are_damaged_is_shared_only_with_explicit_exclusions(self) -> None:
         offers = self.ann._Node__parts.folders._offers
         offers.store = HeldFolderStore(self.root / "store")
-        self.share(exclude=[".env"])
+        self.share(exclude=[".cfg"])
         (path,) = offers.store.directory.iterdir()
         path.write_bytes(path.read_bytes()[:20])
         self.ann = self.join()
@@ -170,15 +170,15 @@ class ExclusionTests(FolderCase):
         restarted.store = offers.store
         restarted.restore()
         self.assertRaisesRegex(FileError, "--no-exclude", self.share)
-        self.assertEqual(self.share(exclude=[".env"])["files"], 3)
+        self.assertEqual(self.share(exclude=[".cfg"])["files"], 3)
         self.ann.unshare(self.source)
         self.assertEqual(self.share()["files"], 5)
 
     def test_dry_run_lists_the_paths_and_changes_neither_the_version_nor_the_options(self) -> None:
         self.share(exclude=["docs"])
         before = self.ann.shared_folders
-        preview = self.share(exclude=["docs", "/.env"], dry_run=True)
-        self.assertEqual(preview, {"name": "project", "files": 2, "size": 2, "paths": ["app/", "app/.env", "main"]})
+        preview = self.share(exclude=["docs", "/.cfg"], dry_run=True)
+        self.assertEqual(preview, {"name": "project", "files": 2, "size": 2, "paths": ["app/", "app/.cfg", "main"]})
         self.assertEqual(self.ann.shared_folders, before)
 
 

@@ -43,6 +43,15 @@ class Club:
         node.startService()
         return node
 
+    def discover(self, name: str) -> Node:
+        """Start a new node that finds Ann without an address, and so does not learn the founder."""
+        node = self.nodes[name] = self.network.node(join=None, about={"nick": name})
+        self.peers[name] = self.world.peers[-1]
+        self.peers[name].near = [self["ann"].address]
+        self.network.result(node.join_network())
+        self.run(1)
+        return node
+
     def add(self, *names: str) -> None:
         """Invite these nodes, and let them join."""
         for name in names:

@@ -111,13 +111,12 @@ class TwoFounderKeysTests(TwoFounderKeysCase):
 class BehindNatTests(ClubCase):
     def test_relay_that_does_not_enforce_the_list_gives_no_access_to_requests(self) -> None:
         club = Club()
-        club.start("tom")
-        club.run()
+        club.discover("tom")
         club.world.at_home = 1.0
         club.add("bob", "eve")
         club.run(30)
         club["bob"].on_direct(lambda direct: "pong")
-        club["ann"].expel("eve")
+        club["ann"].expel("eve", not_enforcing="keep")
         club.run(30)
         self.assertEqual(club.linked("eve"), {"tom"})
         self.assertRaises(P2PError, club.network.result, club["eve"].ask(club["bob"].peer, "ping"))

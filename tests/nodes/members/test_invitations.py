@@ -134,14 +134,14 @@ class ListCreationTests(ClubCase):
     def test_first_invitation_lists_known_peers_and_names_those_that_do_not_enforce(self) -> None:
         club = Club()
         club.start("bob", club["ann"].invite())
-        club.start("tom")
+        club.discover("tom")
         club.run()
         club.add("eve")
         self.assertEqual(
             {each.name: each.enforces for each in club["bob"].members()},
             {"ann": True, "bob": True, "eve": True, "tom": False},
         )
-        self.assertEqual([each.name for each in club["ann"].expel("eve").not_enforcing], ["tom"])
+        self.assertEqual([each.name for each in club["ann"].expel("eve", not_enforcing="keep").not_enforcing], ["tom"])
         club.run(30)
         self.assertEqual(club.linked("eve"), {"tom"})
 

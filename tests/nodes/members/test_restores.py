@@ -262,7 +262,7 @@ class LostListTests(LostListCase):
     def test_founder_records_which_initial_members_enforce_the_list(self):
         self.club = club = Club()
         club.start("bob", club["ann"].invite())
-        club.start("tom")
+        club.discover("tom")
         club.run()
         club.add("carl")
         club.run(60)

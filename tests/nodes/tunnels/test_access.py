@@ -60,10 +60,12 @@ class NameTests(SynchronousTestCase):
         self.assertTrue(access.make_allow(self.shell, [], True)("a" * 64))
 
     def test_server_warns_once_a_minute_if_it_does_not_enforce_the_list(self):
-        by_address, laptop = self.network.node(), self.network.node()
+        discovered, laptop = self.network.node(join=None), self.network.node()
+        self.network.world.peers[-2].near = [self.founder.address]
+        self.network.result(discovered.join_network())
         self.network.advance(5)
         self.admit("phone")
-        for server, warnings in (by_address, 1), (self.founder, 0):
+        for server, warnings in (discovered, 1), (self.founder, 0):
             TunnelServerEndpoint(server, "ssh", allow=[laptop.id]).listen(factory := Factory.forProtocol(Recorder))
             with capturedLogs() as events:
                 for _ in range(2):

@@ -1,0 +1,164 @@
+"""A network is open to strangers only with the user's consent: at a public address, and after the loss of its key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.net.machines import HOME, INTERNET, MachinesCase
+from twisted_p2p import JoinError, Node
+from twisted_p2p.core.address_parsing import DEFAULT_ADDRESS
+from twisted_p2p.net.exposure import Exposure
+
+
+class ConsentCase(MachinesCase):
+    plaintext = True
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.server, self.data = self.machine(INTERNET), self.folder()
+
+    def serve(self, **settings: Any) -> Node:
+        return self.start(
+            self.server, **{"interface": self.server.host, "port": 5050, "data_dir": self.data} | settings
+        )
+
+    def admits_stranger(self, node: Node) -> bool:
+        return self.join(self.start(self.machine(HOME)), *node.address, seconds=2)
+
+
+class PublicAddressTests(ConsentCase):
+    def assert_refused(self, **settings: Any) -> None:
+        self.assertIn("--open", str(self.assertRaises(JoinError, self.serve, genesis=True, **settings)))
+
+    def test_genesis_is_refused_and_a_refused_start_creates_no_exemption(self) -> None:
+        self.assert_refused()
+        self.assert_refused()
+
+    def test_every_way_to_a_public_address_is_refused(self) -> None:
+        self.assert_refused(data_dir=None, interface="0.0.0.0", lan=True)
+        self.assert_refused(data_dir=None, interface="127.0.0.1", advertise=self.server.host)
+        self.assert_refused(data_dir=None, advertise="10.0.0.1")
+        self.assert_refused(data_dir=None, interface="127.0.0.1", map_port=True)
+
+    def test_consent_is_stored(self) -> None:
+        self.assert_refused()
+        self.stop(self.serve(genesis=True, open=True))
+        self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
+
+    def test_key_or_allow_list_needs_no_consent_and_gives_none(self) -> None:
+        self.stop(self.serve(genesis=True, data_dir=None, network_key_file=self.key_file(1)))
+        allowed = self.folder()
+        allowed.write_text("10.0.0.0/8\n", encoding="ascii")
+        self.stop(self.serve(genesis=True, allow_file=allowed))
+        self.assert_refused()
+
+    def test_existing_data_directory_starts_at_a_public_address(self) -> None:
+        self.stop(self.serve(genesis=True, interface="127.0.0.1"))
+        self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
+
+    def test_refused_data_directory_starts_on_loopback(self) -> None:
+        self.assert_refused()
+        self.successResultOf(self.serve(genesis=True, interface="127.0.0.1").when_ready())
+
+    def test_peer_that_has_not_joined_admits_no_stranger_and_creates_no_network(self) -> None:
+        node = self.serve()
+        node.broadcast("private")
+        self.assertFalse(self.admits_stranger(node))
+        self.assert_logged("its new network has no key")
+        self.assertRaises(JoinError, node.join_network)
+        self.stop(node)
+        self.assert_refused()
+
+    def test_peer_that_has_joined_an_open_network_admits_newcomers(self) -> None:
+        first = self.machine(INTERNET)
+        genesis, node = self.start(first, interface=first.host, genesis=True, open=True), self.serve()
+        self.assertTrue(self.join(node, *genesis.address, seconds=2))
+        self.assertTrue(self.admits_stranger(node))
+
+    def test_lone_new_peer_that_gets_a_public_address_admits_no_stranger(self) -> None:
+        laptop = self.machine(HOME)
+        node = self.start(laptop, lan=True, genesis=True, port=5050)
+        laptop.move(INTERNET, "198.51.100.77")
+        self.net.run(30)
+        self.assertEqual(node.address[0], laptop.host)
+        self.assertFalse(self.admits_stranger(node))
+
+
+class LostKeyTests(ConsentCase):
+    def setUp(self) -> None:
+        super().setUp()
+        self.stop(self.serve(genesis=True, network_key_file=self.key_file(1)))
+
+    def test_peer_without_its_key_admits_no_stranger(self) -> None:
+        self.assertFalse(self.admits_stranger(self.serve(genesis=True)))
+        self.assert_logged("was started without the key of its network")
+
+    def test_open_gives_up_the_key_for_good(self) -> None:
+        self.stop(self.serve(genesis=True, open=True))
+        self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
+
+    def test_open_with_a_key_is_an_error(self) -> None:
+        self.assertRaises(ValueError, self.serve, open=True, network_key_file=self.key_file(1))
+
+
+class StoredFounderTests(ConsentCase):
+    def test_member_by_address_enforces_a_list_that_is_created_after_its_restart_and_keeps_it(self) -> None:
+        ann, home, data = self.serve(genesis=True, open=True), self.machine(HOME), self.folder()
+        bob = self.start(home, data_dir=data)
+        self.assertTrue(self.join(bob, *ann.address, seconds=2))
+        self.stop(bob)
+        bob = self.start(home, data_dir=data)
+        self.net.run(5)
+        ann.invite(name="spare")
+        self.net.run(2)
+        self.stop(ann)
+        self.stop(bob)
+        self.assertEqual(len(self.start(home, data_dir=data).members()), 3)
+
+    def test_adopted_founder_is_kept_beside_an_invitation_that_names_none(self) -> None:
+        ann, carl_data = self.serve(genesis=True, open=True), self.folder()
+        relay = self.machine(INTERNET)
+        bob, carl = self.start(relay, interface=relay.host), self.start(self.machine(HOME), data_dir=carl_data)
+        self.assertTrue(self.join(bob, *ann.address, seconds=2) and self.join(carl, bob.invite(), seconds=2))
+        ann.invite(name="spare")
+        self.net.run(5)
+        for node in ann, bob, carl:
+            self.stop(node)
+        self.assertEqual(len(self.start(self.machine(HOME), data_dir=carl_data).members()), 4)
+
+
+class ExposureTests(MachinesCase):
+    def test_host_name_is_public_if_one_of_its_addresses_is_and_is_resolved_once(self) -> None:
+        names = {"relay.example": ["10.0.0.1", "203.0.113.7"], "pod.peers": ["10.0.0.1"]}
+        exposure = Exposure(resolve=names.pop)
+        self.assertEqual([*map(exposure.is_public, ["relay.example", "pod.peers"] * 2)], [True, False] * 2)
+
+    def test_other_users_peer_counts_only_at_the_default_address_and_is_logged_once(self) -> None:
+        exposure = Exposure(find_other_user=lambda address: "bob")
+        found = map(exposure.is_other_users, [DEFAULT_ADDRESS, ("127.0.0.1", 5051), DEFAULT_ADDRESS])
+        self.assertEqual([*found], [True, False, True])
+        (line,) = self.logged
+        self.assertRegex(line, "the user bob.* --join 127.0.0.1:5050")
+
+
+class DefaultAddressTests(MachinesCase):
+    """Another user's genesis has the default address."""
+
+    plaintext = True
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.patch(Exposure, "in_memory", lambda: Exposure(find_other_user=lambda address: "bob"))
+        self.laptop = self.machine()
+
+    def test_it_is_joined_only_by_its_address(self) -> None:
+        theirs, ours = self.start(self.laptop, port=5050, genesis=True), self.start(self.laptop)
+        self.assertTrue(self.join(ours, seconds=30))
+        self.assert_apart([ours], [theirs])
+        self.assertTrue(self.join(ours, *DEFAULT_ADDRESS) and self.knows(ours, theirs))
+
+    def test_it_is_joined_with_a_common_key(self) -> None:
+        key = self.key_file(1)
+        theirs = self.start(self.laptop, port=5050, genesis=True, network_key_file=key)
+        ours = self.start(self.laptop, network_key_file=key)
+        self.assertTrue(self.join(ours, seconds=2) and self.knows(ours, theirs))
