@@ -181,6 +181,7 @@ class Application(Messaging):
         self.peer = Network(
             lan=True,
             genesis=name == FOUNDER,
+            open=name == FOUNDER,  # until it has created the member list
             data_dir=disk / "data",
             about={"nick": name},
             config=attrs.evolve(LAN, retention_age=RETENTION),

@@ -212,6 +212,12 @@ class WebPageTests(SynchronousTestCase):
         self.assertTrue(page.address.startswith("http://127.0.0.1:"))
         self.assertEqual(reactor.getDelayedCalls(), [], "an idle page must not run timers")
 
+    def test_loopback_page_gets_a_token_if_the_system_cannot_tell_users_apart(self) -> None:
+        self.patch(page_server, "has_sockets", lambda reactor: True)
+        for can_tell in True, False:
+            self.patch(page_server, "can_tell_users", lambda can_tell=can_tell: can_tell)
+            self.assertEqual(bool(WebPage(MemoryReactorClock(), Resource()).token), not can_tell)
+
     def test_non_loopback_page_gets_a_fresh_random_token(self) -> None:
         pages = [
             WebPage(MemoryReactorClock(), Resource(), host) for host in ("0.0.0.0", "::", "192.0.2.1", "a.example")

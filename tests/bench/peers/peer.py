@@ -119,7 +119,10 @@ def make(
         return BareRelay(reactor, number, on_texts, tls=system.tls, signed=system.signed, synchronous=sync, path=path)
     options: dict[str, Any] = {"plaintext": not system.tls}
     if ADDRESS_VARIABLE in os.environ:
+        from twisted_p2p.core.ip_ranges import is_public
+
         options.update(interface=os.environ[ADDRESS_VARIABLE], config=uncompressed())
+        options |= {"open": True} if is_public(options["interface"]) else {}
     if RETENTION_VARIABLE in os.environ:
         from twisted_p2p import LAN
 

@@ -67,9 +67,13 @@ def kill_repeatedly(peers: Peers, genesis: TwistdPeer, rounds: int, *options: st
     return publishing.sent
 
 
-def test_archive_with_compression_off_serves_uncompressed_pages(peers: Peers) -> None:
+@pytest.mark.parametrize("option", [("--compression", "off"), ("--allow", "allowed")])
+def test_archive_with_compression_off_or_a_closed_network_serves_uncompressed_pages(
+    peers: Peers, option: tuple[str, str]
+) -> None:
+    (peers.folder / "allowed").write_text("127.0.0.1\n", encoding="ascii")
     genesis, text = peers.genesis(), "row " * 1_000 + "end"
-    start_archive(peers, genesis, "--compression", "off").wait_output("Archiving all messages")
+    start_archive(peers, genesis, *option).wait_output("Archiving all messages")
     [archive] = wait_until(genesis.neighbours, "the archive's link")
     genesis.say(text)
     reader = peers.process(sys.executable, "-c", PAGE_READER, genesis.address, archive)

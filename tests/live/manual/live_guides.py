@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.live import natlab
 from tests.live.manual.reader import Guide, Machine, commented_output, finish
 from tests.live.netlab import Lab, available
 from tests.live.processes import Peers, Process, wait_until
@@ -304,6 +305,29 @@ def test_lan_peers_find_each_other_through_firewalls_with_only_the_guides_ports(
     run = guide.step("--lan")
     first = started(machines[0].start(run), ALONE)
     assert_lines_arrive(first, started(machines[1].start(run), JOINED))
+
+
+@pytest.mark.skipif(not shutil.which("openssl"), reason="needs openssl(1)")
+def test_relay_of_the_networking_guide_needs_its_key_and_connects_two_homes(peers: Peers) -> None:
+    if reason := natlab.available():
+        pytest.skip(reason)
+    guide = Guide("networking")
+    guide.skip_to("### Setting up a relay")
+    with natlab.NatLab(public=1, machines=[1, 1]) as lab:
+        server, *homes = (Machine(host, peers) for host in (lab.public[0], lab.lans[0][0], lab.lans[1][0]))
+
+        def step(expected: str) -> str:
+            return guide.step(expected).replace("203.0.113.7", server.host.address)
+
+        server.run(step("openssl rand"))
+        relay, join = step("--genesis"), step("--join")
+        refused = server.start(relay.replace("--network-key-file network.key", ""))
+        assert refused.wait_end() == 1 and "--open" in refused.stderr and " is up" not in refused.output
+        running = started(server.start(relay))
+        assert_lines_arrive(*(started(home.start(join), JOINED) for home in homes))
+        running.stop()
+        started(server.start(step("--advertise")))
+        peers.destroy()
 
 
 @pytest.mark.nightly

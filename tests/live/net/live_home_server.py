@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.live.manual.reader import Guide
 from tests.live.natlab import NatLab, available
 from tests.live.processes import Peers, Process, wait_until
 from tests.released import RELEASES, unpack
@@ -128,7 +129,12 @@ def lans(peers: Peers) -> Iterator[MappingLab]:
 @pytest.mark.parametrize("protocol", ["UPnP", pytest.param("PCP", marks=nightly)])
 def test_invitation_works_from_outside_and_from_the_lan(lans: MappingLab, protocol: str) -> None:
     lans.boot_router(protocol)
-    host = lans.create(HOST)
+    guide = Guide("networking")
+    guide.skip_to("### Hosting a network at home")
+    lans.folder(HOST).mkdir()
+    subprocess.run(["sh", "-ec", guide.step("openssl rand")], cwd=lans.folder(HOST), check=True)
+    host = lans.p2p(HOST, *guide.step("--map-port").split()[1:], "--data-dir", "data")
+    host.wait_output("is up")
     friend, neighbour = lans.join(STRANGER), lans.join(NEIGHBOUR)
     assert "refused" not in friend.output + neighbour.output  # by the address that is meant for the other
     friend.say("hello")

@@ -414,7 +414,8 @@ def test_released_peers_stay_in_are_named_and_enforce_after_their_upgrade(named:
     assert "Created the member list, with ann, tom and una." in first.stderr
     named.start("eve", "--join", first.stdout.strip())
     named.wait_linked("eve", "ann")
-    assert "do not enforce the list: tom and una." in named.run("ann", "expel", "eve").stderr
+    kept = named.run("ann", "expel", "eve", "--not-enforcing", "keep")
+    assert "do not enforce the list: tom and una." in kept.stderr
     named.json("ann", "send", "still members")
     for name in ("tom", "una"):
         named[name].wait_messages("still members")
@@ -429,10 +430,7 @@ def test_released_peers_stay_in_are_named_and_enforce_after_their_upgrade(named:
     for name in ("tom", "una"):
         named.start(name, "--join", ann)
         named.wait_linked(name, "ann")
-    wait_not_enforcing("una")  # it joined by address, and does not know the founder
-    named.stop("una")
-    named.start("una", "--join", named.invite())
-    wait_not_enforcing()
+    wait_not_enforcing()  # Tom's invitation names the founder, and Una adopts it from the peer at her address.
     named.start("eve", "--join", named["tom"].address, "--join", named["una"].address).wait("expelled")
     named.assert_shut_out("eve", "tom", "una")
 

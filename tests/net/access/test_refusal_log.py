@@ -28,6 +28,11 @@ class RefusalLogTests(SynchronousTestCase):
         """Record a refusal of the peer with this number."""
         self.log.record(AdmissionRefused(f"{number:064x}", "192.0.2.7", why), now)
 
+    def test_peer_of_another_project_is_logged_only_once(self) -> None:
+        for number, now in (1, 0), (1, 2 * REPEAT_INTERVAL), (2, 4 * REPEAT_INTERVAL):
+            self.refuse(number, now, RefusalReason.OTHER_NETWORK)
+        self.assertEqual(len(self.lines), 2)
+
     def test_line_names_the_peer_its_address_and_the_reason(self) -> None:
         self.log.record(AdmissionRefused("a1" * 32, "192.0.2.7", RefusalReason.DENIED), 0)
         self.log.record(AdmissionRefused("", "192.0.2.8", RefusalReason.NOT_ALLOWED), 0)

@@ -1,4 +1,4 @@
-"""A folder publishes well-known secrets only if the user has included them, or an earlier release has published them."""
+"""A folder publishes well-known secrets only if the user has included them, or an earlier release did so."""
 
 from __future__ import annotations
 

@@ -48,7 +48,7 @@ class OlderReleaseTests(ClubCase):
 
     def test_old_peers_stay_in_receive_no_unknown_frame_and_are_named_as_not_enforcing(self) -> None:
         for name, club, old in self.networks():
-            named = {member.peer for member in club["ann"].expel("eve").not_enforcing}
+            named = {member.peer for member in club["ann"].expel("eve", not_enforcing="keep").not_enforcing}
             listed = {member.peer for member in club["bob"].members() if not member.enforces}
             self.assertEqual([named, listed], [{peer.peer for peer in old}] * 2, name)
             club.kill("bob")
@@ -63,11 +63,18 @@ class OlderReleaseTests(ClubCase):
                 self.assertEqual((counts["unknown_title"], counts["link_end_bad-frame"]), (0, 0), name)
             self.assertLessEqual(club.linked("eve"), {"old0", "old1"}, name)
 
+    def test_old_peers_are_cut_off_by_expelling_them(self) -> None:
+        for name, club, old in self.networks():
+            result = club["ann"].expel("eve", not_enforcing="cut-off")
+            self.assertEqual({each.peer for each in result.peers}, {club["eve"].peer, *(each.peer for each in old)})
+            club.run(30)
+            self.assertEqual((club.linked("ann"), result.cut_off), ({"bob", "carl"}, ()), name)
+
     def test_list_reaches_a_member_whose_only_neighbours_are_old_peers(self) -> None:
         for name, club, _ in self.networks(count=8):
             club.partition("bob", "ann carl eve")
             club.run(20)
-            club["ann"].expel("eve")
+            club["ann"].expel("eve", not_enforcing="keep")
             club.run(20)
             self.assertGreaterEqual(len(club.linked("bob")), LAN.active_target, name)  # so it seeks no neighbour
             self.assertTrue(club.peers["bob"].roster.admits(club["eve"].peer))
@@ -79,7 +86,7 @@ class OlderReleaseTests(ClubCase):
         """It takes each refusal for a failure, and the other old peer forwards its claims."""
         for name, club, (expelled, lenient) in self.networks():
             members = [club.peers[each] for each in ("ann", "bob", "carl", "eve")]
-            club["ann"].expel(expelled.peer)
+            club["ann"].expel(expelled.peer, not_enforcing="keep")
             club.run(300)
             self.assertLessEqual(club.linked("old0"), {"old1"}, name)
             self.assertEqual(self.departures(members, [*members, lenient]), Counter(), name)
@@ -118,7 +125,7 @@ class WithholdingTests(ClubCase):
                 if peer.peer in withholding:
                     peer.mask = Withholding()
             expelled = next(peer for peer in club.world.honest[1:] if peer is not victim)
-            club["ann"].expel(expelled.peer)
+            club["ann"].expel(expelled.peer, not_enforcing="keep")
             club.run(0.1)
             has_probed = not withholding.issuperset(victim.core.overlay.active)
             self.assertTrue(victim.roster.admits(expelled.peer) or has_probed)

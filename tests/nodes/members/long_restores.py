@@ -108,16 +108,16 @@ class RecognisedCopyTests(RecognisedCopyCase):
         self.meet_only_eve(10)
         self.assert_heals_without_leak("bob")
 
-    def begin_with_members_by_address(self):
+    def begin_with_discovered_members(self):
         self.club = club = Club()
-        club.start("cat")
-        club.start("dan")
+        club.discover("cat")
+        club.discover("dan")
         club.run()
         club.invite("bob")
         return club
 
-    def test_members_that_joined_by_address_neither_enlarge_nor_make_the_quorum(self):
-        club = self.begin_with_members_by_address()
+    def test_members_that_joined_by_discovery_neither_enlarge_nor_make_the_quorum(self):
+        club = self.begin_with_discovered_members()
         club.start("bob", club.lines["bob"])
         club.run()
         club.kill("bob")
@@ -128,7 +128,7 @@ class RecognisedCopyTests(RecognisedCopyCase):
         self.assertEqual(club.receivers("ann", 20), {"bob", "cat"})
 
     def test_majority_of_all_members_suffices_if_none_enforces_the_list(self):
-        club = self.begin_with_members_by_address()
+        club = self.begin_with_discovered_members()
         club.kill("dan")
         self.start_copy("ann")
         self.assertEqual(club.receivers("ann", 15), set())
