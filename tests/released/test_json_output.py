@@ -36,7 +36,7 @@ FIELDS = {
     "doctor --join": "check do ok text",
     "expel": """
         expelled expelled.enforces expelled.kind expelled.name expelled.online expelled.peer invitations not_enforcing
-        sent
+        cut_off sent
     """,
     "fetch --list": """
         conflicts deleted entries entries.modified entries.path entries.size entries.type failed folder lacked_room name

@@ -35,11 +35,11 @@ with Network(data_dir="ann") as peer:
 """
 
 
-def copy(source: Path, target: Path) -> FolderResult:
+def copy(source: Path, target: Path, exclude: list[str] | None = None) -> FolderResult:
     """Transfer a folder between two peers."""
     with Network() as ann, Network() as bob:
         bob.join_network("127.0.0.1", ann.port)
-        result: FolderResult = bob.fetch(ann.share(source), target, WAIT_TIMEOUT)
+        result: FolderResult = bob.fetch(ann.share(source, exclude=exclude), target, WAIT_TIMEOUT)
         return result
 
 
@@ -73,7 +73,7 @@ def test_git_checkout_arrives_clean(tmp_path: Path) -> None:
     (source / "docs" / "bin").symlink_to("../tools")
     for words in (["init"], ["add", "."], ["-c", "user.name=A", "-c", "user.email=a@example.org", "commit", "-m1"]):
         git(source, *words)
-    assert copy(source, target).skipped == {}
+    assert copy(source, target, exclude=["!.git"]).skipped == {}
     assert read_tree(target) == read_tree(source)
     assert git(target, "status", "--porcelain") == "?? .p2p-sync/\n"
     assert git(target, "show", "HEAD:README") == "docs/README"

@@ -34,14 +34,14 @@ def test_restored_publisher_waits_through_restarts_until_it_shares_again(tmp_pat
     with Network(data_dir=tmp_path / "original") as ann:
         ann.share(tmp_path / "site", watch=True)
     shutil.copytree(tmp_path / "original", tmp_path / "restored")
-    write_tree(tmp_path / "site", {".env": b"secret"})
+    write_tree(tmp_path / "site", {"notes": b"secret"})
     for is_last in (False, True):
         with Network(data_dir=tmp_path / "restored") as ann:
             assert ann.share(tmp_path / "site", dry_run=True)["files"] == 2
             (folder,) = ann.shared_folders
             assert (folder["files"], "restored" in folder["status"]["error"]) == (1, True)
             if is_last:
-                ann.share(tmp_path / "site", exclude=[".env"])
+                ann.share(tmp_path / "site", exclude=["notes"])
                 assert ann.shared_folders[0]["status"]["error"] == ""
 
 

@@ -231,8 +231,7 @@ def test_members_commands_and_program_admit_bob_and_expel_him(machines: list[Mac
     assert "bob" in bob.run(guide.step("p2p members"))
     ann.run(guide.step("p2p expel"))
     member.wait_output("expelled")
-    names, not_enforcing = finish(ann.start_program(guide.step("invite(name"))).splitlines()
-    assert "'bob'" in names and not_enforcing in ("[]", "()")
+    assert "'bob'" in finish(ann.start_program(guide.step("invite(name")))
 
 
 def found_network(ann: Machine, bob: Machine) -> tuple[Process, Process]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from typing import Any
 
 import msgspec
@@ -23,7 +22,8 @@ class SecretTests(FolderCase):
 
     def choices(self) -> list[list[str]]:
         """Return the patterns that the refusal offers: to keep the secrets private, and to publish them."""
-        return [shlex.split(each)[1::2] for each in re.findall(r"add (--exclude .*?)\. [A-Z]", self.refusal())]
+        options = re.findall(r"add --exclude (.*?)\. [A-Z]", self.refusal())
+        return [[pattern.strip("'\"") for pattern in each.split(" --exclude ")] for each in options]
 
     def published(self, **options: Any) -> set[str]:
         return {*self.share(dry_run=True, **options)["paths"]}
@@ -49,7 +49,7 @@ class SecretTests(FolderCase):
     def test_dry_run_lists_no_secret_and_gives_the_choices(self) -> None:
         write_tree(self.source, {".env": b"1"})
         self.assertNotIn(".env", self.published())
-        self.assertIn("--exclude '!.env'", self.share(dry_run=True)["warnings"][0])
+        self.assertRegex(self.share(dry_run=True)["warnings"][0], "--exclude .?!.env")
 
     def test_key_file_in_use_is_a_secret_under_any_name(self) -> None:
         write_tree(self.source, {"sub/our [key]": b"1"})
