@@ -75,6 +75,20 @@ class SuccessionTests(SynchronousTestCase):
         stranger.restart()
         self.assert_apart()
 
+    def test_later_member_that_has_taken_the_address_of_the_genesis_is_accepted(self) -> None:
+        genesis, absent = self.ours.start_genesis(), self.ours.start_member(5051)
+        self.world.run(3)
+        absent.kill()
+        later = self.ours.start_member(5052)
+        self.world.run(3)
+        for peer in genesis, later:
+            peer.kill()
+        later.address = self.ours.address
+        later.restart()
+        absent.restart()
+        self.assert_whole()
+        self.assertEqual(refusals(absent), set())
+
     def test_genesis_at_another_place_is_accepted_if_it_is_open(self) -> None:
         self.start_and_lose_genesis()
         self.ours.start_genesis(place="cccc", is_open=True)

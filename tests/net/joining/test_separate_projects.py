@@ -27,6 +27,20 @@ class SeparateProjectsTests(MachinesCase):
         self.assert_apart(ours, [self.second_genesis()])
         self.assertEqual(sum("another open network of the same name" in line for line in self.logged), 2)
 
+    def test_discovery_waits_for_a_stopped_genesis_that_can_return(self):
+        genesis, member = self.project()
+        self.stop(genesis)
+        self.assert_apart([member], [self.second_genesis()])
+
+    def test_join_at_an_address_that_no_member_has_had_merges_the_networks(self):
+        laptop, server = self.machine(), self.machine()
+        ours = self.start(laptop, genesis=True, port=5050, data_dir=self.folder())
+        member = self.start(laptop, join=[ours.address])
+        self.net.run(3)
+        for machine, settings in (laptop, {"port": 6000}), (server, {"port": 5050, "interface": server.host}):
+            theirs = self.start(machine, genesis=True, data_dir=self.folder(), **settings)
+            self.assertTrue(self.join(member, *theirs.address, seconds=3) and self.knows(theirs, member))
+
     def test_discovery_merges_networks_that_have_a_name_of_their_own(self):
         _, member = self.project(network="shop")
         self.assertTrue(self.knows(member, self.second_genesis(network="shop")))

@@ -53,6 +53,17 @@ class AdoptionTests(ClubCase):
         self.assertIn("ann", club.linked("carl"))
         self.assertEqual(self.enforcing(), {"ann", "dora"})
 
+    def test_introducer_cannot_replace_an_adopted_founder(self) -> None:
+        club, other = self.club, Club(seed=1)
+        core = club.start("bob").shell.core
+        club.run()
+        for each in club, other:
+            each.invite("spare")
+        club.run()
+        core.founder_adoption.on_head(club["ann"].peer, other.peers["ann"].roster.heads[0])
+        self.assertNotEqual(other.peers["ann"].roster.heads, core.roster.heads)
+        self.assertEqual(core.roster.heads, club.peers["ann"].roster.heads)
+
     def test_absent_member_that_was_cut_off_returns_by_itself(self) -> None:
         club = self.club
         club.start("bob")
