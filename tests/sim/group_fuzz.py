@@ -348,7 +348,7 @@ def _expel_from_the_network(play: GroupRunner, rng: random.Random) -> None:
     is_able = founder.running and not (founder.frozen or is_list_unconfirmed(founder.core))
     if is_able and knows_all and play.members() == play.hosts:
         founder.node.invite(name="spare")
-        founder.node.expel(host.peer)
+        founder.node.expel(host.peer, not_enforcing="keep")  # No member has received the list yet.
         play.expelled[host, ""] = None
         play.happened["peers expelled from the network"] += 1
 
