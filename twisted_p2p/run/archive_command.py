@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from twisted.python import usage
 
 from twisted_p2p.core.directory.metadata import write_about
+from twisted_p2p.core.queries import compresses_together
 from twisted_p2p.core.trunks.naming import network_of
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import DataDirError
@@ -20,6 +21,7 @@ from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, o
 from twisted_p2p.nodes.archive.database_thread import DatabaseWorker
 from twisted_p2p.nodes.archive.page_server import ARCHIVE, ROLES, TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.user_text import count, sanitise_text
 from twisted_p2p.run.database_urls import is_connection_string
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_USAGE
@@ -92,8 +94,8 @@ def archive(words: Sequence[str]) -> int:
                 writer.is_withheld,
                 progress_of=writer.progress_of,
                 on_suspect=DamageLog(node).check,
+                compresses=partial(_compresses_pages, node),
             )
-            pages.compresses = options.protocol.compression > 0
             node.directs.set_internal_handler(TOPIC, pages.answer)
             for end in (writer.stop, worker.stop, reading.stop):
                 reactor.addSystemEventTrigger("before", "shutdown", end)
@@ -109,6 +111,10 @@ def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
         if _is_url(word) and not is_value:
             return [word], [*words[:index], *words[index + 1 :]]
     return [], [*words]
+
+
+def _compresses_pages(node: Node) -> bool:
+    return compresses_together(node.shell.core)
 
 
 def _warnings(writer: ArchiveWriter) -> list[Finding]:

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.live.manual.reader import Guide
 from tests.live.natlab import NatLab, available
 from tests.live.processes import Peers, Process, wait_until
 from tests.released import RELEASES, unpack
@@ -87,9 +88,9 @@ class MappingLab:
         return command.stdout
 
     def create(self, machine: tuple[int, int], *options: str) -> Process:
-        (peer := self.p2p(machine, "run", "--genesis", "--map-port", "--data-dir", "data", *options)).wait_output(
-            "is up"
-        )
+        (
+            peer := self.p2p(machine, "run", "--genesis", "--open", "--map-port", "--data-dir", "data", *options)
+        ).wait_output("is up")
         return peer
 
     def join(self, machine: tuple[int, int], *options: str, code: Path | None = None) -> Process:
@@ -128,7 +129,12 @@ def lans(peers: Peers) -> Iterator[MappingLab]:
 @pytest.mark.parametrize("protocol", ["UPnP", pytest.param("PCP", marks=nightly)])
 def test_invitation_works_from_outside_and_from_the_lan(lans: MappingLab, protocol: str) -> None:
     lans.boot_router(protocol)
-    host = lans.create(HOST)
+    guide = Guide("networking")
+    guide.skip_to("### Hosting a network at home")
+    lans.folder(HOST).mkdir()
+    subprocess.run(["sh", "-ec", guide.step("openssl rand")], cwd=lans.folder(HOST), check=True)
+    host = lans.p2p(HOST, *guide.step("--map-port").split()[1:], "--data-dir", "data")
+    host.wait_output("is up")
     friend, neighbour = lans.join(STRANGER), lans.join(NEIGHBOUR)
     assert "refused" not in friend.output + neighbour.output  # by the address that is meant for the other
     friend.say("hello")
@@ -193,17 +199,17 @@ def show(line, address):
     print(address[0], read_invitation(line).addresses[0] == address)
 
 async def with_asyncio():
-    async with AsyncNetwork(genesis=True, map_port=True) as peer:
+    async with AsyncNetwork(genesis=True, open=True, map_port=True) as peer:
         show(await peer.invite(), await peer.when_port_mapped())
 
 async def with_twisted(reactor):
-    node = Node(reactor, genesis=True, map_port=True)
+    node = Node(reactor, genesis=True, open=True, map_port=True)
     node.startService()
     address = await node.when_port_mapped()
     show(node.invite(), address)
     await node.stopService()
 
-never_stopped = Network(genesis=True, map_port=True)
+never_stopped = Network(genesis=True, open=True, map_port=True)
 never_stopped.start()
 show(never_stopped.invite(), never_stopped.when_port_mapped())
 asyncio.run(with_asyncio())
@@ -272,7 +278,9 @@ runpy.run_module("twisted_p2p", run_name="__main__")
 @pytest.mark.parametrize("protocol", ["UPnP", "PCP"])
 def test_host_with_a_new_private_address_warns_and_returns_to_its_public_port(lans: MappingLab, protocol: str) -> None:
     lans.boot_router(protocol)
-    host = lans.python(HOST, "-c", SHORT_LEASES, "run", "--genesis", "--lan", "--map-port", "--data-dir", "data")
+    host = lans.python(
+        HOST, "-c", SHORT_LEASES, "run", "--genesis", "--open", "--lan", "--map-port", "--data-dir", "data"
+    )
     host.wait_output(f"forwards {PUBLIC}:5050")
     stranger = lans.join(STRANGER)
     script = (
