@@ -89,6 +89,7 @@ class HandoffTests(SynchronousTestCase):
     def test_large_bundle_gets_time_to_reach_every_neighbour_on_the_slowest_uplink(self) -> None:
         self.stage.befriend(Puppet(0x20)).congest()
         self.leave_with_backlog(1, "m" * 39_600)
+        self.line.send(wire.Pull([(*self.stage.core.eager_push.own, 1)]))
         self.assert_finishes_after(CONFIG.paused_timeout + 2 * 2 * 5, UnsentAtLeave(1, STALLED))
 
     def test_pong_does_not_confirm_bundles_that_the_neighbour_has_refused(self) -> None:

@@ -120,6 +120,7 @@ class UnhealthyPeerTests(DetectionCase):
         self.stage.pass_time(3 * LAN.suspicion_timeout - 0.2)
         self.assertEqual(self.failed, [])
         self.stage.pass_time(0.3)
+        self.fail_searches()
         self.assertEqual(self.failed, [CAROL.peer])
 
     def test_suspicion_is_extended_if_health_degrades_meanwhile(self) -> None:

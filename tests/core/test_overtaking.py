@@ -5,7 +5,7 @@ import msgspec
 from tests.core.direct.test_request_server import ONE, RequestServerCase
 from tests.core.puppet import Puppet
 from twisted_p2p.core.links.link_state import OVERTAKING_BYTES
-from twisted_p2p.core.wire import SMALL_LINE_BYTES, Answer, Ask, Broadcast
+from twisted_p2p.core.wire import SMALL_LINE_BYTES, Answer, Ask, Broadcast, Pull
 
 LARGE = "x" * 70_000
 
@@ -27,6 +27,7 @@ class OvertakingTests(RequestServerCase):
         bob = Puppet(0x20)
         to_bob = self.stage.befriend(bob)
         self.stage.broadcast(LARGE)
+        self.line.send(Pull([(*self.stage.core.eager_push.own, 1)]))
         self.stage.broadcast("small")
         to_bob.send_lines(bob.bundle(1))
         self.assertEqual([frame.origin for frame in self.line.take_kind(Broadcast)], [bob.peer])

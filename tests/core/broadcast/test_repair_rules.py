@@ -17,7 +17,7 @@ from twisted_p2p.core.directory.hash_tree import bucket_of
 
 class SlowRemotePeerTests(SynchronousTestCase):
     def test_peer_that_is_behind_but_advancing_is_not_treated_as_partitioned(self) -> None:
-        stage = Stage(attrs.evolve(LAN, active_target=0, linger=60.0, sync_interval=1000.0))
+        stage = Stage(attrs.evolve(LAN, active_target=0, active_max=1, linger=60.0, sync_interval=1000.0))
         neighbour = stage.befriend(ALICE)
         neighbour.send(wire.JoinedInNetwork(CAROL.record()))
         neighbour.send_lines(*map(CAROL.bundle, range(1, 10)))

@@ -41,8 +41,8 @@ class TreeCase(PushCase):
         line.take()
 
     def eager(self) -> list[bool]:
-        """Return, for each link, whether our own bundles are pushed on it."""
-        self.stage.broadcast("are you eager?")
+        """Return, for each link, whether our own bundles are pushed on it, if they are too large for a route."""
+        self.stage.broadcast("?" * wire.ROUTED_MAX)
         return [bool(line.take_seqs()) for line in self.lines]
 
 
@@ -306,9 +306,9 @@ class SlowNeighbourTests(TreeCase):
     def test_pruned_slow_link_gets_one_announcement_after_draining_and_can_graft(self) -> None:
         stream = self.stage.core.eager_push.own
         self.to_bob.congest()
-        self.stage.broadcast("a")
+        self.stage.broadcast("a" * wire.ROUTED_MAX)
         self.pass_timeouts()
-        self.stage.broadcast("b")
+        self.stage.broadcast("b" * wire.ROUTED_MAX)
         self.stage.pass_time(2 * LAN.frontier_interval)
         self.assertEqual(self.to_bob.take(), [wire.Prune(0)])
         self.to_bob.drain()
@@ -360,7 +360,7 @@ class GraftingTests(TreeCase):
         self.to_bob.send(wire.Frontier([(*self.alice.stream, 2)]))
         self.assertEqual(self.grafts(self.to_bob), [])
         self.stage.pass_time(2 * LAN.graft_timeout)
-        self.assertEqual(self.grafts(self.to_bob)[0], wire.Graft([(*self.alice.stream, 1)], 1))
+        self.assertEqual(self.grafts(self.to_bob)[0], wire.Graft([(*self.alice.stream, 1)], 1, optional=True))
         self.assertEqual(self.eager(), [True, True, True])
 
     def test_several_missing_streams_are_requested_on_one_link(self) -> None:

@@ -13,8 +13,8 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.links.link_state import LinkPurpose
 from twisted_p2p.core.overlay.failure_detector import _HARMLESS_ENDS
 
-CONFIG = attrs.evolve(LAN, active_target=0)
-"""The view is never refilled, so every dial is a probe."""
+CONFIG = attrs.evolve(LAN, active_target=0, fanout_burst=0)
+"""The view is never refilled, and needs no spare links for routes, so every dial is a probe."""
 PERIOD = LAN.probe_interval * 1.2 + 0.01
 TIMEOUT = LAN.suspicion_timeout + 0.01
 ALICE, BOB, CAROL, DAVE = Puppet(0x10), Puppet(0x20), Puppet(0x30), Puppet(0x40)
@@ -63,6 +63,11 @@ class DetectionCase(SynchronousTestCase):
                 count += 1
             self.stage.pass_time(0.1)
         return count
+
+    def fail_searches(self) -> None:
+        """Let the neighbours report that they have no path to a suspect, first nearby and then anywhere."""
+        for line in self.lines * 2:
+            line.fail_searches()
 
     def asked(self, line: Line) -> list[str]:
         """Return the suspects that a witness was asked about."""
@@ -241,6 +246,8 @@ class SuspicionTests(DetectionCase):
         self.stage.pass_time(LAN.suspicion_timeout - 0.3)
         self.assertEqual(self.failed, [])
         self.stage.pass_time(0.5)
+        self.assertEqual(self.failed, [])
+        self.fail_searches()
         self.assertEqual((self.failed, self.suspected), ([CAROL.peer], []))
         for line in self.lines:
             claims = [frame.claim for frame in line.take_all() if isinstance(frame, wire.FailedInNetwork)]

@@ -128,6 +128,8 @@ class SampledDirectoryTests(SampleCase):
             [dial] = [dial for dial in self.stage.take_dials() if dial.host == Puppet(0x30).address[0]]
             self.stage.fail(dial)
             self.stage.pass_time(LAN.suspicion_timeout + 0.1)
+        for line in (self.one, self.two) * 2:
+            line.fail_searches()
         self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, Puppet(0x30).peer)])
         sent = [type(frame) for line in (self.one, self.two) for frame in line.take()]
         self.assertFalse({wire.Suspect, wire.FailedInNetwork} & {*sent})
