@@ -15,7 +15,8 @@ from twisted_p2p.sim.hostile import KINDS, make_hostile
 from twisted_p2p.sim.peer import CommitOutcome, SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 
-HOSTILE = tuple(kind for kind in KINDS if kind not in ("inventor", "introducer", "chatterbox", "shouter", "wave-maker"))
+_EXPENSIVE = "inventor", "introducer", "chatterbox", "shouter", "wave-maker", "idle-liar", "idle-inventor", "idle-asker"
+HOSTILE = tuple(kind for kind in KINDS if kind not in _EXPENSIVE)
 """The kinds of hostile peer that the fuzzer uses. Expensive kinds run only in `attacks`."""
 CHURN = 10
 """The number of crashes, and of joins, in one churn fault; also its duration in seconds."""
