@@ -7,14 +7,19 @@ into `p2p run --network bot`. Press Ctrl-C to leave the network.
 """
 
 import sys
+import time
 from datetime import datetime, timezone
 
 from twisted_p2p import Node
 
+MAX_AGE = 600  # seconds; after an outage, a peer receives all that it has missed
 
-def reply_to(text):
-    """Return the reply to a command, or None if the text is not a command."""
-    command, _, argument = text.partition(" ")
+
+def reply_to(message):
+    """Return the reply to a message, or None if it is no command or is too old."""
+    if not isinstance(message.value, str) or message.time < time.time() - MAX_AGE:
+        return None
+    command, _, argument = message.value.partition(" ")
     if command == "!time":
         return f"It is {datetime.now(timezone.utc):%H:%M} UTC."
     if command == "!echo" and argument:
@@ -28,7 +33,7 @@ def main(address=None):
     node = Node(reactor, network="bot")
 
     def on_message(message):
-        reply = reply_to(message.value) if isinstance(message.value, str) else None
+        reply = reply_to(message)
         if reply is not None:
             node.broadcast(reply)
 

@@ -12,6 +12,7 @@ The network is named "chat", so `p2p run --network chat` can join it. Press Ctrl
 import os
 import re
 import sys
+import time
 from collections import deque
 
 from twisted_p2p import MessageTooBig, Network, NotJSON, P2PError
@@ -20,6 +21,12 @@ from twisted_p2p import MessageTooBig, Network, NotJSON, P2PError
 def sanitise(value):
     """Replace control characters, so that untrusted text cannot manipulate the terminal."""
     return re.sub(r"[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]", "?", str(value))
+
+
+def age_of(message):
+    """Return a prefix that marks a message from days ago, which arrives after an absence."""
+    days = (time.time() - message.time) / 86_400
+    return f"({days:.0f} d ago) " if days >= 1 else ""
 
 
 def main():
@@ -32,7 +39,7 @@ def main():
     def show(message):
         on_screen.append(message)
         name = peer.about(message.origin).get("nick", message.origin[:8])
-        print(f"<{sanitise(name)}>", sanitise(message.value), flush=True)
+        print(f"{age_of(message)}<{sanitise(name)}>", sanitise(message.value), flush=True)
 
     peer.on_message(show)
     peer.start(0 if is_lan else sys.argv[1])

@@ -1,5 +1,6 @@
 """The table of offline peers in the delivery guarantees, and the retention of the sensor recipe, in virtual time."""
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.examples.test_recipes import config_of
@@ -7,6 +8,7 @@ from twisted_p2p import LAN, History
 from twisted_p2p.testing import MemoryNetwork
 
 HOUR = 3_600
+HALF_A_DAY = attrs.evolve(LAN, retention_age=12.0 * HOUR)
 
 
 class StoppedReceiverTests(SynchronousTestCase):
@@ -32,11 +34,14 @@ class StoppedReceiverTests(SynchronousTestCase):
         network.advance(100)
         return len(messages), len(gaps)
 
-    def test_after_three_days_it_gets_the_last_12_hours_and_a_gap_per_sender(self):
-        self.assertEqual(self.outage(72), (2, 2))
+    def test_after_three_days_it_gets_everything(self):
+        self.assertEqual(self.outage(72), (18, 0))
+
+    def test_beyond_the_retention_it_gets_the_rest_and_a_gap_per_sender(self):
+        self.assertEqual(self.outage(72, config=HALF_A_DAY), (2, 2))
 
     def test_only_other_peer_of_a_sender_gets_everything(self):
-        self.assertEqual(self.outage(72, senders=1), (9, 0))
+        self.assertEqual(self.outage(72, senders=1, config=HALF_A_DAY), (9, 0))
 
     def test_retention_of_the_sensor_recipe_loses_nothing(self):
         config = config_of("sensor.py")
@@ -44,7 +49,7 @@ class StoppedReceiverTests(SynchronousTestCase):
 
 
 class VisitorTests(SynchronousTestCase):
-    def test_message_that_only_a_departed_visitor_has_confirmed_expires(self):
+    def test_message_that_only_a_departed_visitor_has_confirmed_survives_a_night(self):
         network = MemoryNetwork()
         sender, receiver = network.node(), network.node()
         network.settle()
@@ -65,4 +70,4 @@ class VisitorTests(SynchronousTestCase):
         receiver.on_message(lambda message: values.append(message.value))
         receiver.on_gap(gaps.append)
         network.advance(100)
-        self.assertEqual((values, len(gaps)), (["unsent"], 1))
+        self.assertEqual((values, len(gaps)), (["confirmed", "unsent"], 0))

@@ -4,7 +4,15 @@ import pytest
 
 from tests.growth.rows import ROWS, followed
 
-QUICK = {"removed_coroutines", "reader_close", "durable_close", "share_bytes", "subscription_message", "handlers"}
+QUICK = {
+    "removed_coroutines",
+    "reader_close",
+    "durable_close",
+    "share_bytes",
+    "subscription_message",
+    "handlers",
+    "retired_return",
+}
 """The rows for every run of CI. The others run at night."""
 
 

@@ -19,6 +19,7 @@ from twisted.internet.task import LoopingCall
 
 from tests.growth.meters import count_calls
 from tests.growth.visits import read
+from tests.sim.time_lapse import DAY, Inbox, add_senders, pass_time
 from twisted_p2p import History, TunnelClientEndpoint, TunnelServerEndpoint
 from twisted_p2p.core import wire
 from twisted_p2p.nodes.archive.database import open_sqlite
@@ -728,6 +729,54 @@ def departed_idle(n):
 def departed_join(n):
     network, a, _ = after_scripts(n)
     return lambda: run_script(network, a), 1
+
+
+def weeks_after_senders(n, missed=0):
+    """Return a network in which `n` senders have left a week ago, with a server and a stopped laptop.
+
+    The laptop has missed `missed` further senders.
+    """
+    network, server, laptop = nodes()
+    add_senders(server, n)
+    add_senders(laptop, n)
+    network.result(laptop.stopService())
+    network.advance(60)
+    add_senders(server, missed, first=n)
+    pass_time(network, [server], 7 * DAY)
+    network.advance(70)
+    return network, server, laptop
+
+
+@row("senders that left last week: a message", 500)
+def retired_message(n):
+    network, server, laptop = weeks_after_senders(n)
+    network.restart(laptop)
+    network.advance(70)
+    return messages(network, server, "")
+
+
+@row("senders that left last week: a join", 1_000, 3.0, "The baseline ranks them once a minute, and lists 1,000.")
+def retired_join(n):
+    network, server, _ = weeks_after_senders(n)
+    return lambda: run_script(network, server), 1
+
+
+@row("senders that left last week: an idle second", 500, LINEAR, "The expiry visits each stream once a minute.")
+def retired_idle(n):
+    network, *_ = weeks_after_senders(n)
+    return lambda: network.advance(60), 60
+
+
+@row("senders that left during an absence: each one at the return", 300)
+def retired_return(n):
+    network, _, laptop = weeks_after_senders(0, missed=n)
+
+    def run():
+        inbox = Inbox()
+        network.result(inbox.start(network.restart(laptop, start=False)).when_caught_up())
+        assert len(inbox.messages) == n, len(inbox.messages)
+
+    return run, n
 
 
 @row("restarts of one peer: the next one", 10)

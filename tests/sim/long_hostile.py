@@ -9,6 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
 from tests.sim.test_fuzz import command
+from tests.sim.time_lapse import Inbox, add_senders, pass_time
+from twisted_p2p import Node
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.broadcast.echo import MAX_WAVES
 from twisted_p2p.core.config import LAN, Config
@@ -20,6 +22,7 @@ from twisted_p2p.sim.hostile import BOMBS, KINDS, make_hostile
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.scenarios import SCENARIOS
 from twisted_p2p.sim.world import World
+from twisted_p2p.testing import MemoryNetwork
 
 PEERS = 10
 PHASES = 4, 4, 3
@@ -81,6 +84,45 @@ class AttackCase(SynchronousTestCase):
         """Assert that the keys of all attackers, and of no honest peer, were banned."""
         self.assertEqual(self.banned() & {peer.peer for peer in self.seen.honest}, set())
         self.assertEqual({peer.peer for peer in self.seen.attackers} - self.banned(), set())
+
+
+class IdleStreamTests(AttackCase):
+    """Members that abuse the comparison of idle streams, in a network that is old enough to have some."""
+
+    def attack_old_network(self, kind: str) -> tuple[Node, int]:
+        """Let an attacker run while a laptop returns. Check its messages, and return the server and its bytes."""
+        network, inbox = MemoryNetwork(), Inbox()
+        server, laptop, attacker = network.node(), network.node(), network.node()
+        network.settle()
+        network.result(laptop.stopService())
+        network.advance(60)
+        for node in server, attacker:
+            add_senders(node, 1_000)
+        pass_time(network, [server, attacker], 3 * 86_400)
+        network.advance(70)
+        make_hostile(network.world.peers[2], kind)
+        inbox.start(network.restart(laptop, start=False))
+        network.advance(20)
+        before = network.world.peers[0].traffic.bytes_out
+        server.broadcast(1_000)
+        network.advance(60)
+        self.assertEqual(sorted(inbox.values), [*range(1_001)])
+        self.assertEqual([gap for gap in inbox.gaps if gap.origin == server.id], [])
+        return server, network.world.peers[0].traffic.bytes_out - before
+
+    def test_false_lists_hide_no_message_of_a_live_peer(self) -> None:
+        self.attack("idle-liar", phases=SILENT)
+
+    def test_false_lists_hide_no_message_of_a_departed_sender(self) -> None:
+        self.attack_old_network("idle-liar")
+
+    def test_invented_senders_take_no_slot(self) -> None:
+        server, _ = self.attack_old_network("idle-inventor")
+        self.assertLessEqual(len(server.shell.core.positions), 1_003)
+
+    def test_flood_of_requests_draws_a_page_every_few_seconds(self) -> None:
+        _, sent = self.attack_old_network("idle-asker")
+        self.assertLess(sent / 60, 25_000)
 
 
 class WithholdingTests(AttackCase):

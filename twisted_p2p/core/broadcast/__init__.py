@@ -11,6 +11,8 @@ Positions:
 - To *announce* a stream is to send our position in it, without the bundles.
 - A *digest* has one hash for each *bucket*, a group of peer ids. Its *root* is a hash of the whole. Two peers compare
   digests to find the positions that differ.
+- A stream is *idle* once its origin has left the directory. It is later *retired*, which removes it from the digest,
+  and finally *forgotten*, which leaves a tombstone (`broadcast.idle_streams`).
 - A neighbour link is *live*, and carries bundles, after its first such comparison: the *initial sync*. A live
   bundle or message is one that is new, unlike those from a log.
 
