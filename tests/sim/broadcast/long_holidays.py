@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.growth.visits import read
 from tests.sim.time_lapse import DAY, HOUR, Inbox, add_senders, pass_time, run_script
-from twisted_p2p import LAN, METERED, History, NotRunning
+from twisted_p2p import LAN, METERED, History, Message, NotRunning
 from twisted_p2p.core.broadcast.idle_streams import MAX_GAPS
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
@@ -118,9 +118,10 @@ class IndexerTests(HolidayCase):
         """It stops twice: before the senders run, and before more of them do. The second time, it loses its log."""
         self.begin()
         self.addCleanup((database := open_sqlite(":memory:", "p2p")).close)
-        self.server = self.network.node(about={"roles": "archive"}, history=History())
+        genesis, self.server = self.server, self.network.node(about={"roles": "archive"}, history=History())
         self.start_archive(self.server, database)
         self.network.advance(40)
+        self.network.result(genesis.stopService())
         values, offsets = [], {}
         for first, keeps_log in (0, True), (1_500, False):
             self.stop_laptop()
@@ -135,7 +136,7 @@ class IndexerTests(HolidayCase):
                 lambda f: f.trap(NotRunning)
             )
             self.network.advance(60)
-            values += [each.value for each in items]
+            values += [each.value for each in items if isinstance(each, Message)]
             offsets = offsets | {each.stream: each.offset for each in items}
         self.assertEqual(sorted(values), [*range(3_000)])
 
