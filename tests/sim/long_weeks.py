@@ -10,10 +10,12 @@ from twisted_p2p.sim.fault_plan import FaultPlan
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
 
+HALF_A_DAY = attrs.evolve(LAN, retention_age=DAY / 2)
+
 
 class WeeksTests(SynchronousTestCase):
-    def check(self, seed, outcome):
-        result = play(generate_plan(seed))
+    def check(self, seed, outcome, config=LAN):
+        result = play(attrs.evolve(generate_plan(seed), config=config))
         self.assertEqual(result.violations, [])
         self.assertGreater(result.happened[outcome], 0)
 
@@ -24,22 +26,22 @@ class WeeksTests(SynchronousTestCase):
         self.check(21, "unequal retention")
 
     def test_returning_peer_delivers_nothing_twice_although_its_baseline_is_older_than_its_log(self):
-        self.check(26, "returns after being forgotten")
+        self.check(26, "returns after being forgotten", HALF_A_DAY)
 
     @pytest.mark.nightly
     def test_checker_notices_a_sender_that_discards_its_backlog(self):
         plan = generate_plan(7)
-        result = play(attrs.evolve(plan, config=attrs.evolve(plan.config, keep_unsent=0)))
+        result = play(attrs.evolve(plan, config=attrs.evolve(HALF_A_DAY, keep_unsent=0)))
         self.assertIn("backlog: ", result.violations[0])
 
 
 class OldStreamTests(SynchronousTestCase):
     """A sender starts 60 streams while a receiver is away. The other peers stop announcing the first ten."""
 
-    def setUp(self):
-        self.fleet = Fleet(World(1, LAN))
+    def setUp(self, config=HALF_A_DAY):
+        self.fleet = Fleet(World(1, config))
         self.world = self.fleet.world
-        self.fleet.begin(FaultPlan(1, 3, LAN, (0.01, 0.1), 0.0, 0.0, ()))
+        self.fleet.begin(FaultPlan(1, 3, config, (0.01, 0.1), 0.0, 0.0, ()))
         self.hub, self.sender, self.receiver = self.world.peers
 
     def reboot(self, times, then, bundles=(2,)):
@@ -67,6 +69,15 @@ class OldStreamTests(SynchronousTestCase):
 
     def test_receiver_gets_gaps_for_streams_that_are_no_longer_announced(self):
         self.check_absence(days=0.75)
+
+    def test_receiver_gets_all_messages_with_the_default_retention(self):
+        self.setUp(LAN)
+        self.world.unplug(self.receiver)
+        self.reboot(60, then=1.5 * DAY)
+        self.world.plug(self.receiver)
+        self.world.run(180)
+        self.assertEqual((len(self.receiver.received), self.receiver.gaps), (len(self.hub.received), []))
+        self.assertEqual([each.epoch for each in self.receiver.received[::2]], self.epochs())
 
     def test_receiver_gets_gaps_for_forgotten_streams(self):
         self.check_absence(days=1.5)

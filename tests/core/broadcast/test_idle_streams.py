@@ -3,7 +3,7 @@
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.puppet import FIRST, Puppet, Stage, peer_id
+from tests.core.puppet import FIRST, OWN, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.idle_server import PAGE, PAGE_INTERVAL, PAGES_BURST, RECENTLY_FORGOTTEN
 from twisted_p2p.core.broadcast.idle_streams import _PAUSE, _RETRY_DELAY
@@ -51,6 +51,24 @@ class RequestTests(IdleCase):
         self.assertEqual((requests, self.sync.awaited_links()), ([wire.GiveIdle([], 3 * DAY + 1, 0)], {line.number}))
         line.send(wire.Idle([]))
         self.assertEqual(self.sync.awaited_links(), set())
+
+    def test_completed_comparison_sends_nothing_more_and_leaves_no_timer(self):
+        line, _ = self.link()
+        line.send(wire.Idle([]))
+        self.stage.pass_time(1)
+        self.assertEqual([each for each in line.take() if isinstance(each, wire.Idle | wire.GiveIdle)], [])
+        self.assertIsNone(self.sync._timer)
+
+    def test_all_tombstones_are_requested_after_being_alone_for_longer_than_the_retention(self):
+        for has_neighbour in False, True:
+            self.setUp()
+            line, _ = self.link(BOB)
+            line.send(wire.Idle([]))
+            if not has_neighbour:
+                line.close()
+            self.stage.core.turn.timers.now = self.stage.now = self.stage.now + 31 * DAY
+            self.sync.note_company()
+            self.assertEqual([each.all_forgotten for each in self.link()[1]], [not has_neighbour])
 
     def test_older_neighbour_is_not_asked(self):
         self.assertEqual(self.link(Puppet(0x10, level=IDLE_LEVEL - 1))[1], [])
@@ -188,6 +206,25 @@ class ForgottenStreamTests(IdleCase):
         line.send(wire.Idle([], forgotten=forgotten))
         self.assertEqual((len(self.gaps()), [*self.stage.core.turn.limits_reached]), (100, ["retention_age"]))
         self.assertEqual(line.take_kind(wire.GiveIdle), [])
+
+    def test_own_and_announced_streams_get_no_gap(self):
+        line, _ = self.link()
+        self.positions.move(GONE.stream, 2)
+        line.send(wire.Idle([], forgotten=[(*GONE.stream, 4), (OWN, FIRST - 1, 4)]))
+        self.assertEqual(self.gaps(), [])
+
+    def test_silent_neighbour_does_not_delay_the_gap(self):
+        self.link()[0].send(wire.Idle([], forgotten=[(*GONE.stream, 4)]))
+        self.stage.pass_time(LAN.gap_patience - 1)
+        self.link(BOB)
+        self.stage.pass_time(1.3)
+        self.assertEqual(len(self.stage.gaps), 1)
+
+    def test_long_list_without_a_gap_causes_no_warning(self):
+        line, _ = self.link()
+        line.send(wire.Idle([], forgotten=[(ALICE.peer, FIRST + number, 2) for number in range(150)]))
+        self.stage.core.membership.merge([ALICE.record()])
+        self.assertEqual((self.gaps(), self.stage.core.turn.limits_reached), ([], {}))
 
     def test_gaps_count_against_the_neighbours_rate(self):
         self.setUp(attrs.evolve(LAN, introductions_burst=5))

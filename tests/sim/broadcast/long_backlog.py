@@ -20,6 +20,7 @@ from twisted_p2p.sim.world import World
 
 HOUR = 3_600.0
 DAY = 24 * HOUR
+HALF_A_DAY = attrs.evolve(LAN, retention_age=DAY / 2)
 
 
 class BacklogCase(SynchronousTestCase):
@@ -144,7 +145,7 @@ class OutageTests(BacklogCase):
     def test_receiver_that_rejoins_gets_each_missed_reading_or_a_gap(self) -> None:
         """The third peer has confirmed the readings, so they expire. The sensor starts a stream meanwhile."""
         for is_founder in (True, False):
-            self.begin()
+            self.begin(config=HALF_A_DAY)
             away = self.hub if is_founder else self.rest[0]
             away.kill()
             self.world.run(60)
@@ -274,7 +275,7 @@ class OutageTests(BacklogCase):
         self.assert_complete(self.hub)
 
     def test_delivered_backlog_expires_after_the_age_limit(self) -> None:
-        self.begin(2)
+        self.begin(2, HALF_A_DAY)
         self.unplug()
         self.measure(4, 6 * HOUR)
         self.world.plug(self.sensor)
@@ -303,7 +304,7 @@ class OutageTests(BacklogCase):
         self.assertEqual([(gap.first, gap.last) for gap in self.hub.gaps], [(2, 6)])
 
     def test_age_limit_applies_silently_without_keep_unsent(self) -> None:
-        self.begin(2, attrs.evolve(LAN, keep_unsent=0))
+        self.begin(2, attrs.evolve(HALF_A_DAY, keep_unsent=0))
         events: list[object] = []
         self.sensor.listeners.append(events.append)
         self.unplug()
