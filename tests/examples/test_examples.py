@@ -5,11 +5,12 @@ from __future__ import annotations
 import ast
 import re
 import runpy
+import time
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.testing import MemoryNetwork
+from twisted_p2p.testing import MemoryNetwork, make_message
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 COMPANIONS = {EXAMPLES / "collector.py", EXAMPLES / "durable_jobs.py"}
@@ -20,6 +21,21 @@ def name_on_a_lan(value: ast.expr) -> str:
     """Return the network name that an example's `network=` argument selects with `--lan`."""
     is_choice = isinstance(value, ast.IfExp) and ast.unparse(value.test) == "is_lan"
     return ast.literal_eval(value.body if is_choice else value)
+
+
+class OldMessageTests(SynchronousTestCase):
+    """After an absence, a program receives messages that are weeks old."""
+
+    def setUp(self) -> None:
+        self.new, self.old = (make_message("!echo hi", time=time.time() - days * 86_400) for days in (0, 21))
+
+    def test_bot_ignores_an_old_command(self) -> None:
+        reply_to = runpy.run_path(str(EXAMPLES / "bot.py"))["reply_to"]
+        self.assertEqual((reply_to(self.new), reply_to(self.old)), ("Echo: hi", None))
+
+    def test_chat_marks_an_old_line(self) -> None:
+        age_of = runpy.run_path(str(EXAMPLES / "chat.py"))["age_of"]
+        self.assertEqual((age_of(self.new), age_of(self.old)), ("", "(21 d ago) "))
 
 
 class NetworkNameTests(SynchronousTestCase):
