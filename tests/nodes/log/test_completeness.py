@@ -65,13 +65,15 @@ class DepartedSenderTests(SynchronousTestCase):
         self.network = network = MemoryNetwork()
         self.alice, bob = network.node(), network.node()
         network.settle()
+        self.sent = []
+        self.alice.on_message(self.sent.append, own=True)
         self.alice.broadcast(0)
         network.settle()
         network.result(bob.stopService())
         for number in 1, 2:
             self.alice.broadcast(number)
             network.advance(1)
-        carol = network.node()
+        self.carol = carol = network.node()
         network.settle()
         for number in later:
             self.alice.broadcast(number)
@@ -101,6 +103,12 @@ class DepartedSenderTests(SynchronousTestCase):
         self.begin()
         self.network.settle()
         self.assertEqual(len(self.gaps), 1)
+
+    def test_reply_to_a_missed_message_is_not_held_back_for_the_sender(self):
+        self.begin()
+        self.carol.broadcast("reply", after=self.sent[-1])
+        self.network.advance(40)
+        self.assertEqual((self.received, len(self.gaps)), (["reply"], 1))
 
     def test_later_message_is_not_held_back_for_the_sender(self):
         self.begin(later=[3])
