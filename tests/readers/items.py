@@ -64,15 +64,15 @@ def item_of(thing):
 
 
 class Sink:
-    """Records what one reader shows."""
+    """Records what one reader shows. The gaps for values of the wrong type are in `mismatches`, and not in `items`."""
 
     def __init__(self):
-        self.items, self.objects, self.error = [], [], None
+        self.items, self.mismatches, self.objects, self.error = [], [], [], None
 
     def put(self, thing):
         self.objects.append(thing)
         if item := item_of(thing):
-            self.items.append(item)
+            (self.mismatches if getattr(thing, "reason", "") == "mismatched" else self.items).append(item)
 
     def put_all(self, things):
         for thing in things:
@@ -110,6 +110,8 @@ class View(NamedTuple):
     """The field by which items go to independent callbacks. Their order holds only within each."""
     newest: object = None
     """Its queue overflows. This function selects the items that remain, and gaps cover the others."""
+    reports_mismatches: str = "never"
+    """Whether it gets a gap for each value that is no `Note`: "never", "always", or "if it resumes"."""
 
 
 def expected(reference, view, peer_id):
@@ -131,6 +133,14 @@ def expected(reference, view, peer_id):
         if newest.setdefault(key) is None or "late" not in item.marks:
             newest[key] = item if fits(item) else newest[key]
     return [*filter(None, newest.values())]
+
+
+def mismatch_differences(gaps, reference, view, resumes):
+    """Describe how a reader's gaps for values of the wrong type differ from the bundles that have such values."""
+    is_reported = view.reports_mismatches == "always" or (resumes and view.reports_mismatches == "if it resumes")
+    unfit = [item for item in reference if is_reported and item.kind == "message" and not isinstance(item.value, dict)]
+    found = [f"has no gap for {item.text}" for item in unfit if not any(gap.covers(item) for gap in gaps)]
+    return found + ["reports a false mismatch" for gap in gaps if not any(map(gap.covers, unfit))]
 
 
 def differences(got, wanted, view, replies=()):

@@ -104,9 +104,9 @@ class Stage:
             listener.create_readers(FIRST)
         return self._complete(listener, peer.when_ready if driver is self.twisted else peer.join_network)
 
-    def listen_in_group(self, driver, peer, talk, readers, role="", **options):
+    def listen_in_group(self, driver, peer, talk, readers, role="", resumes=False, **options):
         group = self.open_group(driver, peer, **options)
-        listener = Listener(f"{driver.api}{role}, group", driver, group, readers)
+        listener = Listener(f"{driver.api}{role}, group", driver, group, readers, resumes)
         if not role:
             answer_calls(listener)
         listener.create_readers(FIRST)
@@ -226,7 +226,8 @@ def special_group(steps, readers, cleanup, **options):
     talk = stage.group_talk(**options)
     for driver in stage.drivers:
         peer = stage.join(driver, stage.make_peer(driver, driver.api))
-        talk.listeners.append(stage.listen_in_group(driver, peer, talk, readers, **options))
+        resumes = driver is not stage.twisted and "ephemeral" not in options  # a Node's setup ends with its turn
+        talk.listeners.append(stage.listen_in_group(driver, peer, talk, readers, resumes=resumes, **options))
     talk.play([*steps, ban, end])
     return talk.judge()
 

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from tests.readers.items import Note, Sink, View, differences, expected
+from tests.readers.items import Note, Sink, View, differences, expected, mismatch_differences
 
 TOPICS = "", "questions", "answers", "data"
 TALK = "questions", "answers"
@@ -12,6 +12,7 @@ ASYNCIO, NODE = ("AsyncNetwork",), ("Node",)
 
 FIRST, JOINED, LAST = "before the start", "after the join", "after the conversation"
 OWN, TYPED, OWN_TYPED = View(own=True), View(typed=True), View(own=True, typed=True)
+ALWAYS, IF_IT_RESUMES = {"reports_mismatches": "always"}, {"reports_mismatches": "if it resumes"}
 ARCHIVE = View(own=True, archive=True)
 
 
@@ -96,7 +97,7 @@ READERS = [
     Reader("subscribe callback two topics", subscribe("put", [*TALK]), View(topics=TALK)),
     Reader("subscribe iterator", subscribe()),
     Reader("subscribe iterator, read last", subscribe(own=True), OWN, is_read_last=True),
-    Reader("subscribe typed", subscribe(type=Note), TYPED),
+    Reader("subscribe typed", subscribe(type=Note), TYPED._replace(**IF_IT_RESUMES)),
     Reader("subscribe latest", subscribe(latest=True), View(latest=True), is_read_last=True),
     Reader("subscribe latest typed", subscribe(latest=True, type=Note), TYPED._replace(latest=True), is_read_last=True),
     overflowing("subscribe max_messages=1", lambda items: items[-1:], max_messages=1),
@@ -104,7 +105,7 @@ READERS = [
     overflowing("subscribe max_bytes", after_the_large_one, max_bytes=LARGE // 2),
     Reader("subscribe after=0 callback", subscribe("put", after=0)),
     Reader("subscribe after=0 async callback", subscribe("put_async", after=0), apis=ASYNCIO + NODE),
-    Reader("subscribe after=0 own typed", subscribe(after=0, own=True, type=Note), OWN_TYPED),
+    Reader("subscribe after=0 own typed", subscribe(after=0, own=True, type=Note), OWN_TYPED._replace(**ALWAYS)),
     Reader("subscribe after=cursor", subscribe(resumed=True), View(resumed=True), LAST),
     Reader("messages(after=0)", messages(), View(), JOINED),
     Reader("messages(topic=...)", messages(topic=TALK), View(topics=TALK), JOINED),
@@ -127,10 +128,11 @@ class Listener:
 
     Attributes:
         reference: What its log has, with which the readers are compared.
+        resumes: Whether it has a data directory, and makes its first readers during its setup.
     """
 
-    def __init__(self, name, driver, peer, readers):
-        self.name, self.driver, self.peer = name, driver, peer
+    def __init__(self, name, driver, peer, readers, resumes=False):
+        self.name, self.driver, self.peer, self.resumes = name, driver, peer, resumes
         self.reference, self.sinks = Sink(), {each: Sink() for each in readers if driver.api in each.apis}
         self._unread = []
 
@@ -163,4 +165,7 @@ class Listener:
         for reader, sink in self.sinks.items():
             wanted = expected(self.reference.items, reader.view, self.peer.id)
             found = differences([*sink.items], wanted, reader.view, replies)
+            # A peer's `on_gap` callbacks get the gaps of all its callbacks, of which some have a type.
+            view = reader.view._replace(**IF_IT_RESUMES) if reader.name.startswith("on_message") else reader.view
+            found += mismatch_differences([*sink.mismatches], self.reference.items, view, self.resumes)
             yield f"{self.name}: {reader.name}", found + ([f"raised {sink.error!r}"] if sink.error else [])
