@@ -179,3 +179,49 @@ if True:
     assert run("print(next(blocks).value)") == ["0"]
     assert run("[show(each, 50) for each in blocks]") == [f"{number} False" for number in range(1, 51)]
     assert run("[show(each, 99) for each in blocks]") == ["50 True", *(f"{number} False" for number in range(51, 100))]
+
+
+LOOP = """
+import atexit, functools, signal, sys, threading
+from twisted_p2p import Network
+
+def loop(*_):
+    for message in blocks:
+        print(message.value, message.repeated, flush=True)
+        if message.value == 1 and not message.repeated:
+            interrupt()
+        if message.value == 2:
+            break
+
+def handle(number, handler):
+    signal.signal(number, handler)
+    return lambda: signal.raise_signal(number)
+
+def fail():
+    raise RuntimeError("The handler has failed.")
+
+peer = Network(data_dir=sys.argv[1])
+peer.start()
+blocks = peer.subscribe("blocks")
+peer.join_network("127.0.0.1", int(sys.argv[2]))
+"""
+INTERRUPTED_LOOPS = {
+    "SIGINT handler": "interrupt = handle(signal.SIGINT, lambda *_: sys.exit())\nwith peer: loop()",
+    "handler that stops": "interrupt = handle(signal.SIGTERM, lambda *_: sys.exit(peer.stop()))\nwith peer: loop()",
+    "wrapped handler": (
+        "interrupt = handle(signal.SIGTERM, functools.partial(lambda number, frame: sys.exit()))\nwith peer: loop()"
+    ),
+    "own atexit handler": "interrupt = fail\natexit.register(peer.stop)\nloop()",
+    "failed thread": "interrupt = fail\nwith peer: (thread := threading.Thread(target=loop)).start(); thread.join()",
+}
+
+
+@pytest.mark.parametrize("ending", INTERRUPTED_LOOPS)
+def test_interrupted_loop_gets_its_message_again_although_the_stop_sees_no_error(peers, alice, ending):
+    folder, outputs = peers.folder / "bob", []
+    miss(alice, folder, [*range(3)])
+    for _ in range(2):
+        program = peers.process(sys.executable, "-c", LOOP + INTERRUPTED_LOOPS[ending], folder, str(alice.address[1]))
+        program.wait_end()
+        outputs.append(program.stdout.splitlines())
+    assert outputs == [["0 False", "1 False"], ["1 True", "2 False"]], program.output
