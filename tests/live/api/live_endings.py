@@ -211,6 +211,7 @@ INTERRUPTED_LOOPS = {
     "wrapped handler": (
         "interrupt = handle(signal.SIGTERM, functools.partial(lambda number, frame: sys.exit()))\nwith peer: loop()"
     ),
+    "no with block": "interrupt = handle(signal.SIGTERM, lambda *_: sys.exit())\nloop()",
     "own atexit handler": "interrupt = fail\natexit.register(peer.stop)\nloop()",
     "failed thread": "interrupt = fail\nwith peer: (thread := threading.Thread(target=loop)).start(); thread.join()",
 }
