@@ -226,3 +226,17 @@ def test_interrupted_loop_gets_its_message_again_although_the_stop_sees_no_error
         program.wait_end()
         outputs.append(program.stdout.splitlines())
     assert outputs == [["0 False", "1 False"], ["1 True", "2 False"]], program.output
+
+
+def test_loop_gets_its_backlog_if_the_peer_restarts_during_a_read(tmp_path, alice):
+    def restart(_):
+        if not restarts:
+            restarts.append(bob.stop())
+            bob.start()
+            bob.when_caught_up()
+
+    with Network(data_dir=tmp_path / "bob") as bob:
+        restarts, blocks = [], bob.subscribe(TOPIC, type=int, timeout=0, on_gap=restart)
+        bob.join_network(*alice.address)
+        alice.who_has(alice.broadcast_all(["mismatched", 0, 1], TOPIC)[-1])
+        assert [message.value for message in blocks] == [0, 1]
