@@ -639,6 +639,13 @@ class CompressedLinkTests(SynchronousTestCase):
             self.assertEqual((self.successResultOf(asked), sum(self.progress)), (pair.parts[0], 4 * CHUNK_SIZE))
             self.assertEqual(pair.downloader._meter.received["g"].total < 1_000, is_compressed)
 
+    def test_part_that_is_not_compressible_is_sent_as_it_is(self):
+        pair, asked = self.request(LineGauge())
+        pair.uploader._find = lambda file, part: pair.find(file, part)._replace(is_compressible=False)
+        pair.exchange()
+        self.assertEqual(self.successResultOf(asked), pair.parts[0])
+        self.assertEqual(pair.downloader._meter.received["g"].total, 4 * CHUNK_SIZE)
+
     def test_invalid_chunk_closes_the_link(self):
         pair, asked = self.request(LineGauge())
         pair.downloader.on_data(b'{"title":"#GIVEN","bytes":900,"zstd":true}\n\0\0\0\4junk')

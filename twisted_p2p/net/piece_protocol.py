@@ -48,6 +48,8 @@ class ServedPart(NamedTuple):
     size: int
     read: ReadPartFunction
     next: int | None = None
+    is_compressible: bool = True
+    """False if the compressed length could reveal that several files in the part have text in common."""
 
 
 FindPartFunction = Callable[[str, int | str], ServedPart | None]

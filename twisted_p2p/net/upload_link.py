@@ -270,7 +270,7 @@ class UploadLink(PieceLink):
                 self._ledger.on_lost(self._first_copies.popleft()[1])
         # An upload limit pauses between chunks, so the downloader may take the line for a fast one.
         is_slow = request.zstd is True or (request.zstd is False and self._rate_limiter.rate > 0)
-        is_compressed = is_slow and self._compress is not None
+        is_compressed = is_slow and found.is_compressible and self._compress is not None
         return PieceResponseHeader(found.size, found.next, MAX_QUEUED_REQUESTS, ack=wants_ack, zstd=is_compressed)
 
     def _on_ack(self, ack: PieceAck) -> None:
