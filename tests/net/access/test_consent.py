@@ -127,6 +127,33 @@ class StoredFounderTests(ConsentCase):
         self.assertEqual(len(self.start(self.machine(HOME), data_dir=carl_data).members()), 4)
 
 
+class CutOffMemberTests(ConsentCase):
+    """Bob has joined by discovery, and was cut off."""
+
+    plaintext = False
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.ann, self.bob_data = self.serve(genesis=True, interface="127.0.0.1"), self.folder()
+        bob = self.start(self.server, data_dir=self.bob_data)
+        self.assertTrue(self.join(bob, seconds=5))
+        self.ann.invite(name="spare")
+        self.assertEqual(len(self.ann.expel("spare", not_enforcing="cut-off").cut_off), 1)
+        self.net.run(5)
+        self.stop(bob)
+
+    def enforces_after_restart(self, **settings: Any) -> bool:
+        bob = self.start(self.server, data_dir=self.bob_data, **settings)
+        self.net.run(20)
+        return any(each.peer == bob.peer and each.is_online and each.enforces for each in self.ann.members())
+
+    def test_it_returns_with_the_address_of_an_enforcing_member(self) -> None:
+        self.assertTrue(self.enforces_after_restart(join=[self.ann.address]))
+
+    def test_it_adopts_no_founder_from_a_refusal_at_an_address_that_the_user_has_not_given(self) -> None:
+        self.assertFalse(self.enforces_after_restart())
+
+
 class ExposureTests(MachinesCase):
     def test_host_name_is_public_if_one_of_its_addresses_is_and_is_resolved_once(self) -> None:
         names = {"relay.example": ["10.0.0.1", "203.0.113.7"], "pod.peers": ["10.0.0.1"]}
