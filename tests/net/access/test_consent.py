@@ -40,6 +40,10 @@ class PublicAddressTests(ConsentCase):
         self.assert_refused(data_dir=None, advertise="10.0.0.1")
         self.assert_refused(data_dir=None, interface="127.0.0.1", map_port=True)
 
+    def test_genesis_with_a_seed_is_advised_to_omit_genesis(self) -> None:
+        error = self.assertRaises(JoinError, self.serve, genesis=True, join=[("203.0.113.9", 5050)])
+        self.assertIn("without --genesis", str(error))
+
     def test_consent_is_stored(self) -> None:
         self.assert_refused()
         self.stop(self.serve(genesis=True, open=True))

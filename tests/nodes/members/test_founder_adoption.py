@@ -36,6 +36,16 @@ class AdoptionTests(ClubCase):
         club.run(2)
         self.assertEqual(self.enforcing(), {*club.peers})
 
+    def test_expel_directly_after_the_first_invitation_advises_to_try_again(self) -> None:
+        club = self.club
+        club.start("bob")
+        club.start("eve")
+        club.run()
+        club.invite("spare")
+        self.assertIn("try again", str(self.assertRaises(MembershipError, club["ann"].expel, "eve")))
+        club.run(2)
+        self.assertEqual([each.name for each in club["ann"].expel("eve").peers], ["eve"])
+
     def test_member_by_discovery_adopts_no_founder(self) -> None:
         club = self.club
         club.discover("bob")
