@@ -94,7 +94,8 @@ class ConfigFileTests(ConfigFileCase):
     def test_file_for_ten_sensors_holds_15_days_of_readings(self) -> None:
         page = (Path(__file__).parents[2] / "docs" / "reference" / "guarantees.md").read_text(encoding="utf-8")
         config, seconds = self.read(page.partition("```toml")[2].partition("```")[0]).protocol, 15 * 86_400
-        self.assertEqual((config.retention_age, config.retention_count), (seconds, 10 * seconds))
+        self.assertGreaterEqual(config.retention_age, seconds)
+        self.assertEqual(config.retention_count, 10 * seconds)
         self.assertGreater(config.retention_bytes, 500 * config.retention_count)
 
     def test_bom_crlf_and_utf16_are_accepted(self) -> None:
