@@ -8,6 +8,7 @@ from tests.net.machines import HOME, INTERNET, MachinesCase
 from twisted_p2p import JoinError, Node
 from twisted_p2p.core.address_parsing import DEFAULT_ADDRESS
 from twisted_p2p.net.exposure import Exposure
+from twisted_p2p.nodes.node import internals_of
 
 
 class ConsentCase(MachinesCase):
@@ -56,8 +57,20 @@ class PublicAddressTests(ConsentCase):
         self.stop(self.serve(genesis=True, allow_file=allowed))
         self.assert_refused()
 
-    def test_existing_data_directory_starts_at_a_public_address(self) -> None:
+    def test_trial_on_loopback_creates_no_exemption(self) -> None:
         self.stop(self.serve(genesis=True, interface="127.0.0.1"))
+        self.assert_refused()
+
+    def test_data_directory_of_the_previous_release_starts_at_a_public_address(self) -> None:
+        node = self.serve(genesis=True, interface="127.0.0.1")
+        internals_of(node).shell.core.log.keep("unopened", None)
+        self.stop(node)
+        self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
+
+    def test_member_of_an_existing_network_starts_at_a_public_address(self) -> None:
+        node = self.serve(genesis=True, interface="127.0.0.1")
+        self.assertTrue(self.join(self.start(self.server), *node.address, seconds=2))
+        self.stop(node)
         self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
 
     def test_refused_data_directory_starts_on_loopback(self) -> None:
