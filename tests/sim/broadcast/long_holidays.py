@@ -85,6 +85,22 @@ class DepartedSenderTests(HolidayCase):
         self.network.advance(500)
         self.assertEqual([(each.values, each.gaps) for each in (self.inbox, *inboxes)], [(["one"], [])] * 4)
 
+    def test_only_holder_is_found_among_newer_peers_even_if_it_has_restarted(self):
+        for restarts in False, True:
+            self.begin()
+            self.stop_laptop()
+            run_script(self.network, self.server, "one", "two")
+            pass_time(self.network, [self.server], 9 * DAY)
+            self.network.advance(61)
+            for _ in range(20):
+                self.network.node(join=[self.server])
+            self.network.advance(90)
+            if restarts:
+                self.network.result(self.server.stopService())
+                self.server = self.network.restart(self.server)
+            self.come_back(0)
+            self.assertEqual((self.inbox.values, self.inbox.gaps), (["one", "two"], []), restarts)
+
     def test_log_reader_gets_more_senders_than_a_neighbour_may_introduce_at_once(self):
         self.begin()
         self.stop_laptop()
