@@ -1,6 +1,8 @@
 """Tests for the shorter retention on a nearly full disk, and in memory."""
 
+import shutil
 from pathlib import Path
+from types import SimpleNamespace
 
 import attrs
 from twisted.logger import capturedLogs
@@ -32,6 +34,11 @@ class SpaceGuardTests(SynchronousTestCase):
     def test_short_retention_is_unchanged(self):
         config = attrs.evolve(LAN, retention_age=60.0)
         self.assertIs(SpaceGuard(Path("log"), lambda _: 0).limit(config, NOW, 0.0, 0), config)
+
+    def test_file_system_that_reports_no_size_is_not_full(self):
+        for total, expected in (0, LAN.retention_age), (2**30, 9 * DAY):
+            self.patch(shutil, "disk_usage", lambda _, total=total: SimpleNamespace(total=total, free=0))
+            self.assertEqual(SpaceGuard(Path("log")).limit(LAN, NOW, NOW - 10 * DAY, 0).retention_age, expected)
 
     def test_warning_is_logged_once_a_day(self):
         guard = SpaceGuard(Path("log"), lambda _: 0)

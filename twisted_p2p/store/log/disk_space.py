@@ -23,9 +23,10 @@ _log = Logger(namespace="p2p")
 
 def _free_bytes(path: Path) -> float:
     try:
-        return shutil.disk_usage(path.parent).free
+        usage = shutil.disk_usage(path.parent)
     except OSError:
         return inf  # The next write reports a failed disk.
+    return usage.free if usage.total else inf  # ramfs and some FUSE file systems report no size.
 
 
 @attrs.define(eq=False, repr=False)
