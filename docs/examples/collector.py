@@ -13,7 +13,7 @@ db.execute("CREATE TABLE IF NOT EXISTS readings (id TEXT PRIMARY KEY, topic, tim
 [cursor] = db.execute("SELECT cursor FROM readings ORDER BY rowid DESC LIMIT 1").fetchone() or [0]
 seconds = 15 * 86_400  # an outage of 14 days, and one day to catch up
 readings = 10 * seconds  # ten sensors, each with one reading per second
-config = attrs.evolve(LAN, retention_age=seconds, retention_count=readings, retention_bytes=500 * readings)
+config = attrs.evolve(LAN, retention_count=readings, retention_bytes=500 * readings)
 with Network(host, port=port, network="sensors", genesis=True, data_dir="hub", config=config, history=History()) as hub:
     for message in hub.subscribe("readings.>", type=float, after=cursor, on_gap=print):
         row = message.id, message.topic, message.time, message.value, message.cursor

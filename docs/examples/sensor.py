@@ -11,7 +11,7 @@ from twisted_p2p import LAN, Network
 name, address = sys.argv[1:]
 seconds = 15 * 86_400  # an outage of 14 days, and one day to catch up
 readings = 10 * seconds  # ten sensors, each with one reading per second
-config = attrs.evolve(LAN, retention_age=seconds, retention_count=readings, retention_bytes=500 * readings)
+config = attrs.evolve(LAN, retention_count=readings, retention_bytes=500 * readings)
 with Network(network="sensors", join=[address], data_dir=name, config=config, synchronous="full") as peer:
     while True:
         celsius = round(random.gauss(20, 1), 3)  # read the real sensor here

@@ -38,7 +38,7 @@ class SensorTests(SynchronousTestCase):
         network.advance(1)
         config, seconds = config_of("sensor.py"), 14 * 86_400
         self.assertGreater(log.size - before, 300)
-        self.assertGreater(config.retention_age, seconds)
+        self.assertGreaterEqual(config.retention_age, max(seconds + 1, LAN.retention_age))
         self.assertGreater(config.retention_count, 10 * seconds)
         self.assertGreater(config.retention_bytes, 10 * seconds * (log.size - before))
         self.assertEqual(config_of("collector.py"), config)

@@ -55,7 +55,7 @@ COMMON = {
     "max_known": "Know only a sample of the peers (`--max-known`), in a network of many thousands.",
 }
 """The settings that users change, each with the reason."""
-UNITS = {"retention_age": (3600, "hours"), "retention_bytes": (2**20, "MiB"), "message_max": (2**10, "KiB")}
+UNITS = {"retention_age": (86_400, "days"), "retention_bytes": (2**20, "MiB"), "message_max": (2**10, "KiB")}
 """The units in which the defaults of common settings are easier to read."""
 CONVENTIONS = """\
 # All settings
