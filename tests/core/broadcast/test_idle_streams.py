@@ -7,7 +7,7 @@ from tests.core.puppet import FIRST, OWN, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.idle_server import PAGE, PAGE_INTERVAL, PAGES_BURST, RECENTLY_FORGOTTEN
 from twisted_p2p.core.broadcast.idle_streams import _PAUSE, _RETRY_DELAY
-from twisted_p2p.core.broadcast.positions import period_of
+from twisted_p2p.core.broadcast.positions import MAX_TOMBSTONES, period_of
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.reachability_format import IDLE_LEVEL
 
@@ -110,6 +110,12 @@ class RequestTests(IdleCase):
         self.stage.pass_time(_PAUSE + 0.3)
         self.assertEqual(len(line.take_kind(wire.GiveIdle)), 1)
 
+    def test_notice_causes_no_request_while_one_is_unanswered(self):
+        line, _ = self.link()
+        line.send(wire.Idle([], changed=True))
+        self.stage.pass_time(_PAUSE + LAN.graft_timeout)
+        self.assertEqual(line.take_kind(wire.GiveIdle), [])
+
 
 class ListedStreamTests(IdleCase):
     def test_listed_stream_is_fetched_and_retired_and_the_neighbours_are_notified(self):
@@ -117,7 +123,7 @@ class ListedStreamTests(IdleCase):
         line.send(wire.Idle([(*GONE.stream, 2, DAY)]))
         self.assertEqual([each.streams for each in line.take_kind(wire.Graft)], [[(*GONE.stream, 1)]])
         line.send_lines(GONE.bundle(1))
-        self.stage.pass_time(0.3)
+        self.stage.pass_time(1)
         self.assertEqual((self.stage.seqs(GONE.stream), self.positions.announces(GONE.stream)), ([1], False))
         self.assertEqual(line.take_kind(wire.Idle), [wire.Idle([], changed=True)])
 
@@ -128,6 +134,16 @@ class ListedStreamTests(IdleCase):
 
     def test_stream_that_was_idle_before_our_first_start_is_not_fetched(self):
         self.link()[0].send(wire.Idle([(*GONE.stream, 2, 4 * DAY)]))
+        self.assertEqual(self.stage.core.catchup.wants, {})
+
+    def test_stream_whose_tombstone_may_have_been_evicted_is_not_fetched(self):
+        for stream in [GONE.stream, *invented(MAX_TOMBSTONES, first=100)]:
+            self.positions.tombstones.add(stream, 2)
+        self.link()[0].send(wire.Idle([(*GONE.stream, 2, DAY)]))
+        self.assertEqual(self.stage.core.catchup.wants, {})
+
+    def test_own_stream_is_not_fetched(self):
+        self.link()[0].send(wire.Idle([(OWN, FIRST + 1_000, 2, DAY)]))
         self.assertEqual(self.stage.core.catchup.wants, {})
 
     def test_peer_in_its_first_hours_accepts_no_unknown_stream(self):
@@ -205,6 +221,11 @@ class ForgottenStreamTests(IdleCase):
         self.assertEqual([each.all_forgotten for each in line.take_kind(wire.GiveIdle)], [True])
         line.send(wire.Idle([], forgotten=forgotten))
         self.assertEqual((len(self.gaps()), [*self.stage.core.turn.limits_reached]), (100, ["retention_age"]))
+        self.assertEqual(line.take_kind(wire.GiveIdle), [])
+
+    def test_short_list_with_a_missed_stream_causes_no_further_request(self):
+        line, _ = self.link()
+        line.send(wire.Idle([], forgotten=[(*GONE.stream, 4)]))
         self.assertEqual(line.take_kind(wire.GiveIdle), [])
 
     def test_own_and_announced_streams_get_no_gap(self):
