@@ -1,7 +1,7 @@
 """The rate limit of the warning about gaps."""
 
 from tests.nodes.test_gap_warning import GapCase
-from twisted_p2p.nodes.callbacks import GAP_WARNING_INTERVAL
+from twisted_p2p.nodes.delivery import GAP_WARNING_INTERVAL
 
 
 class RateLimitTests(GapCase):

@@ -40,7 +40,8 @@ class ConversationTests(SynchronousTestCase):
         return peer
 
     def listen(self, name):
-        listener = Listener(name, self.driver, self.make_peer(history=History()), self.readers)
+        resumes = "ephemeral" not in self.group
+        listener = Listener(name, self.driver, self.make_peer(history=History()), self.readers, resumes)
         self.addCleanup(self.driver.run, listener.peer.stopService)  # That ends its readers.
         if name == "listener":
             answer_calls(listener)
