@@ -19,7 +19,7 @@ def store_sales(peer, timeout):
 
 
 with Network(host, port=port, network="sales", genesis=True, data_dir="office", history=History()) as peer:
-    peer.when_caught_up(timeout=None)  # the log now has the sales of the tills that are online
+    peer.when_caught_up()  # the log now has the sales of the tills that are online
     store_sales(peer, timeout=0)  # ends at the end of the log
     print("Total:", *db.execute("SELECT coalesce(sum(cents), 0) FROM sales").fetchone(), flush=True)
     store_sales(peer, timeout=None)

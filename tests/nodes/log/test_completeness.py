@@ -1,8 +1,12 @@
 """`when_caught_up` and `when_complete` name the members that they could not ask, and a gap waits for its sender."""
 
+import random
+from types import SimpleNamespace
+
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p import LAN
+from twisted_p2p import LAN, NotCaughtUp
+from twisted_p2p.nodes import neighbour_sync
 from twisted_p2p.nodes.caught_up import AWAITED
 from twisted_p2p.testing import MemoryNetwork
 
@@ -56,6 +60,40 @@ class LonePeerTests(SynchronousTestCase):
         network.advance(0.1)
         network.result(client.dictionary("flags").when_complete())
         self.assertEqual(dict(client.dictionary("flags")), {"late": 1})
+
+
+class LargeBacklogTests(SynchronousTestCase):
+    """The laptop needs over a minute to download what it has missed."""
+
+    def setUp(self):
+        self.network = network = MemoryNetwork()
+        self.server, laptop, self.received = network.node(), network.node(), []
+        network.settle()
+        network.result(laptop.stopService())
+        for number in range(100):
+            self.server.broadcast(random.Random(number).randbytes(10_000))
+            network.advance(0.05)
+        self.laptop = network.restart(laptop, start=False)
+        self.laptop.subscribe(">", self.received.append)
+        network.world.shape(network.world.peers[1], 15_000)
+        self.laptop.startService()
+
+    def test_default_timeout_starts_again_while_the_backlog_arrives(self):
+        began = self.network.world.now
+        complete = self.laptop.dictionary("flags").when_complete()
+        self.network.result(self.laptop.when_caught_up(), 200)
+        self.assertEqual(len(self.received), 100)
+        self.assertGreater(self.network.world.now - began, 60)
+        self.network.result(complete)
+
+    def test_explicit_timeout_is_a_deadline(self):
+        self.assertRaises(NotCaughtUp, self.network.result, self.laptop.when_caught_up(30), 31)
+
+    def test_default_timeout_expires_once_nothing_arrives(self):
+        caught_up = self.laptop.when_caught_up()
+        self.network.advance(20)
+        self.patch(neighbour_sync, "positions_of", lambda core: SimpleNamespace(of=lambda stream: 1))
+        self.assertRaises(NotCaughtUp, self.network.result, caught_up, 41)
 
 
 class DepartedSenderTests(SynchronousTestCase):
