@@ -1,5 +1,7 @@
 """A peer that was away for weeks gets every message, also of senders that have left, or else a gap."""
 
+import random
+
 import attrs
 from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
@@ -55,6 +57,24 @@ class DepartedSenderTests(HolidayCase):
             self.come_back(days)
             self.assertEqual([gap.origin for gap in self.inbox.gaps], [script.id], days)
             self.assertEqual((self.warnings, self.laptop.catch_up_skipped), ([], {}))
+
+    def test_peers_that_return_together_wait_for_messages_that_no_neighbour_has_yet(self):
+        self.begin()
+        network, inboxes, counts = self.network, [Inbox() for _ in range(12)], []
+        laptops = [each.start(network.node(start=False)) for each in inboxes]
+        network.settle()
+        for each in self.laptop, *laptops:
+            network.result(each.stopService())
+        network.advance(60)
+        run_script(network, self.server, *[random.Random(number).randbytes(5_000).hex() for number in range(20)])
+        pass_time(network, [self.server], 64 * HOUR)
+        network.advance(61)
+        network.world.shape(network.world.peers[0], 1_000_000)
+        for inbox, laptop in zip(inboxes, laptops, strict=True):
+            caught_up = inbox.start(network.restart(laptop, start=False)).when_caught_up()
+            caught_up.addCallback(lambda _, inbox=inbox: counts.append(len(inbox.values)))
+        network.advance(30)
+        self.assertEqual(counts, [20] * 12)
 
     def test_metered_profile_loses_nothing(self):
         self.begin(METERED)
