@@ -161,7 +161,8 @@ class _SitePeer(VersionedPeer):
 
     process = None
     has_port = warns_if_alone = True
-    is_in_turn = False
+    is_in_core = False
+    """Whether a call into the core is under way. `SimPeer.is_in_turn` cannot tell, because it is always true."""
 
     def start(self):
         self.running = True
@@ -169,12 +170,12 @@ class _SitePeer(VersionedPeer):
         self.do(lambda now: self.core.start(self.address if self.has_port else NO_ADDRESS, now))
 
     def do(self, call):
-        before = self.world.current, self.is_in_turn
-        self.world.current, self.is_in_turn = self.process, True
+        before = self.world.current, self.is_in_core
+        self.world.current, self.is_in_core = self.process, True
         try:
             return super().do(call)
         finally:
-            self.world.current, self.is_in_turn = before
+            self.world.current, self.is_in_core = before
 
     def _perform(self, actions):
         for action in actions:
@@ -215,7 +216,7 @@ class _SiteShell(SimProcess):
         self.run(lambda core, now: core.moved(peer.address, now))
 
     def run(self, call):
-        if self._peer.is_in_turn:
+        if self._peer.is_in_core:
             self._peer.run(call)
         else:
             self._peer.do(lambda now: call(self._peer.core, now))
