@@ -183,6 +183,20 @@ class EvictionTests(OrderCase):
         self.stage.pass_time(2)
         self.assertEqual(self.requested(self.alice), {EPOCH})
 
+    def test_first_bundle_of_a_stream_does_not_evict_the_predecessor_that_it_waits_for(self) -> None:
+        others = [(*Puppet(n).stream, 2) for n in (0x40, 0x41, 0x42)]
+        self.bob.send(wire.Frontier([*others, (CAROL.peer, OLD, 3)]))
+        self.alice.send_lines(*bundles(NEW, 1))
+        self.bob.send_lines(*bundles(OLD, 2))
+        self.assertEqual(self.delivered, [(OLD, 2), (NEW, 1)])
+
+    def test_table_full_of_invented_predecessors_delays_a_stream_only_until_the_timeout(self) -> None:
+        self.bob.send(wire.Frontier([(CAROL.peer, epoch, 3) for epoch in range(1, 5)]))
+        self.alice.send_lines(*bundles(NEW, 1))
+        self.assertEqual(self.delivered, [])
+        self.repeat(HOLD_TIMEOUT + 2)
+        self.assertEqual(self.delivered, [(NEW, 1)])
+
 
 class AnnouncedPredecessorTests(OrderCase):
     """Only a neighbour knows the end of the old stream: the sender has lost it, or runs an earlier release."""
