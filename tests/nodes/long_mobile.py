@@ -259,6 +259,9 @@ class LongRoundTripTests(MobileCase):
         for node in self.nodes:
             group = node.group("team")
             group.startService()
+            # On such a line, the main network often probes a peer. A trunk would wait up to two round trips for that.
+            dials = node.shell.core.links.dials
+            self.assertTrue(self.world.run_until(lambda dials=dials: not dials.is_dialling_any(), 60))
             self.network.result(group.join_network(timeout=26.8))
             self.network.advance(10)
 
