@@ -89,6 +89,30 @@ class BackupTableTests(BackupCase):
         for name, backup in self.before_expulsion.items():
             self.assert_member(self.restore(name, backup, without=["marker"]))
 
+    def test_member_with_only_its_identity_recovers_through_the_address_of_a_member(self):
+        self.assert_member(self.restore("bob", only=["key"]))
+
+    def test_founder_without_its_key_recovers_in_the_same_way_and_starts_no_second_list(self):
+        for files in {"only": ["key"]}, {"backup": self.before_list}:
+            self.assert_member(self.restore("ann", **files))
+            self.assertIn("founder.key", str(self.assertRaises(MembershipError, self.ann.invite, name="dora")))
+            self.assertFalse((self.folders["ann"] / "founder.key").exists())
+
+    def test_founder_with_only_both_keys_recovers_by_itself(self):
+        self.assert_member(self.restore("ann", only=["key", "founder.key"]))
+        self.assert_can_expel()
+
+    def test_founder_from_before_the_list_recovers_by_itself_with_its_key(self):
+        shutil.copy(self.folders["ann"] / "founder.key", self.before_list)
+        self.assert_member(self.restore("ann", self.before_list))
+        self.assert_can_expel()
+
+
+class PlaintextBackupTests(BackupCase):
+    """Without TLS, a refusal does not prove who has sent it, so the restored peer cannot learn the founder from it."""
+
+    plaintext = True
+
     def test_member_with_only_its_identity_needs_a_plain_invitation(self):
         self.assert_refused_until_invited(self.restore("bob", only=["key"]))
 
@@ -102,15 +126,6 @@ class BackupTableTests(BackupCase):
 
     def test_founder_from_before_the_list_needs_a_plain_invitation(self):
         self.assert_refused_until_invited(self.restore("ann", self.before_list))
-
-    def test_founder_with_only_both_keys_recovers_by_itself(self):
-        self.assert_member(self.restore("ann", only=["key", "founder.key"]))
-        self.assert_can_expel()
-
-    def test_founder_from_before_the_list_recovers_by_itself_with_its_key(self):
-        shutil.copy(self.folders["ann"] / "founder.key", self.before_list)
-        self.assert_member(self.restore("ann", self.before_list))
-        self.assert_can_expel()
 
 
 class MissingFileTests(BackupCase):
