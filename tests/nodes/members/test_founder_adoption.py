@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from twisted.internet.defer import Deferred
+
 from tests.nodes.members.club import Club, ClubCase
 from twisted_p2p import MembershipError
 from twisted_p2p.core.overlay.founder_adoption import MAX_INTRODUCERS
+from twisted_p2p.nodes.members import ENFORCEMENT_WAIT, MemberAdministration
 
 
 class AdoptionTests(ClubCase):
@@ -45,6 +48,31 @@ class AdoptionTests(ClubCase):
         self.assertIn("try again", str(self.assertRaises(MembershipError, club["ann"].expel, "eve")))
         club.run(2)
         self.assertEqual([each.name for each in club["ann"].expel("eve").peers], ["eve"])
+
+    def test_waiting_expel_succeeds_after_the_first_invitation(self) -> None:
+        def expel(name):
+            attempts = MemberAdministration(club["ann"].shell).retry_until_enforced(lambda: club["ann"].expel(name))
+            result = Deferred.fromCoroutine(attempts)
+            club.run(ENFORCEMENT_WAIT + 0.2)
+            return result
+
+        club = self.club
+        club.start("bob")
+        club.start("eve")
+        club.run()
+        club.invite("spare")
+        self.assertEqual([each.name for each in self.successResultOf(expel("eve")).peers], ["eve"])
+        self.failureResultOf(expel("unknown"), MembershipError)
+
+    def test_waiting_expel_gives_up_on_a_member_that_never_enforces_the_list(self) -> None:
+        club = self.club
+        club.discover("bob")
+        club.run()
+        club.invite("spare")
+        attempts = MemberAdministration(club["ann"].shell).retry_until_enforced(lambda: club["ann"].expel("spare"))
+        result = Deferred.fromCoroutine(attempts)
+        club.run(ENFORCEMENT_WAIT + 0.2)
+        self.failureResultOf(result, MembershipError)
 
     def test_member_by_discovery_adopts_no_founder(self) -> None:
         club = self.club
