@@ -58,9 +58,11 @@ RUNS = {
     "leader": ExampleRun("{address}", "This peer leads.", signal.SIGUSR1, "leader"),
     "messenger": ExampleRun("ann {address}", "ready", network="mail"),
     "minimal_peer": ExampleRun("{address}", '"hello"', signal.SIGINT, "p2p", settings={"plaintext": True}),
+    "office": ExampleRun("127.0.0.1 {port}", "Total: 0", signal.SIGUSR1),
     "sensor": ExampleRun("roof {address}", "; 0 unsent", signal.SIGUSR1, "sensors"),
     "shared_text": ExampleRun("{address}", "Text: hello", network="shared-text", typed="hello"),
     "shopping": ExampleRun("{port} {address}", "Uvicorn running", signal.SIGINT, "shopping", log="^INFO: "),
+    "till": ExampleRun("shop {address}", "Sold.", network="sales", typed="250"),
     "web": ExampleRun("{port} {address}", "Uvicorn running", signal.SIGINT, "web", log="^INFO: "),
 }
 
