@@ -29,7 +29,7 @@ class SpaceCase(ReplayCase):
     def setUp(self):
         super().setUp()
         self.free = 2**40
-        self.patch(shutil, "disk_usage", lambda path: SimpleNamespace(free=self.free))
+        self.patch(shutil, "disk_usage", lambda path: SimpleNamespace(total=2**40, free=self.free))
         self.patch(disk, "sync", lambda file: None)
         self.patch(segments, "MAX_SEGMENT_BYTES", 4 * KIB)
         self.patch(pending, "BATCH_BYTES", 4 * KIB)
