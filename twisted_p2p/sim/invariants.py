@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from twisted_p2p.core.broadcast.catchup import RETURN_TIMEOUTS
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import awaited_streams
 from twisted_p2p.sim.core_checks import (
     directories_equal,
@@ -83,7 +84,8 @@ class SettleTimer:
     def run(self, seconds: float, members: Iterable[SimPeer]) -> None:
         """Advance the world, and exempt that time if one of `members` is waiting for a departed sender."""
         self._world.run(seconds)
-        if any(awaited_streams(peer.core) for peer in members):
+        # The release fuzzer runs some peers on another release's core, which has other fields.
+        if any(isinstance(peer.core, PeerCore) and awaited_streams(peer.core) for peer in members):
             self._exempt = min(self._exempt + seconds, RETURN_TIMEOUTS * self._world.config.gap_patience)
 
 
