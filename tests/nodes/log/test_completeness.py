@@ -86,6 +86,13 @@ class LargeBacklogTests(SynchronousTestCase):
         self.assertGreater(self.network.world.now - began, 60)
         self.network.result(complete)
 
+    def test_default_timeout_expires_if_the_sender_outpaces_the_line(self):
+        caught_up = self.laptop.when_caught_up()
+        for number in range(200):
+            self.server.broadcast(random.Random(-number).randbytes(10_000))
+            self.network.advance(0.5)
+        self.failureResultOf(caught_up, NotCaughtUp)
+
     def test_explicit_timeout_is_a_deadline(self):
         self.assertRaises(NotCaughtUp, self.network.result, self.laptop.when_caught_up(30), 31)
 
