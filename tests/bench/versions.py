@@ -1,4 +1,4 @@
-"""Compare two versions in one run: catch-up, start-up, bulk rate, single messages, idle CPU and large messages.
+"""Compare two versions in one run: catch-up, start-up, bulk rate, single and large messages, idle CPU and consumers.
 
     python -m tests.bench.versions --before VERSION [--after .] [--rounds 5] [--cases catch-up start bulk ...]
 
@@ -10,7 +10,8 @@ Times start when the peer is ready. start: the CPU time of a `Network` until it 
 of a Twisted program with one TLS connection. twistd: the CPU time of `twistd -n p2p --genesis` until it is idle, in
 `--repeats` pairs per round. bulk, single, turns, idle and big: the scenarios `one`, `latency`, `turns`, `idle` and
 `big` of `python -m tests.bench`. For these, a round starts a network of each version, and the two take `--repeats`
-turns, because a shared machine can change its speed within seconds. Linux only.
+turns, because a shared machine can change its speed within seconds. consumers: the CPU time of a peer with a data
+directory that receives `--messages` records, for each API and each kind of consumer. Linux only.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 from statistics import median
 
@@ -37,6 +39,7 @@ from tests.live import netlab
 from tests.live.processes import free_port
 from tests.released import HERE as RELEASES
 from tests.released import unpack
+from twisted_p2p import Network as Peer
 
 ROOT = Path(__file__).resolve().parents[2]
 MISSED_SIZE, FRESH_SIZE, FRESH_RATE = 100, 50, 20.0
@@ -44,6 +47,10 @@ STARTS = 3
 """The starts of each program per round, of which the median counts."""
 SETTLE_SECONDS = 0.3
 """The time after twistd has begun to listen in which its work still counts as part of the start."""
+CONSUMERS = [
+    *product(("Network", "AsyncNetwork", "Node"), ("loop", "subscribe", "on_message", "on_messages")),
+    *product(("AsyncNetwork", "Node"), ("async-on_message",)),
+]
 
 Figures = dict[str, float]
 Case = Callable[[Sequence[str], argparse.Namespace], Iterator[list[Figures]]]
@@ -125,6 +132,28 @@ def twistd(trees: Sequence[str], options: argparse.Namespace) -> Iterator[list[F
         yield [start_twistd(tree) for tree in trees]
 
 
+def consumer_cpu(tree: str, api: str, consumer: str, count: int) -> Figures:
+    """Measure a peer that passes `count` records to one consumer."""
+    records = [{"number": number, "room": "kitchen", "celsius": 21.5, "tags": ["a", "b"]} for number in range(count)]
+    with Peer(genesis=True) as sender, tempfile.TemporaryDirectory() as folder:
+        command = [sys.executable, str(ROOT / "tests/bench/peers/consuming.py"), tree, folder, str(sender.port)]
+        with subprocess.Popen([*command, api, consumer], stdout=subprocess.PIPE, text=True) as process:
+            try:
+                footprint.wait(process, "joined")
+                sender.broadcast_all([*records, None], "readings")
+                seconds = float(process.stdout.readline())
+            finally:
+                process.kill()
+        sender.stop(timeout=0)
+    return {f"{api}, {consumer}: CPU µs per message": seconds / count * 1e6}
+
+
+def consumers(trees: Sequence[str], options: argparse.Namespace) -> Iterator[list[Figures]]:
+    """Measure each kind of consumer with each version in turn."""
+    for api, consumer in CONSUMERS:
+        yield [consumer_cpu(tree, api, consumer, options.messages) for tree in trees]
+
+
 def in_turn(measure: Callable[[str, argparse.Namespace], Figures]) -> Case:
     """Return a case that measures one version after the other."""
     return lambda trees, options: iter([[measure(tree, options) for tree in trees]])
@@ -161,6 +190,7 @@ CASES = {
     "turns": scenario("turns", {"cpu_us": "single messages from all peers: CPU µs per delivery"}),
     "idle": scenario("idle", {"core_percent": "idle: % of a core"}),
     "big": scenario("big", {"a_second": "64 KiB: deliveries per second", "cpu_us": "64 KiB: CPU µs per delivery"}),
+    "consumers": consumers,
 }
 
 
@@ -187,7 +217,9 @@ def main() -> None:
     parser.add_argument("--cases", nargs="+", choices=CASES, default=[*CASES])
     parser.add_argument("--peers", type=int, default=8, help="network size, except for catch-up")
     parser.add_argument("--behind", type=int, default=10_000, help="messages that the returning peer has missed")
-    parser.add_argument("--messages", type=int, default=60_000, help="messages for bulk; big sends one in 300")
+    parser.add_argument(
+        "--messages", type=int, default=60_000, help="messages for bulk and consumers; big sends one in 300"
+    )
     parser.add_argument("--idle", type=float, default=10.0, help="duration of the idle measurement, in seconds")
     options = parser.parse_args()
     enter_network_namespace()
