@@ -142,9 +142,9 @@ def consumer_cpu(tree: str, api: str, consumer: str, count: int) -> Figures:
                 footprint.wait(process, "joined")
                 sender.broadcast_all([*records, None], "readings")
                 seconds = float(process.stdout.readline())
+                sender.stop()
             finally:
                 process.kill()
-        sender.stop(timeout=0)
     return {f"{api}, {consumer}: CPU µs per message": seconds / count * 1e6}
 
 

@@ -3,12 +3,11 @@
     python tests/bench/peers/consuming.py TREE FOLDER PORT API CONSUMER
 
 It imports `twisted_p2p` from the checkout TREE, joins through PORT, and prints "joined". At the value null, it prints
-the CPU seconds that it has used since then, and exits.
+the CPU seconds that it has used since then.
 """
 
 import asyncio
 import gc
-import os
 import sys
 import threading
 import time
@@ -34,7 +33,6 @@ def on_joined():
 def handle(message):
     if message.value is None:
         print(time.process_time() - began, flush=True)
-        os._exit(0)
 
 
 async def handle_async(message):

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.bench.versions import consumer_cpu
+
 ROOT = Path(__file__).resolve().parents[3]
 
 
@@ -38,3 +40,8 @@ def test_start_of_twistd_is_measured_in_pairs() -> None:
     assert done.returncode == 0, done.stderr
     assert [line.split()[0] for line in done.stderr.splitlines()] == ["before", "after"]
     assert "| twistd: start-up CPU, s |" in done.stdout
+
+
+def test_consumers_are_measured_in_each_api() -> None:
+    for api, consumer in ("Network", "loop"), ("AsyncNetwork", "on_messages"), ("Node", "async-on_message"):
+        assert consumer_cpu(str(ROOT), api, consumer, 100)[f"{api}, {consumer}: CPU µs per message"] > 0
