@@ -88,9 +88,11 @@ class Browser:
         message: dict[str, Any] = json.loads(line)
         return message
 
-    def open(self, address: str, width: int = 1440, height: int = 900, dark: bool = False) -> Page:
-        """Open `address` in a new tab of the given size."""
-        target = self.call("Target.createTarget", url="about:blank")["targetId"]
+    def open(
+        self, address: str, width: int = 1440, height: int = 900, dark: bool = False, is_window: bool = False
+    ) -> Page:
+        """Open `address` in a new tab of the given size. That hides the previous tab, unless it is a new window."""
+        target = self.call("Target.createTarget", url="about:blank", newWindow=is_window)["targetId"]
         session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         page = Page(self, session)
         is_phone = width < 600

@@ -52,7 +52,7 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
         page.type("hello <i>all</i>")
         for other in others:
             other.wait_messages("hello <i>all</i>")
-        page.wait("document.getElementById('lines').textContent.includes('delivered to all 2 peers')")
+        page.wait("document.getElementById('lines').textContent.includes('delivered to 2 peers')")
 
         markup = "<img src=x onerror=\"document.title='taken'\"> \u202eback"
         others[0].say(markup)

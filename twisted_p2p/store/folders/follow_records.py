@@ -22,12 +22,16 @@ class FollowRecord(msgspec.Struct, frozen=True):
         since: The Unix time at which the peer began to follow the folder.
         version: The last version that was fetched completely, or 0.
         confirmed: The Unix time at which the publisher last confirmed that the copy is current, or 0.
+        content: The start of that version's folder id.
+        published: The first version that had this content, or 0. A restarted publisher signs the same content again.
     """
 
     folder: str
     since: float
     version: int = 0
     confirmed: float = 0.0
+    content: str = ""
+    published: int = 0
 
 
 @attrs.frozen

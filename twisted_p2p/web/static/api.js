@@ -18,27 +18,35 @@ export const now = () => Date.now() / 1000 + clockOffset;
 
 /** An error response from the peer. The message says what to do. */
 export class ApiError extends Error {
-  constructor(status, text) {
-    super(text);
-    this.status = status;
+  constructor(status, body) {
+    super(body.error ?? `The peer responded with status ${status}.`);
+    Object.assign(this, { status, body });
   }
 }
 
 /** Requests succeed but no events arrive, probably because a proxy buffers them. */
 export class EventsBuffered extends Error {}
 
-/** Read the token from the URL fragment, which browsers never send, and keep it for this tab. */
-function findToken() {
-  const given = decodeURIComponent(location.hash.slice(1).replace(/%(?![0-9a-f]{2})/gi, "%25"));
-  if (given) sessionStorage.setItem(TOKEN_STORAGE_KEY, given);
-  return given || sessionStorage.getItem(TOKEN_STORAGE_KEY) || "";
+let token = "";
+
+/** Use a token, or the one in a URL's fragment, which browsers never send. Without one, use this tab's last valid one. */
+export function useToken(text) {
+  const fragment = text.match(/^\s*https?:\/\/[^#]*#?(.*)/s)?.[1];
+  const given = fragment?.replace(/%[0-9a-f]{2}/gi, unescape) ?? text;
+  // Pasted text may include invisible characters, and fetch refuses a header with characters such as "…".
+  token = given.replace(/[^\x21-\x7e]/g, "") || (sessionStorage.getItem(TOKEN_STORAGE_KEY) ?? "");
 }
 
-let token = findToken();
+export const hasToken = () => Boolean(token);
 
-export function useToken(text) {
-  token = text.replace(/[^\x21-\x7e]/g, ""); // pasted text may include invisible whitespace
-  sessionStorage.setItem(TOKEN_STORAGE_KEY, token);
+useToken(location.href);
+
+/** Keep a token for this tab only once the peer has accepted it, so that a wrong one cannot replace the right one. */
+function judgeToken(sentToken, status) {
+  const stored = sessionStorage.getItem(TOKEN_STORAGE_KEY);
+  if (sentToken && (status < 300 || status === 404)) sessionStorage.setItem(TOKEN_STORAGE_KEY, sentToken);
+  else if (status === 401 && sentToken === stored) sessionStorage.removeItem(TOKEN_STORAGE_KEY);
+  else if (status === 401 && sentToken === token && stored) token = stored;
 }
 
 async function request(path, options = {}) {
@@ -49,13 +57,14 @@ async function request(path, options = {}) {
   const date = Date.parse(response.headers.get("Date")) / 1000;
   // The Date header has a resolution of one second, so ignore smaller differences.
   if (Math.abs(date + 0.5 - now()) > 1.5) clockOffset = date + 0.5 - Date.now() / 1000;
+  judgeToken(sentToken, response.status);
   if (response.ok) return response;
-  // The user has entered a token since this request was sent, and must not be prompted again.
+  // There is another token to try since this request was sent, so the user must not be prompted yet.
   if (response.status === 401 && token !== sentToken) return request(path, options);
   const body = await response.json().catch(() => ({}));
   // A proxy sends these statuses while the peer is down. The peer's own errors have a message.
   if (!body.error && [502, 503, 504].includes(response.status)) throw new Error("The proxy cannot reach the peer.");
-  throw new ApiError(response.status, body.error ?? `The peer responded with status ${response.status}.`);
+  throw new ApiError(response.status, body);
 }
 
 export async function get(path, signal) {

@@ -1,10 +1,7 @@
-/** The form that sends messages, and the delivery receipts of those messages. */
+/** The form that sends messages. */
 
-import { events, now, post, ApiError } from "./api.js";
-import { plain, formatInteger } from "./words.js";
-
-const MAX_RECEIPTS = 300;
-const MAX_WATCHED = 2; // concurrent receipt streams; a browser opens only six connections
+import { now, post, ApiError } from "./api.js";
+import { plain } from "./words.js";
 
 /** Return the JSON source of the value to send. JSON is passed on as typed, so that no number is rounded. */
 function sourceOf(text, isJson) {
@@ -13,30 +10,30 @@ function sourceOf(text, isJson) {
   return text.trim();
 }
 
-function explain(error) {
-  if (error instanceof SyntaxError) return `the text is not valid JSON (${error.message}).`;
-  return error instanceof ApiError ? plain(error.message) : "the peer is not responding.";
+/** Return whether an error proves that the message will not arrive. After a timeout or a lost link, it still may. */
+function isRefusal(error) {
+  if (!(error instanceof ApiError)) return false;
+  return error.status < 500 || (error.status === 503 && !error.body.ended) || error.body.no_handler === true;
+}
+
+function explain(error, to) {
+  if (!(error instanceof ApiError)) return "This peer did not respond.";
+  return plain(to ? error.message.replaceAll(to.id, () => to.name) : error.message);
 }
 
 export class Composer {
   to = null;
-  /** By the id of each broadcast sent from this page. */
-  receipts = new Map();
-  /** Resolves when the peer has responded to the latest message. */
+  /** Resolves when the peer has responded to the latest broadcast. */
   sending = Promise.resolve();
-  /** Called with the history entry of a sent message, or of a note about a failure. */
-  onResult = () => {};
-  /** Called with the id of a broadcast whose receipt has changed. */
-  onReceipt = () => {};
-  #watched = []; // the ids of the latest broadcasts whose receipts are incomplete, newest first
-  #streams = new Map(); // the AbortController of each open stream, by id
-  #maxStreams = MAX_WATCHED;
+  /** Called with an outdated history entry or null, and with the entry that takes its place. */
+  onEntry = () => {};
+  #queues = new Map(); // the latest request for each recipient
 
-  constructor(form, network) {
-    Object.assign(this, { network, fields: form.elements });
+  constructor(form, network, receipts) {
+    Object.assign(this, { network, receipts, fields: form.elements });
     form.addEventListener("submit", event => {
       event.preventDefault();
-      this.sending = this.#send(this.fields.text.value);
+      this.#submit(this.fields.text.value);
     });
   }
 
@@ -48,75 +45,42 @@ export class Composer {
     this.fields.text.focus();
   }
 
-  /** Describe how far a broadcast from this page has spread, or return "" if that is unknown. */
-  describeReceipt(id) {
-    const { has, of } = this.receipts.get(id) ?? {};
-    if (!of) return "";
-    if (has < of) return `delivered to ${formatInteger(has)} of ${formatInteger(of)} peers`;
-    return of === 1 ? "delivered to 1 peer" : `delivered to all ${formatInteger(of)} peers`;
-  }
-
-  async #send(text) {
+  #submit(text) {
     if (!text.trim()) return;
     const { to, fields } = this;
-    const topic = fields.topic.value.trim();
-    fields.text.value = "";
+    const message = { kind: "sent", peer: this.network.me.id, to, topic: fields.topic.value.trim(), time: now() };
     try {
-      const source = sourceOf(text, fields.json.checked);
-      const others = JSON.stringify({ topic, to: to?.id });
-      const { id } = await post("messages", `{"value":${source},${others.slice(1)}`);
-      if (!to) this.#watch(id);
-      this.onResult({ kind: to ? "sent" : "message", peer: this.network.me.id, to, topic, time: now(), source });
+      message.source = sourceOf(text, fields.json.checked);
     } catch (error) {
-      // If the recipient has changed meanwhile, the next Enter would send a private text to other peers.
-      const isSameRecipient = this.to?.id === to?.id;
-      if (isSameRecipient) fields.text.value ||= text;
-      const source = `Not sent: ${explain(error)}${isSameRecipient ? "" : ` The text was: ${text}`}`;
-      this.onResult({ kind: "note", time: now(), source });
+      const source = `Not sent: the text is not valid JSON (${error.message}).`;
+      return this.onEntry(null, { kind: "note", time: now(), source });
     }
+    fields.text.value = "";
+    const pending = { ...message, state: "sending …", isPending: true };
+    this.onEntry(null, pending);
+    // Concurrent requests could overtake each other, and those for a suspended peer would take all connections.
+    const request = Promise.resolve(this.#queues.get(to?.id))
+      .then(() => this.#send(message, text))
+      .then(result => this.onEntry(pending, result));
+    this.#queues.set(to?.id, request);
+    if (!to) this.sending = request;
   }
 
-  /** Use at most `count` connections for receipts. An interrupted stream continues once there is room again. */
-  limitStreams(count) {
-    this.#maxStreams = count;
-    this.#updateStreams();
-  }
-
-  #watch(id) {
-    this.receipts.set(id, { has: 0, of: 0, confirmed: new Set() });
-    if (this.receipts.size > MAX_RECEIPTS) this.receipts.delete(this.receipts.keys().next().value);
-    this.#watched = [id, ...this.#watched].slice(0, MAX_WATCHED);
-    this.#updateStreams();
-  }
-
-  #updateStreams() {
-    const wanted = this.#watched.slice(0, this.#maxStreams);
-    for (const [id, stream] of this.#streams) {
-      if (wanted.includes(id)) continue;
-      stream.abort();
-      this.#streams.delete(id);
-    }
-    for (const id of wanted) if (!this.#streams.has(id)) this.#stream(id);
-  }
-
-  /** Stream a message's receipts until every peer has it. */
-  async #stream(id) {
-    const receipt = this.receipts.get(id);
-    const stream = new AbortController();
-    this.#streams.set(id, stream);
+  /** Send a message, and return the entry that shows the outcome. */
+  async #send(entry, text) {
+    const { to, topic, source } = entry;
     try {
-      for await (const batch of events(`receipts?id=${id}`, stream.signal)) {
-        for (const { data } of batch) {
-          Object.assign(receipt, { has: data.has, of: data.of });
-          for (const peer of data.new) receipt.confirmed.add(peer);
-        }
-        this.onReceipt(id);
-      }
-    } catch {
-      // Keep the receipts so far; the next message gets its own stream.
+      const { id } = await post("messages", `{"value":${source},${JSON.stringify({ topic, to: to?.id }).slice(1)}`);
+      if (to) return { ...entry, state: "delivered" };
+      this.receipts.add(id, this.network.shown.filter(peer => !peer.isOnline).length);
+      return { ...entry, kind: "message", id };
+    } catch (error) {
+      const cause = explain(error, to);
+      if (!isRefusal(error)) return { ...entry, state: `Not confirmed, but it may still arrive. ${cause}`, isBad: true };
+      // If the recipient has changed meanwhile, the next Enter would send a private text to other peers.
+      const isPutBack = this.to?.id === to?.id && !this.fields.text.value;
+      if (isPutBack) this.fields.text.value = text;
+      return { kind: "note", time: now(), source: `Not sent: ${cause}${isPutBack ? "" : ` The text was: ${text}`}` };
     }
-    if (stream.signal.aborted) return;
-    this.#watched = this.#watched.filter(other => other !== id);
-    this.#updateStreams();
   }
 }

@@ -23,13 +23,15 @@ function outcomeOf({ state, done, size, ended }) {
   return `${state}${size ? amount : ""} · ${clock(ended)}`;
 }
 
-function progressOf({ activity, done, size, peers, rate }) {
+function progressOf({ activity, done, size, peers, rate, published_ago: age, publisher_offline: isOffline }) {
   const parts = size ? [`${Math.floor((100 * done) / size)} % of ${formatSize(size)}`] : [];
   if (activity !== "receiving") parts.push(ACTIVITIES[activity]);
   else if (rate >= IDLE_RATE) {
     parts.push(`${formatRate(rate)} from ${plural(peers, "peer")}`);
     if (size) parts.push(`${formatDuration((size - done) / rate)} left`);
   }
+  if (age !== undefined) parts.push(`published ${formatDuration(age)} ago`);
+  if (isOffline) parts.push("the publisher is offline");
   return parts.join(" · ") || activity;
 }
 
@@ -50,7 +52,8 @@ function barOf({ state, activity, map, done, size }) {
 }
 
 function fetchRow(each) {
-  const state = make("small", each.activity, each.state === "running" ? progressOf(each) : outcomeOf(each));
+  const style = each.publisher_offline ? "stalled" : each.activity;
+  const state = make("small", style, each.state === "running" ? progressOf(each) : outcomeOf(each));
   return make("li", "", nameOf(each), state, ...barOf(each), ...errorOf(each));
 }
 

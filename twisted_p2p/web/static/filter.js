@@ -1,5 +1,6 @@
 /** The topic filter and the search field of the Messages tab. */
 
+import { searchTexts } from "./values.js";
 import { make } from "./words.js";
 
 const TYPING_PAUSE = 300; // ms without a keystroke until a field takes effect
@@ -19,7 +20,10 @@ export class MessageFilter {
   pattern = "";
   /** Called after each change, with whether the pattern has changed. */
   onChange = () => {};
+  #isLiteral = true; // whether `pattern` is one topic, which may contain * and >
+  #clicked = "";
   #search = null;
+  #found = new WeakMap(); // whether the search matches the value of each entry
   #topics = new Set();
   #timer;
 
@@ -38,12 +42,12 @@ export class MessageFilter {
 
   /** The query parameter with which the peer applies the pattern. A topic need not be a valid pattern. */
   get query() {
-    return this.pattern && `&${/[*>]/.test(this.pattern) ? "pattern" : "topic"}=${encodeURIComponent(this.pattern)}`;
+    return this.pattern && `&${this.#isLiteral ? "topic" : "pattern"}=${encodeURIComponent(this.pattern)}`;
   }
 
   /** Show only the messages of one topic. */
   select(topic) {
-    this.fields.pattern.value = topic;
+    this.fields.pattern.value = this.#clicked = topic;
     this.#apply();
   }
 
@@ -61,21 +65,35 @@ export class MessageFilter {
   }
 
   #apply() {
-    const [pattern, words] = [this.fields.pattern.value.trim(), this.fields.search.value.trim()];
-    const isNewPattern = pattern !== this.pattern;
+    const [typed, words] = [this.fields.pattern.value, this.fields.search.value.trim()];
+    if (typed !== this.#clicked) this.#clicked = "";
+    const pattern = this.#clicked || typed.trim();
+    const before = this.query;
+    const hasWildcard = pattern.split(".").some(part => part === "*" || part === ">");
+    this.#isLiteral = Boolean(this.#clicked) || !/[*>]/.test(pattern) || (!hasWildcard && this.#topics.has(pattern));
     this.pattern = pattern;
+    const isNewPattern = this.query !== before;
+    this.#found = new WeakMap();
     // A regular expression ignores case without copying each value.
     this.#search = words ? new RegExp(escaped(words), "i") : null;
     if (isNewPattern) this.showError("");
     this.onChange(isNewPattern);
   }
 
-  /** Return whether an entry of the history is to be shown. */
-  accepts({ kind, topic, peer, source, isBinary }) {
-    if (kind === "note") return true;
-    if (this.pattern && !matchesPattern(this.pattern, topic)) return false;
+  acceptsTopic(topic) {
+    if (!this.pattern) return true;
+    return this.#isLiteral ? topic.normalize() === this.pattern.normalize() : matchesPattern(this.pattern, topic);
+  }
+
+  /** Return whether an entry of the history is to be shown. A send stays visible until it has succeeded. */
+  accepts(entry) {
+    const { kind, topic, peer, nick = "", isPending, isBad } = entry;
+    if (kind === "note" || isPending || isBad) return true;
+    if (!this.acceptsTopic(topic)) return false;
     if (!this.#search) return true;
-    const texts = [topic, this.network.peers.get(peer)?.fullName ?? peer.slice(0, 8), isBinary ? "" : source];
-    return texts.some(text => this.#search.test(text));
+    const matches = text => this.#search.test(text);
+    if (!this.#found.has(entry)) this.#found.set(entry, searchTexts(entry).some(matches));
+    const name = this.network.peers.get(peer)?.fullName ?? peer.slice(0, 8);
+    return this.#found.get(entry) || [topic, nick, name, entry.to?.fullName ?? ""].some(matches);
   }
 }

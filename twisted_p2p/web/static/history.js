@@ -3,7 +3,6 @@
 const MAX_ENTRIES = 300;
 const MAX_CHARACTERS = 8_000_000;
 const BUSY_SHARE = 1 / 4; // of a limit; a topic that takes more loses its entries first
-const MAX_SEEN = 1000; // message ids remembered to suppress duplicates
 
 /** Return the entries to discard so that their total weight is within `limit`: the oldest, of busy topics first. */
 function excess(entries, weigh, limit) {
@@ -26,42 +25,71 @@ function excess(entries, weigh, limit) {
 
 const isBroadcast = ({ kind }) => kind === "message";
 
-/** Each entry has {kind, topic, time, source}. The kind is "message" (a broadcast), "direct", "sent" or "note". */
+/**
+ * Each entry has {kind, topic, time, source}. The kind is "message" (a broadcast), "direct", "sent" or "note".
+ * A broadcast also has an id and, once the peer has streamed it, a cursor.
+ */
 export class History {
   entries = [];
-  #seen = new Set();
-  #kept = new WeakSet(); // the entries that `forgetBroadcasts` has left
+  /** Whether the limits have displaced an entry. */
+  hasDiscarded = false;
+  #kept = new WeakSet(); // the entries from before the last `expectOlder`
+  #isWanted;
 
-  /** Add entries, and return those that are new. After a reconnect, the peer sends the latest broadcasts again. */
+  /** `isWanted` returns whether a topic matches the filter. */
+  constructor(isWanted) {
+    this.#isWanted = isWanted;
+  }
+
+  /** Add entries, and return those that are new. After a change of the filter, the peer repeats some broadcasts. */
   add(incoming) {
-    const fresh = incoming.filter(({ id }) => !this.#seen.has(id));
+    const held = new Map(this.entries.filter(isBroadcast).map(entry => [entry.id, entry]));
+    const fresh = incoming.filter(({ id }) => !held.get(id)?.cursor);
     for (const entry of fresh) {
-      if (entry.id) this.#seen.add(entry.id); // direct messages have no id, and arrive once
-      let at = this.entries.length;
-      while (isBroadcast(entry) && this.#kept.has(this.entries[at - 1]) && this.entries[at - 1].time > entry.time) at--;
-      this.entries.splice(at, 0, entry);
-    }
-    for (const id of this.#seen) {
-      if (this.#seen.size <= MAX_SEEN) break;
-      this.#seen.delete(id);
+      this.remove(held.get(entry.id));
+      this.entries.splice(this.#placeOf(entry), 0, entry);
     }
     this.#trim(() => 1, MAX_ENTRIES);
     this.#trim(({ source }) => source.length, MAX_CHARACTERS);
     return fresh;
   }
 
-  /** Discard the broadcasts, so that the peer can send another selection. It cannot repeat the other entries. */
-  forgetBroadcasts() {
-    this.entries = this.entries.filter(entry => !isBroadcast(entry));
-    this.#kept = new WeakSet(this.entries);
-    this.#seen.clear();
+  /** Put `entry` in the place of `old`, unless it is a broadcast that the peer has streamed meanwhile. */
+  replace(old, entry) {
+    const at = this.entries.indexOf(old);
+    if (entry.id && this.entries.some(({ id }) => id === entry.id)) this.remove(old);
+    else if (at < 0) this.add([entry]);
+    else this.entries[at] = entry;
   }
 
-  /** Broadcasts have their own limits, so that they cannot displace direct messages. */
+  remove(entry) {
+    if (entry) this.entries = this.entries.filter(each => each !== entry);
+  }
+
+  /** Prepare for broadcasts that are older than some of the entries. */
+  expectOlder() {
+    this.#kept = new WeakSet(this.entries.filter(entry => !isBroadcast(entry)));
+  }
+
+  /** Put all further broadcasts after the present ones, because their cursors belong to another log. */
+  beginLog() {
+    for (const entry of this.entries) entry.cursor &&= -1;
+  }
+
+  #placeOf({ cursor, time }) {
+    const later = this.entries.findIndex(entry => entry.cursor > cursor);
+    let at = later < 0 ? this.entries.length : later;
+    while (cursor && this.#kept.has(this.entries[at - 1]) && this.entries[at - 1].time > time) at--;
+    return at;
+  }
+
+  /** Broadcasts have their own limits, so that they cannot displace direct messages. So have those of the filter. */
   #trim(weigh, limit) {
-    for (const group of Map.groupBy(this.entries, isBroadcast).values()) {
+    const groupOf = entry => (isBroadcast(entry) ? this.#isWanted(entry.topic) : "other");
+    for (const group of Map.groupBy(this.entries, groupOf).values()) {
       const discarded = excess(group, weigh, limit);
       this.entries = this.entries.filter(entry => !discarded.has(entry));
+      this.hasDiscarded ||= discarded.size > 0;
     }
   }
 }

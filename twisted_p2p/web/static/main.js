@@ -1,6 +1,6 @@
-/** Entry point of the web page: polls the peer's API while the page is visible, and renders the results. */
+/** Entry point of the web page: streams the peer's events, polls its API while the page is visible, and renders both. */
 
-import { events, get, EventsBuffered, GROUP, now, ApiError, useToken } from "./api.js";
+import { events, get, EventsBuffered, GROUP, hasToken, now, ApiError, useToken } from "./api.js";
 import { Charts } from "./charts.js";
 import { Composer } from "./composer.js";
 import { FilePanel } from "./files.js";
@@ -14,10 +14,11 @@ import { DictionaryPanel } from "./dictionaries.js";
 import { GroupPanel } from "./groups.js";
 import { TunnelPanel } from "./tunnels.js";
 import { MemberPanel } from "./members.js";
-import { MessagePanel } from "./messages.js";
+import { LOADED, MessagePanel } from "./messages.js";
+import { Receipts } from "./receipts.js";
 import { pollServices } from "./services.js";
 import { Waves } from "./waves.js";
-import { line, make, plural, formatLatency, formatInteger } from "./words.js";
+import { line, make, plural, formatLatency } from "./words.js";
 
 const find = id => document.getElementById(id);
 const sleep = seconds => new Promise(resolve => setTimeout(resolve, seconds * 1000));
@@ -26,8 +27,9 @@ const network = new Network();
 const graph = new NetworkGraph(find("picture"), network, new Waves(network));
 const peerList = new PeerList(find("people"), find("card"), network, select, setRecipient);
 const filter = new MessageFilter(find("filter"), network);
-const composer = new Composer(find("say"), network);
-const messagePanel = new MessagePanel(find("talk"), network, graph, filter, composer);
+const receipts = new Receipts();
+const composer = new Composer(find("say"), network, receipts);
+const messagePanel = new MessagePanel(find("talk"), network, graph, filter, composer, receipts);
 find("to").addEventListener("click", () => setRecipient(null));
 const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
 const filePanel = new FilePanel(find("files"), network);
@@ -64,7 +66,8 @@ function setRecipient(peer) {
 
 /** Render the headline and the list of problems. */
 function render() {
-  const entries = isLost ? [] : [...(isBuffered ? [BUFFERING_PROBLEM] : []), ...findProblems(network, status, now())];
+  const isDown = isLost || Boolean(groupError);
+  const entries = isDown ? [] : [...(isBuffered ? [BUFFERING_PROBLEM] : []), ...findProblems(network, status, now())];
   const [stateClass, headline] = headlineFor(entries.length);
   document.body.className = stateClass;
   setText(find("headline"), headline);
@@ -74,7 +77,7 @@ function render() {
   const items = entries.map(({ title, text, isBad }) =>
     make("li", isBad ? "bad" : "", make("b", "theirs", title), make("small", "", text)),
   );
-  const isNew = stateClass !== "lost" && status?.ready && !status.warnings.some(({ code }) => code === "alone");
+  const isNew = !isDown && status?.ready && !status.warnings.some(({ code }) => code === "alone");
   if (isNew && status.peers === 1 && network.here.length < 2) {
     items.push(make("li", "hint", make("b", "", "This peer is alone"), make("small", "", ...howToAddPeer(status))));
   }
@@ -83,16 +86,16 @@ function render() {
   setText(find("summary"), summary());
   const { here, me, rings } = network;
   setText(find("me"), status ? [me.nick, me.id.slice(0, 8), me.address].filter(Boolean).join(" · ") : "");
-  find("text").disabled = find("send").disabled = !status;
-  find("text").placeholder = placeholderFor(here.length - 1);
+  find("text").disabled = !status; // it keeps the focus during an outage
+  find("send").disabled = !status || isDown;
+  find("text").placeholder = isDown ? "Sending is unavailable" : placeholderFor(here.length - 1);
   const overview = `${plural(here.length, "peer")} in ${plural(rings, "ring")} around this peer.`;
   find("picture").setAttribute("aria-label", `${overview} Use the arrow keys to move between peers, or the Peers tab.`);
 }
 
 function placeholderFor(others) {
   if (composer.to) return `Send a message to ${composer.to.name}`;
-  if (others < 1) return "There are no other peers yet";
-  return others > 1 ? `Send a message to all ${formatInteger(others)} peers` : "Send a message to the other peer";
+  return others < 1 ? "No other peer is online" : "Send a message to all peers";
 }
 
 function headlineFor(count) {
@@ -131,29 +134,34 @@ let tokenPrompt = null;
 
 /** Prompt the user for the token. Concurrent requests share one prompt. */
 function promptForToken() {
-  const dialog = find("ask");
+  const [dialog, field] = [find("ask"), find("token")];
   tokenPrompt ??= new Promise(resolve => {
+    const refusal = "The peer has refused that token. Without a token file, it has a new one after each restart.";
+    find("refused").textContent = hasToken() || field.value ? refusal : "";
+    field.value = "";
     dialog.showModal();
     dialog.addEventListener("close", resolve, { once: true });
   }).then(() => {
-    useToken(find("token").value);
+    useToken(field.value);
     tokenPrompt = null;
   });
   return tokenPrompt;
 }
 
+// Opening a URL that differs only in its token does not reload the page.
+addEventListener("hashchange", () => {
+  if (!find("ask").open) return useToken(location.href);
+  find("token").value = location.href;
+  find("ask").close();
+});
+
 /** Run `task` repeatedly, with exponential backoff after errors. It returns the seconds until its next run. */
-async function repeat(task) {
-  const { signal } = controller;
+async function repeat(task, signal = controller.signal) {
   let backoff = 1;
   while (!signal.aborted) {
     try {
       const pause = await task(signal);
       backoff = 1;
-      if (isLost) {
-        isLost = false;
-        render();
-      }
       await sleep(pause);
     } catch (error) {
       if (signal.aborted) return;
@@ -171,10 +179,11 @@ async function repeat(task) {
 
 async function pollStatus(signal) {
   status = await get("status", signal).catch(error => {
-    if (GROUP && [404, 409].includes(error.status)) groupError = error.message;
+    if (GROUP && [404, 409].includes(error.status)) [groupError, isLost] = [error.message, false];
     throw error;
   });
   groupError = "";
+  isLost = false;
   groupPanel.update(status.groups);
   tunnelPanel.update(status.tunnels);
   memberPanel.update(status.member_list, status.warnings.some(warning => warning.code === "expelled"));
@@ -185,6 +194,7 @@ async function pollStatus(signal) {
 async function pollPeers(signal) {
   isStale = false;
   network.updatePeers(await get("peers", signal));
+  isLost = false;
   changed();
   return 60; // peer metadata can change without an event
 }
@@ -197,21 +207,11 @@ async function pollMap(signal) {
   return map.every;
 }
 
-/** Unlike `repeat`, this does not mark the peer as responding, because most rounds send no request. */
-async function pollMembers(signal) {
-  while (!signal.aborted) await sleep(await memberPanel.poll(signal).catch(() => 5));
-}
-
 const reloadServices = () => pollServices(find("services"), network, controller.signal).catch(() => {});
 setInterval(reloadServices, 10_000); // the signal is aborted while the page is hidden
 
 const reloadFiles = () => filePanel.poll(controller.signal).catch(() => {});
 filePanel.search.addEventListener("input", reloadFiles);
-
-/** The next request waits for the response, so that a slow peer gets fewer of them. */
-async function pollFiles(signal) {
-  while (!signal.aborted) await reloadFiles().then(() => sleep(1));
-}
 
 let isStale = false;
 
@@ -223,10 +223,15 @@ async function refresh() {
   if (isStale) await pollPeers(controller.signal).catch(() => {});
 }
 
+// --- the event stream, which stays open while the page is hidden, because the peer does not store direct messages
+
 let patternChange = new AbortController();
+/** The id of the last event, by query. Only the entries for no filter and for the present one are kept. */
+const positions = new Map();
 
 filter.onChange = isNewPattern => {
   if (isNewPattern) patternChange.abort();
+  if (isNewPattern) for (const query of positions.keys()) if (query) positions.delete(query);
   messagePanel.refilter(isNewPattern);
 };
 
@@ -254,39 +259,53 @@ async function follow(signal) {
  * messages are not stored, so the page takes them all.
  */
 async function readEvents(signal) {
-  const path = `events?own=1&last=100&most=500&all_direct=1${filter.query}`;
-  for await (const batch of events(path, signal, "message")) {
-    signal.throwIfAborted(); // the batch may have been selected by an earlier pattern
+  const { query } = filter;
+  const start = positions.has(query) ? `after=${positions.get(query)}` : `last=${LOADED}`;
+  for await (const batch of events(`events?own=1&${start}&most=500&all_direct=1${query}`, signal, "message")) {
     if (batch.length) isBuffered = false;
     else await pollPeers(signal);
     const payloads = batch.map(({ data }) => data);
-    const isMessage = ({ event }) => event === "message" || event === "direct";
-    if (payloads.some(each => !isMessage(each) && each.event !== "cursor")) refresh();
-    messagePanel.add(payloads.filter(isMessage));
+    const kinds = payloads.map(({ event }) => event);
+    if (kinds.some(kind => !["message", "direct", "cursor"].includes(kind))) refresh();
+    if (!batch.length || kinds.includes("joined")) receipts.recount();
+    messagePanel.add(payloads);
+    const position = batch.findLast(({ id }) => id)?.id;
+    if (position && query === filter.query) positions.set(query, position);
   }
 }
 
-// A browser opens six connections to the peer, for all of its tabs. The messages take one, and requests need another.
-const SPARE_CONNECTIONS = 4;
+// A browser opens six connections to the peer for all of its tabs, and each stream holds one. A hidden page therefore
+// closes its stream once this many other pages have been shown after it.
+const MAX_NEWER_PAGES = 3;
+const otherPages = new BroadcastChannel("p2p-pages");
+const pageId = Math.random();
+const newerPages = new Set();
+let stream = null;
 
-function shareConnections() {
-  composer.limitStreams(document.hidden ? 0 : SPARE_CONNECTIONS - dictionaryPanel.expanded.length);
+function closeStream() {
+  if (stream) messagePanel.note("The page was in the background here, and may have missed direct messages.");
+  stream?.abort();
+  stream = null;
 }
 
-dictionaryPanel.onToggle = shareConnections;
+otherPages.addEventListener("message", ({ data }) => {
+  if (document.hidden && newerPages.add(data).size >= MAX_NEWER_PAGES) closeStream();
+});
+addEventListener("pagehide", closeStream); // the browser may keep the page for its Back button
 
 function restartPolling() {
   controller.abort();
-  shareConnections();
   if (document.hidden) return;
   controller = new AbortController();
-  for (const task of [pollStatus, follow, pollMap, signal => dictionaryPanel.poll(signal)]) repeat(task);
-  pollMembers(controller.signal);
-  pollFiles(controller.signal);
-  repeat(async signal => {
-    await sleep(60);
-    return signal.aborted ? 0 : pollPeers(signal).then(() => 0);
-  });
+  newerPages.clear();
+  otherPages.postMessage(pageId);
+  if (!stream) repeat(follow, (stream = new AbortController()).signal);
+  for (const task of [pollStatus, pollPeers, pollMap]) repeat(task);
+  repeat(signal => dictionaryPanel.pollList(signal));
+  repeat(signal => dictionaryPanel.pollKeys(signal));
+  repeat(signal => memberPanel.poll(signal));
+  repeat(signal => receipts.poll(signal));
+  repeat(() => reloadFiles().then(() => 1));
 }
 
 // --- the tabs
@@ -315,6 +334,15 @@ for (const tab of tabs) {
     next.focus();
   });
 }
+
+// Only the selected tab can be reached with the Tab key, so it must not be a hidden one.
+new MutationObserver(() => {
+  const selected = tabs.find(tab => tab.ariaSelected === "true");
+  if (!selected.hidden) return;
+  const hadFocus = [selected, document.body].includes(document.activeElement);
+  open(tabs[0]);
+  if (hadFocus) tabs[0].focus({ preventScroll: true });
+}).observe(document.querySelector("nav"), { subtree: true, attributeFilter: ["hidden"] });
 
 document.addEventListener("visibilitychange", restartPolling);
 restartPolling();

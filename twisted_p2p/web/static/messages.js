@@ -1,10 +1,13 @@
 /** The list of the Messages tab. */
 
+import { now } from "./api.js";
 import { History } from "./history.js";
 import { MAX_NAME_LENGTH } from "./network.js";
 import { previewValue, showValue } from "./values.js";
-import { button, clock, line, make, plain, shorten, formatInteger } from "./words.js";
+import { button, clock, line, make, plain, shorten, showInOrder, formatInteger } from "./words.js";
 
+/** The number of recent broadcasts with which the page, or a new filter, starts. */
+export const LOADED = 100;
 const RENDER_INTERVAL = 250; // minimum ms between renders
 const REST_FACTOR = 4; // after a slow render, the next one waits this many times as long
 const MAX_ANIMATED_AGE = 10; // s; older messages are not animated
@@ -13,13 +16,20 @@ const MAX_PREVIEW = 22; // characters beside a sender in the graph
 const END_MARGIN = 40; // px from the end within which the list counts as scrolled to the end
 
 /** Convert an event, whose `message` is source text, to an entry of the history. */
-function entryOf({ event, id, peer, nick = "", topic = "", time, at, replayed, message, binary }) {
+function entryOf({ event, id, cursor, peer, nick = "", topic = "", time, at, replayed, message, binary }) {
   const isLive = !replayed && at - time < MAX_ANIMATED_AGE;
-  return { kind: event, id, peer, nick, topic, time, isLive, source: message, isBinary: binary === true };
+  return { kind: event, id, cursor, peer, nick, topic, time, isLive, source: message, isBinary: binary === true };
+}
+
+/** Return what an event reports about missing messages, or nothing. */
+function noticeOf({ event, text, error }) {
+  if (event === "gap") return "Some messages are missing here, because the peer does not have them.";
+  if (event === "skipped") return "The page has skipped a backlog of messages here. Filter by topic to load some.";
+  return { forgotten: text, error }[event];
 }
 
 export class MessagePanel {
-  #history = new History();
+  #history = new History(topic => this.filter.acceptsTopic(topic));
   #rows = new Map(); // the element of each displayed entry
   #pausedBy = ""; // "scroll" ends at the end of the list; "click" ends only on request
   #missed = 0; // messages since the pause began
@@ -27,9 +37,10 @@ export class MessagePanel {
   #timer;
   #nextRenderAt = 0;
 
-  constructor(panel, network, graph, filter, composer) {
+  constructor(panel, network, graph, filter, composer, receipts) {
     const [box, lines, empty, pause] = ["#scroller", "#lines", "#empty", "#pause"].map(id => panel.querySelector(id));
-    Object.assign(this, { box, lines, empty, pause, network, graph, filter, composer });
+    Object.assign(this, { box, lines, empty, pause, network, graph, filter, composer, receipts });
+    this.omitted = panel.querySelector("#omitted");
     box.addEventListener("scroll", () => this.#onScroll());
     new ResizeObserver(() => this.#follow()).observe(box);
     pause.addEventListener("click", () => this.#setPause(this.#pausedBy ? "" : "click"));
@@ -37,17 +48,36 @@ export class MessagePanel {
     lines.addEventListener("click", ({ target }) => {
       if (target.closest("details:not([open])")) this.#setPause("click");
     });
-    composer.onResult = entry => this.#onSent(entry);
-    composer.onReceipt = id => {
+    composer.onEntry = (old, entry) => this.#onSent(old, entry);
+    receipts.onChange = id => {
       for (const [entry, row] of this.#rows) if (entry.id === id) this.#showReceipt(entry, row);
       graph.requestFrame();
     };
   }
 
-  /** Add message events from the API. Bursts are rendered in batches. */
+  /** Add the messages among events from the API, and a note wherever some are missing. */
   add(events) {
-    if (!events.length) return;
-    const fresh = this.#history.add(events.map(entryOf));
+    let entries = [];
+    for (const event of events) {
+      if (event.event === "message" || event.event === "direct") entries.push(entryOf(event));
+      if (!noticeOf(event)) continue;
+      this.#addEntries(entries);
+      entries = [];
+      if (event.event === "forgotten") this.#history.beginLog();
+      this.note(plain(noticeOf(event)));
+    }
+    this.#addEntries(entries);
+  }
+
+  /** Add a note, unless it repeats the last entry. */
+  note(source) {
+    if (this.#history.entries.at(-1)?.source !== source) this.#addEntries([{ kind: "note", time: now(), source }]);
+  }
+
+  /** Bursts are rendered in batches. */
+  #addEntries(entries) {
+    if (!entries.length) return;
+    const fresh = this.#history.add(entries);
     for (const { topic } of fresh) this.filter.suggest(topic);
     if (this.#pausedBy) this.#missed += fresh.filter(entry => this.filter.accepts(entry)).length;
     this.#timer ??= setTimeout(() => this.#render(), this.#nextRenderAt - performance.now());
@@ -57,23 +87,28 @@ export class MessagePanel {
 
   /** Apply a changed filter. After a new pattern, the peer sends the latest broadcasts that match it. */
   refilter(isNewPattern) {
-    if (isNewPattern) this.#history.forgetBroadcasts();
+    if (isNewPattern) this.#history.expectOlder();
     this.#setPause("");
   }
 
-  #onSent(entry) {
-    if (entry.kind !== "message") this.#history.add([entry]); // a broadcast arrives as an event
-    if (!this.filter.accepts(entry)) {
-      this.#history.add([{ kind: "note", time: entry.time, source: "Sent, but the filter hides the message." }]);
+  #onSent(old, entry) {
+    this.#history.replace(old, entry);
+    if (!this.filter.accepts(entry)) this.note("Sent, but the filter hides the message.");
+    // An outcome can take seconds, so the user may have begun to read something else.
+    if (!old) this.#setPause("");
+    else if (!this.#pausedBy) this.#render();
+    else if (this.#rows.has(old)) {
+      const row = this.#row(entry);
+      this.#rows.get(old).replaceWith(row);
+      this.#rows.set(entry, row).delete(old);
     }
-    this.#setPause("");
   }
 
   #animate(entry) {
     const origin = this.network.peers.get(entry.peer);
     if (!(entry.id && entry.isLive && origin?.isOnline)) return;
     const preview = () => line(entry.topic, MAX_PREVIEW) || previewValue(entry, MAX_PREVIEW);
-    this.graph.waves.begin(origin, preview, this.composer.receipts.get(entry.id)?.confirmed);
+    this.graph.waves.begin(origin, preview, this.receipts.confirmedBy(entry.id));
     this.graph.requestFrame();
   }
 
@@ -113,27 +148,31 @@ export class MessagePanel {
   }
 
   #updateRows() {
-    const shown = new Set(this.#history.entries.filter(entry => this.filter.accepts(entry)));
-    for (const [entry, row] of this.#rows) {
-      if (shown.has(entry)) continue;
-      row.remove();
-      this.#rows.delete(entry);
-    }
-    // Rows that remain are not touched, so that they keep the focus and any selected text.
-    let next = this.lines.firstChild;
-    for (const entry of shown) {
-      if (this.#rows.has(entry)) next = this.#rows.get(entry).nextSibling;
-      else this.#rows.set(entry, this.lines.insertBefore(this.#row(entry), next));
-    }
+    const shown = this.#history.entries.filter(entry => this.filter.accepts(entry));
+    this.#rows = new Map(shown.map(entry => [entry, this.#rows.get(entry) ?? this.#row(entry)]));
+    showInOrder(this.lines, [...this.#rows.values()]);
+    const isFullLoad = this.filter.pattern && shown.length >= LOADED;
+    this.omitted.hidden = !this.#history.hasDiscarded && !isFullLoad;
     const names = [...this.lines.querySelectorAll(".row > b")].map(({ textContent }) => textContent.length);
     this.lines.style.setProperty("--longest-name", Math.max(MIN_NAME_WIDTH, ...names));
-    this.empty.hidden = shown.size > 0;
+    this.empty.hidden = shown.length > 0;
     this.empty.textContent = this.filter.isActive ? "No matching messages." : "No messages yet.";
     this.#follow();
   }
 
+  #noteRow(entry) {
+    const dismiss = button("×", () => {
+      this.#history.remove(entry);
+      row.remove();
+      this.box.focus({ preventScroll: true });
+    });
+    dismiss.ariaLabel = "Dismiss";
+    const row = make("div", "note", make("time", "", clock(entry.time)), make("span", "", entry.source), dismiss);
+    return row;
+  }
+
   #row(entry) {
-    if (entry.kind === "note") return make("div", "note", entry.source);
+    if (entry.kind === "note") return this.#noteRow(entry);
     const peer = this.network.peers.get(entry.peer);
     // A new peer's first message can arrive before the list of peers has its nickname.
     const nick = line(entry.nick ?? "", Infinity);
@@ -141,7 +180,8 @@ export class MessagePanel {
     const sender = make("b", "theirs", peer === this.network.me ? "you" : name);
     sender.title = `${nick} ${entry.peer.slice(0, 16)}`.trim();
     const body = make("div", "body");
-    if (entry.kind !== "message") body.append(make("span", "direct theirs", `direct to ${entry.to?.name ?? "you"}`));
+    const recipient = entry.kind === "direct" ? "you" : entry.to?.name;
+    if (recipient) body.append(make("span", "direct theirs", `direct to ${recipient}`));
     if (entry.topic) {
       const topic = body.appendChild(button(plain(entry.topic), () => this.filter.select(entry.topic), "topic theirs"));
       topic.title = "Show only this topic";
@@ -152,8 +192,9 @@ export class MessagePanel {
     return row;
   }
 
-  #showReceipt({ kind, id }, row) {
-    row.lastChild.textContent = kind === "sent" ? "delivered" : this.composer.describeReceipt(id);
+  #showReceipt({ id, state, isBad }, row) {
+    row.lastChild.textContent = state ?? this.receipts.describe(id);
+    row.lastChild.classList.toggle("bad", Boolean(isBad));
     if (row.isConnected) this.#follow();
   }
 }

@@ -10,6 +10,14 @@ const DOWNLOAD_LIFETIME = 10_000; // ms for which the browser can fetch a downlo
 
 const bytesOf = base64 => Uint8Array.from(atob(base64), char => char.charCodeAt(0));
 
+const isString = source => source[0] === '"';
+
+/** Return the number of characters of a string, or else of the JSON text. */
+function lengthOf(source) {
+  const text = isString(source) ? JSON.parse(source) : source;
+  return text.length - (text.match(/[\ud800-\udbff]/g)?.length ?? 0);
+}
+
 function binarySize(source) {
   const padding = source.endsWith('=="') ? 2 : source.endsWith('="') ? 1 : 0;
   return ((source.length - 2) / 4) * 3 - padding;
@@ -51,12 +59,15 @@ function showBinary(source, name) {
 
 /** Return the expanded form: a string with its line breaks, or else indented JSON. */
 function expand(source, name) {
-  const pieces = source[0] === '"' ? [[JSON.parse(source), "string"]] : layOut(source, true);
+  const pieces = isString(source) ? [[JSON.parse(source), "string"]] : layOut(source, true);
   const { nodes, isCut } = colour(pieces, MAX_EXPANDED);
   const text = make("pre", "theirs", ...nodes);
   text.tabIndex = 0;
   const note = isCut ? `Only the first ${plural(MAX_EXPANDED, "character")} are shown. ` : "";
-  return make("div", "", text, make("small", "", note, downloadButton(name, "json", () => source)));
+  const download = isString(source)
+    ? downloadButton(name, "txt", () => JSON.parse(source))
+    : downloadButton(name, "json", () => source);
+  return make("div", "", text, make("small", "", note, download));
 }
 
 /** Create the element for a value. A long one is collapsed. `name` is the basis of a download's file name. */
@@ -65,15 +76,37 @@ export function showValue({ source, isBinary }, name) {
   const { nodes, isCut } = colour(layOut(source, false), MAX_COLLAPSED);
   const preview = make("code", "theirs", ...nodes);
   if (!isCut) return make("div", "value", preview);
-  const summary = make("summary", "", preview, make("small", "", plural(source.length, "character")));
+  const summary = make("summary", "", preview, make("small", "", plural(lengthOf(source), "character")));
   const details = make("details", "value", summary);
   details.addEventListener("toggle", () => {
-    summary.nextSibling?.remove();
-    if (!details.open) return;
+    if (!details.open) summary.nextSibling?.remove();
+    if (!details.open || summary.nextSibling) return;
     details.append(expand(source, name));
     details.scrollIntoView({ block: "nearest" });
   });
   return details;
+}
+
+/** Replace the element of a value with that of its successor, which stays expanded, scrolled and focused. */
+export function replaceValue(old, value, name) {
+  const controls = element => [...element.querySelectorAll("summary, pre, button")];
+  const focused = controls(old).indexOf(document.activeElement);
+  const scrollTop = old.querySelector("pre")?.scrollTop;
+  const element = showValue(value, name);
+  old.replaceWith(element);
+  if (old.open && element.matches("details")) {
+    element.open = true;
+    element.appendChild(expand(value.source, name)).firstChild.scrollTop = scrollTop;
+  }
+  controls(element)[focused]?.focus({ preventScroll: true });
+}
+
+/** Return the texts that a search covers: the value as its row shows it, and with the escapes of strings resolved. */
+export function searchTexts({ source, isBinary }) {
+  if (isBinary) return [previewValue({ source, isBinary })];
+  const pieces = [...layOut(source, false)].map(([text]) => text);
+  const resolved = pieces.map(text => (isString(text) && text.includes("\\") ? `"${JSON.parse(text)}"` : text));
+  return [pieces, resolved].map(texts => plain(texts.join("")));
 }
 
 /** Describe a value in one line of at most `longest` characters. */

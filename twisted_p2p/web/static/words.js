@@ -5,6 +5,13 @@ export function plain(text) {
   return String(text).replace(/[^\P{Cc}\n\t]|[\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu, "");
 }
 
+/** Write the characters that `plain` removes as escapes, so that different texts do not look equal. */
+export function visible(text) {
+  return text.replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}\u200b\ufeff]/gu, char => {
+    return `\\u${char.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  });
+}
+
 /** Sanitise text and truncate it to one line. */
 export function line(text, longest = 60) {
   const short = plain(text).replace(/\s+/gu, " ").trim();
@@ -25,6 +32,17 @@ export function make(tag, className, ...content) {
   if (className) element.className = className;
   element.append(...content);
   return element;
+}
+
+/** Make `elements` the children of `parent`. Those that remain are not touched, so they keep the focus and selection. */
+export function showInOrder(parent, elements) {
+  const wanted = new Set(elements);
+  for (const child of [...parent.children]) if (!wanted.has(child)) child.remove();
+  let next = parent.firstChild;
+  for (const element of elements) {
+    if (element === next) next = element.nextSibling;
+    else parent.insertBefore(element, next);
+  }
 }
 
 export function button(text, press, className = "") {

@@ -1,0 +1,73 @@
+/** Counts the peers that have the broadcasts of this page. It asks about one at a time, so it needs one connection. */
+
+import { events, now } from "./api.js";
+import { clock, formatInteger, plural } from "./words.js";
+
+const MAX_RECEIPTS = 300;
+const TURN = 4000; // ms for which one broadcast has the connection
+const MAX_PAUSE = 30; // s between two turns of a broadcast; each turn queries all peers
+const IDLE_PAUSE = 0.25; // s
+
+export class Receipts {
+  /** Called with the id of a broadcast whose receipt has changed. */
+  onChange = () => {};
+  #byId = new Map();
+  #turn = new AbortController();
+
+  /** Follow a new broadcast. `offline` is the number of failed peers, which the peer's count omits. */
+  add(id, offline) {
+    this.#byId.set(id, { id, offline, has: 0, of: 0, confirmed: new Set(), countedAt: 0, turns: 0, due: 0 });
+    if (this.#byId.size > MAX_RECEIPTS) this.#byId.delete(this.#byId.keys().next().value);
+    this.#turn.abort();
+  }
+
+  /** Count the incomplete receipts again, because a peer has returned. */
+  recount() {
+    for (const receipt of this.#byId.values()) if (!isComplete(receipt)) Object.assign(receipt, { turns: 0, due: 0 });
+  }
+
+  /** Return the id prefixes of the peers that have a broadcast, as a set that keeps growing. */
+  confirmedBy(id) {
+    return this.#byId.get(id)?.confirmed;
+  }
+
+  /** Describe how far a broadcast has spread. This avoids "all", because the page may not know every absent member. */
+  describe(id) {
+    const receipt = this.#byId.get(id);
+    if (!receipt) return "";
+    const { has, of, offline, countedAt } = receipt;
+    if (!countedAt) return "sent";
+    const absent = offline ? `; ${formatInteger(offline)} more ${offline > 1 ? "were" : "was"} offline` : "";
+    if (isComplete(receipt)) return `delivered to ${plural(has, "peer")}${absent}`;
+    const count = of ? `${formatInteger(has)} of ${plural(of, "peer")}` : "no peer";
+    return `delivered to ${count} as of ${clock(countedAt)}${of ? absent : ""}`;
+  }
+
+  /** Give a turn to the broadcast that has waited longest, or to the newest. Return the seconds until the next call. */
+  async poll(signal) {
+    const [receipt] = [...this.#byId.values()].reverse().sort((a, b) => a.due - b.due);
+    if (!receipt || receipt.due > now()) return IDLE_PAUSE;
+    const turn = (this.#turn = new AbortController());
+    const timer = setTimeout(() => turn.abort(), TURN);
+    receipt.due = now() + Math.min(MAX_PAUSE, 2 ** receipt.turns++);
+    try {
+      for await (const batch of events(`receipts?id=${receipt.id}`, AbortSignal.any([signal, turn.signal]))) {
+        for (const { data } of batch) if (!data.error) this.#update(receipt, data);
+      }
+    } catch {
+      // The count keeps its time, and gets another turn.
+    }
+    clearTimeout(timer);
+    return 0;
+  }
+
+  #update(receipt, { has, of, waiting, new: peers }) {
+    // Each turn counts from zero.
+    Object.assign(receipt, { has: Math.max(has, receipt.has), of: Math.max(of, receipt.of), countedAt: now() });
+    for (const peer of peers) receipt.confirmed.add(peer);
+    if (!waiting) receipt.due = Number.MAX_VALUE;
+    this.onChange(receipt.id);
+  }
+}
+
+const isComplete = ({ has, of }) => of > 0 && has >= of;
