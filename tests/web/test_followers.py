@@ -43,6 +43,20 @@ class FollowerStatusTests(FollowerCase):
         self.assertRegex(self.metrics(), r'p2p_follow_unconfirmed_seconds\{entry="1"\} [2-6]\.')
         self.assertNotRegex(self.metrics(), r"p2p_follow_problem.* 1\.0|project")
 
+    def test_age_counts_from_the_first_version_with_the_content_across_restarts(self):
+        first = self.share()["version"]
+        self.follow()
+        self.network.kill(self.ann)
+        self.ann = self.network.restart(self.ann)
+        self.network.advance(ROUND)
+        second = self.publish({})
+        self.reboot()
+        (entry,) = self.overview.status()["followed"]
+        age = round(self.network.world.seconds() - first / 1000)
+        self.assertEqual((second > first, entry["version"], entry["published_ago"]), (True, second, age))
+        self.publish({"a.txt": b"second"})
+        self.assertLess(self.overview.status()["followed"][0]["published_ago"], ROUND)
+
     def test_mistyped_name_fails_doctor_at_once_and_then_causes_a_warning(self):
         self.share()
         self.follow(name="projcet")

@@ -22,6 +22,7 @@ from twisted_p2p.store.access_files import MAX_FILE_BYTES
 from twisted_p2p.store.key_permissions import permission_advice
 from twisted_p2p.system import machine
 from twisted_p2p.web import event_stream, page_server
+from twisted_p2p.web.monitor.overview import DEPARTED_RETENTION, NodeOverview
 from twisted_p2p.web.page_server import CONNECTIONS_MAX, WebPage, read_token
 
 STATIC = Path(page_server.__file__).parent / "static"
@@ -44,6 +45,19 @@ class PageRouteTests(ApiCase):
         facts = connection.answer.json
         self.assertEqual({peer["peer"] for peer in facts["peers"]}, {self.ann.peer, self.bob.peer, self.other.peer})
         self.assertEqual(sorted(sorted(link["ends"]) for link in facts["links"]), [[0, 1], [0, 2], [1, 2]])
+
+    def test_failure_from_before_a_restart_is_listed_until_it_expires(self) -> None:
+        self.network.kill(self.other)
+        self.network.advance(60)
+        gone = self.overview.peers()[-1]["gone"]
+        self.network.kill(self.ann)
+        ann = self.network.restart(self.ann)
+        overview = NodeOverview(ann, self.network.world.seconds)
+        failed = overview.peers()[-1]
+        self.assertEqual((failed["peer"], failed["state"]), (self.other.peer, "failed"))
+        self.assertApproximates(failed["gone"], gone, 1)
+        overview.date = lambda: gone + DEPARTED_RETENTION + 2
+        self.assertEqual([each["peer"] for each in overview.peers()], [ann.peer, self.bob.peer])
 
     def test_last_starts_the_stream_with_the_newest_messages(self) -> None:
         for value in range(5):
@@ -137,6 +151,7 @@ class PageRouteTests(ApiCase):
         lines = connection.transport.value().splitlines()
         events = [self.read(line) for line in lines if line.startswith(b"data: ")]
         self.assertEqual([each["message"] for each in events if each["event"] == "message"], [0, *range(25, 30)])
+        self.assertEqual([each["event"] for each in events[-7:-4]], ["message", "skipped", "message"])
 
     def test_receipts_stream_lists_each_peer_once_and_ends_when_complete(self) -> None:
         self.network.freeze(self.other)

@@ -122,6 +122,32 @@ class TransfersTests(SynchronousTestCase):
         self.network.advance(3)
         self.assertEqual(self.activity(), ("receiving", 1, True))
 
+    def test_follower_has_the_age_of_its_content_and_the_state_of_its_publisher(self) -> None:
+        def update() -> None:
+            self.finish(self.bob.share(self.folder / "photos"))
+            version = self.finish(self.ann.fetch("photos/", self.folder / "copy")).version
+            waiting.append(self.ann.fetch("photos/", self.folder / "copy", newer_than=version).addErrback(str))
+            self.network.advance(20)
+
+        def state() -> tuple[int, bool]:
+            fetch = self.get()["fetches"][0]
+            waiting.pop().cancel()
+            return fetch["published_ago"] // 20, fetch["publisher_offline"]
+
+        waiting: list[Any] = []
+        write_tree(self.folder, {"photos/small": b"data"})
+        update()
+        self.network.result(self.bob.stopService())
+        self.network.advance(1)
+        self.assertEqual(state(), (1, True))
+        self.bob = self.network.restart(self.bob)
+        self.network.advance(3)
+        update()
+        self.assertEqual(state(), (2, False))
+        write_tree(self.folder, {"photos/small": b"changed"})
+        update()
+        self.assertEqual(state(), (1, False))
+
     def test_publisher_sees_what_each_peer_downloads_and_its_traffic_is_charted(self) -> None:
         write_tree(self.folder, {"photos/small": b"data", "photos/large": os.urandom(2**20 + 1)})
         self.finish(self.bob.fetch(self.finish(self.ann.share(self.folder / "photos")), self.folder / "copy"))

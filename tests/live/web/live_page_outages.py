@@ -23,9 +23,9 @@ SECRET = "0123456789abcdef0123"
 P2P = sys.executable, "-m", "twisted_p2p"
 
 
-@pytest.fixture
-def browser(tmp_path: Path) -> Iterator[Browser]:
-    with Browser(tmp_path) as running:
+@pytest.fixture(scope="module")
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    with Browser(tmp_path_factory.mktemp("browser")) as running:
         yield running
 
 
@@ -101,7 +101,7 @@ def test_unacknowledged_direct_message_is_pending_and_then_not_confirmed(peers: 
     wait_for_values(page, '"once"', '"to all"')
 
 
-def test_every_delivery_count_catches_up_and_mentions_a_failed_peer(peers: Peers, browser: Browser) -> None:
+def test_every_delivery_count_catches_up_with_a_suspended_peer(peers: Peers, browser: Browser) -> None:
     viewer = peers.genesis("--web", "0", "--profile", "wan")
     slow, _ = (peers.peer("--profile", "wan", join=viewer) for _ in range(2))
     page = open_page(browser, viewer, "3 peers.")
@@ -112,11 +112,6 @@ def test_every_delivery_count_catches_up_and_mentions_a_failed_peer(peers: Peers
     wait_for_receipts(page, r"delivered to \d of 2 peers as of [\d:]+", 4)
     slow.send_signal(signal.SIGCONT)
     wait_for_receipts(page, "delivered to 2 peers", 4)
-
-    slow.stop(signal.SIGKILL)
-    wait_for_text(page, "needs", "is offline")
-    page.type("beside a failed peer")
-    wait_for_receipts(page, "delivered to 1 peer; 1 more was offline", 1)
 
 
 def test_wrong_token_is_explained_and_the_right_url_works(peers: Peers, browser: Browser, tmp_path: Path) -> None:
@@ -147,14 +142,25 @@ def test_wrong_token_is_explained_and_the_right_url_works(peers: Peers, browser:
 def test_failure_of_a_peer_is_still_shown_after_a_restart(peers: Peers, browser: Browser) -> None:
     options = ["--genesis", *restartable("viewer")]
     viewer = peers.peer(*options)
-    victim, _ = peers.peer("--about", "nick=victim", join=viewer), peers.peer(join=viewer)
+    victim, other = peers.peer("--about", "nick=victim", join=viewer), peers.peer(join=viewer)
     viewer.wait("joined", peer=victim.peer)
-    viewer.wait("joined", peer=_.peer)
+    viewer.wait("joined", peer=other.peer)
     victim.stop(signal.SIGKILL)
     viewer.wait("failed", peer=victim.peer)
     viewer.stop()
     page = open_page(browser, peers.peer(*options), "2 peers.")
     wait_for_text(page, "needs", "victim is offline")
+
+
+def test_delivery_count_mentions_a_failed_peer(peers: Peers, browser: Browser) -> None:
+    viewer = peers.genesis("--web", "0")
+    victim, _ = (peers.peer(join=viewer) for _ in range(2))
+    page = open_page(browser, viewer, "3 peers.")
+    victim.stop(signal.SIGKILL)
+    wait_for_text(page, "needs", "is offline")
+    fill(page, "#text", "")
+    page.type("hello")
+    wait_for_receipts(page, "delivered to 1 peer; 1 more was offline", 1)
 
 
 def test_stopped_peer_shows_no_running_upload(peers: Peers, browser: Browser, tmp_path: Path) -> None:

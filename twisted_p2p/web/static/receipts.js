@@ -4,7 +4,8 @@ import { events, now } from "./api.js";
 import { clock, formatInteger, plural } from "./words.js";
 
 const MAX_RECEIPTS = 300;
-const TURN = 4000; // ms for which one broadcast has the connection
+const FIRST_TURN = 1500; // ms for which a new broadcast has the connection
+const LATER_TURN = 5000; // ms; enough for a slow network
 const MAX_PAUSE = 30; // s between two turns of a broadcast; each turn queries all peers
 const IDLE_PAUSE = 0.25; // s
 
@@ -48,7 +49,7 @@ export class Receipts {
     const [receipt] = [...this.#byId.values()].reverse().sort((a, b) => a.due - b.due);
     if (!receipt || receipt.due > now()) return IDLE_PAUSE;
     const turn = (this.#turn = new AbortController());
-    const timer = setTimeout(() => turn.abort(), TURN);
+    const timer = setTimeout(() => turn.abort(), receipt.turns ? LATER_TURN : FIRST_TURN);
     receipt.due = now() + Math.min(MAX_PAUSE, 2 ** receipt.turns++);
     try {
       for await (const batch of events(`receipts?id=${receipt.id}`, AbortSignal.any([signal, turn.signal]))) {
