@@ -45,12 +45,12 @@ def test_no_tab_overlaps_or_cuts_off_text_at_any_size(peers: Peers, tmp_path: Pa
     peer = peers.genesis("--config", "peer.toml", "--data-dir", "ann", "--web", "0", "--about", "nick=ann")
     victim = peers.peer("--about", "nick=victim", join=peer)
     peer.wait("joined", peer=victim.peer)
-    victim.stop(signal.SIGKILL)
-    for command in ["group", "join", "chess"], ["share", "notes.txt"], ["invite", "bob"]:
-        assert (done := peers.process(*P2P, *command, "--data-dir", "ann")).wait_end() == 0, done.output
     with Browser(tmp_path) as browser:
         page = browser.open(page_of(peer))
         page.run(FILL % LONG_NAME)
+        victim.stop(signal.SIGKILL)
+        for command in ["group", "join", "chess"], ["share", "notes.txt"], ["invite", "bob"]:
+            assert (done := peers.process(*P2P, *command, "--data-dir", "ann")).wait_end() == 0, done.output
         page.wait("!document.querySelector('[role=tab][hidden]') && !!document.querySelector('#needs .bad')")
         fill(page, "#text", "")
         page.type("hello")
@@ -69,4 +69,5 @@ def test_no_tab_overlaps_or_cuts_off_text_at_any_size(peers: Peers, tmp_path: Pa
                 wait_for_text(page, panel, text)
                 page.save_screenshot(tmp_path / f"{width}-{panel}.png")
                 assert page.run(CUT_OFF) == [], (width, panel)
+                assert "0 behind" not in page.text
                 assert size_of(page, f"#{panel}")["height"] > 250, (width, panel)

@@ -29,7 +29,7 @@ export class EventsBuffered extends Error {}
 
 let token = "";
 
-/** Use a token, or the one in a URL's fragment, which browsers never send. Without one, use this tab's last valid one. */
+/** Use a token, or the one in a URL's fragment, which browsers never send. The default is the tab's last valid one. */
 export function useToken(text) {
   const fragment = text.match(/^\s*https?:\/\/[^#]*#?(.*)/s)?.[1];
   const given = fragment?.replace(/%[0-9a-f]{2}/gi, unescape) ?? text;

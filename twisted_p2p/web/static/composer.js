@@ -76,7 +76,8 @@ export class Composer {
       return { ...entry, kind: "message", id };
     } catch (error) {
       const cause = explain(error, to);
-      if (!isRefusal(error)) return { ...entry, state: `Not confirmed, but it may still arrive. ${cause}`, isBad: true };
+      const doubt = `Not confirmed, but it may still arrive. ${cause}`;
+      if (!isRefusal(error)) return { ...entry, state: doubt, isBad: true };
       // If the recipient has changed meanwhile, the next Enter would send a private text to other peers.
       const isPutBack = this.to?.id === to?.id && !this.fields.text.value;
       if (isPutBack) this.fields.text.value = text;

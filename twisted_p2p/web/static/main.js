@@ -1,4 +1,4 @@
-/** Entry point of the web page: streams the peer's events, polls its API while the page is visible, and renders both. */
+/** Entry point of the web page: streams the peer's events, and polls its API while the page is visible. */
 
 import { events, get, EventsBuffered, GROUP, hasToken, now, ApiError, useToken } from "./api.js";
 import { Charts } from "./charts.js";
@@ -40,6 +40,7 @@ const charts = new Charts(find("curves"));
 new GraphInput(graph, select);
 let status = null;
 let isLost = false;
+let isSilent = false; // the last failed request has timed out, and may never have got a connection
 let groupError = ""; // why the peer does not serve the group of this page
 let isBuffered = false; // requests succeed, but no events arrive
 const BUFFERING_PROBLEM = {
@@ -106,6 +107,7 @@ function headlineFor(count) {
 }
 
 function summary() {
+  if (isLost && isSilent) return "It is suspended or overloaded, or its open pages use all six browser connections.";
   if (isLost) return "It has stopped or is overloaded. This page will reconnect automatically.";
   if (groupError) return groupError;
   if (!status) return "";
@@ -170,6 +172,7 @@ async function repeat(task, signal = controller.signal) {
         continue;
       }
       isLost ||= !(error instanceof ApiError);
+      isSilent = error.name === "TimeoutError";
       render();
       await sleep(backoff);
       backoff = Math.min(10, backoff * 2);
@@ -255,8 +258,8 @@ async function follow(signal) {
 }
 
 /**
- * The peer applies the pattern to broadcasts, so it finds older matches in its log, and sends no unwanted values. Direct
- * messages are not stored, so the page takes them all.
+ * The peer applies the pattern to broadcasts, so it finds older matches in its log, and sends no unwanted values.
+ * Direct messages are not stored, so the page takes them all.
  */
 async function readEvents(signal) {
   const { query } = filter;

@@ -4,7 +4,8 @@ import { line, shorten } from "./words.js";
 
 const SLOW_AFTER = 30; // s; being behind for less time is normal after a new message
 export const MAX_NAME_LENGTH = 24;
-const IGNORED_CODES = new Set(["unreachable"]); // shown by its own symbol
+/** Warnings that do not mark a peer: "unreachable" has its own symbol, and the local peer reports the others. */
+export const IGNORED_CODES = new Set(["unreachable", "alone", "not-joined", "list-not-enforced"]);
 
 /** One peer. `targetAngle` and `targetRadius` are its layout position; `angle` and `far` animate towards it. */
 class Peer {

@@ -1,5 +1,6 @@
 /** Describes the network's problems, with advice. Each cause is one entry, however many peers it affects. */
 
+import { IGNORED_CODES } from "./network.js";
 import { make, plural, formatNames, formatDuration, formatInteger } from "./words.js";
 
 /** For each warning code of a remote peer: the condition and the advice. */
@@ -33,7 +34,6 @@ const CAUSES = {
   "key-copied": ["sharing an identity key with another process", "Run each data directory in one process only."],
   "wrong-key": ["refusing clients with a wrong network key", "A client is trying to join, perhaps with an old key."],
 };
-const IGNORED_CODES = new Set(["unreachable", "alone", "not-joined", "list-not-enforced"]);
 
 const describePeers = (peers, what) =>
   `${formatNames(peers.map(peer => peer.name))} ${peers.length > 1 ? "are" : "is"} ${what}`;

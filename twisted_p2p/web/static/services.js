@@ -11,7 +11,8 @@ export async function pollServices(box, network, signal) {
   const services = await get("services", signal);
   const rows = services.slice(0, MAX_ROWS).map(({ topic, workers }) => {
     const names = workers.map(id => network.peers.get(id)?.name ?? id.slice(0, 8));
-    const cells = [topic === null ? make("i", "", "any other topic") : line(topic, Infinity) || '""', formatNames(names, 8)];
+    const title = topic === null ? make("i", "", "any other topic") : line(topic, Infinity) || '""';
+    const cells = [title, formatNames(names, 8)];
     return make("tr", "", ...cells.map(content => make("td", "theirs", content)));
   });
   const caption = services.length > MAX_ROWS ? `The first ${MAX_ROWS} topics` : "Topics on which peers answer requests";

@@ -34,7 +34,7 @@ export function make(tag, className, ...content) {
   return element;
 }
 
-/** Make `elements` the children of `parent`. Those that remain are not touched, so they keep the focus and selection. */
+/** Make `elements` the children of `parent`. Those that remain keep the focus and any selected text. */
 export function showInOrder(parent, elements) {
   const wanted = new Set(elements);
   for (const child of [...parent.children]) if (!wanted.has(child)) child.remove();
