@@ -41,7 +41,7 @@ export class Receipts {
     const absent = offline ? `; ${formatInteger(offline)} more ${offline > 1 ? "were" : "was"} offline` : "";
     if (isComplete(receipt)) return `delivered to ${plural(has, "peer")}${absent}`;
     const count = of ? `${formatInteger(has)} of ${plural(of, "peer")}` : "no peer";
-    return `delivered to ${count} as of ${clock(countedAt)}${of ? absent : ""}`;
+    return `delivered to ${count} as of ${clock(countedAt)}${absent}`;
   }
 
   /** Give a turn to the broadcast that has waited longest, or to the newest. Return the seconds until the next call. */
@@ -66,6 +66,7 @@ export class Receipts {
     // Each turn counts from zero.
     Object.assign(receipt, { has: Math.max(has, receipt.has), of: Math.max(of, receipt.of), countedAt: now() });
     for (const peer of peers) receipt.confirmed.add(peer);
+    if (!of) receipt.offline = 0; // without any recipient, the peer counts those that come later
     if (!waiting) receipt.due = Number.MAX_VALUE;
     this.onChange(receipt.id);
   }
