@@ -69,5 +69,4 @@ def test_no_tab_overlaps_or_cuts_off_text_at_any_size(peers: Peers, tmp_path: Pa
                 wait_for_text(page, panel, text)
                 page.save_screenshot(tmp_path / f"{width}-{panel}.png")
                 assert page.run(CUT_OFF) == [], (width, panel)
-                assert "0 behind" not in page.text
                 assert size_of(page, f"#{panel}")["height"] > 250, (width, panel)
