@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.contrib.fakes import in_loop, settled
+from twisted_p2p.contrib import mailboxes
 from twisted_p2p.contrib.mailboxes import Mailboxes
 
 
@@ -17,7 +21,8 @@ class Limits:
 
 class MailboxTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.clock = Clock()
+        self.clock, self.warnings = Clock(), []
+        self.patch(mailboxes, "warn", lambda text, *values: self.warnings.append(text % values))
         self.mailboxes = Mailboxes(Limits(), self.clock.seconds)
 
     def take(self, channel: str) -> bytes:
@@ -39,6 +44,48 @@ class MailboxTests(SynchronousTestCase):
             self.assertEqual([message for _, message in queue], [b"second"])
             self.mailboxes.clear()
         self.assertEqual(self.mailboxes.count("a"), 0)
+
+    def test_message_waits_for_a_busy_consumer_for_up_to_an_hour(self) -> None:
+        for seconds, count in (3_599, 1), (3_600, 0):
+            self.mailboxes.clear()
+            self.mailboxes.put("a!b", b"first")
+            self.take("a!b")
+            self.mailboxes.put("a!b", b"second")
+            self.clock.advance(seconds)
+            self.mailboxes.put("other", b"sweeps")
+            self.assertEqual(self.mailboxes.count("a!b"), count)
+        self.assertEqual(self.mailboxes._busy, {})
+
+    @in_loop
+    async def test_message_waits_for_a_consumer_whose_event_loop_is_blocked(self) -> None:
+        taking = await settled(self.mailboxes.take("a!b"))
+        self.mailboxes.put("a!b", b"first")
+        self.clock.advance(10)
+        self.assertEqual((await settled(taking)).result(), b"first")
+
+    @in_loop
+    async def test_messages_of_a_consumer_that_has_ended_expire_silently(self) -> None:
+        taking = await settled(self.mailboxes.take("a!b"))
+        self.mailboxes.put("a!b", b"first")
+        taking.cancel()
+        await settled(asyncio.sleep(0))
+        self.clock.advance(2)
+        self.assertEqual((self.mailboxes.count("a!b"), self.warnings), (0, []))
+
+    def test_expiry_in_a_named_channel_is_logged(self) -> None:
+        self.mailboxes.put("a", b"first")
+        self.take("a")
+        self.mailboxes.put("a", b"second")
+        self.clock.advance(2)
+        self.assertEqual((self.mailboxes.count("a"), len(self.warnings)), (0, 1))
+
+    def test_adopted_message_expires_behind_a_newer_one(self) -> None:
+        self.mailboxes.limits.get_capacity = lambda _: 2
+        self.mailboxes.put("a", b"own")
+        self.mailboxes.adopt("a", b"adopted", 1)
+        self.clock.advance(1)
+        with self.mailboxes.borrow("a") as queue:
+            self.assertEqual(([message for _, message in queue], len(self.warnings)), ([b"own"], 1))
 
     def test_expired_message_is_not_borrowed(self) -> None:
         self.mailboxes.put("a", b"old")

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p import AskError, Gap, InvalidMessage, Message, Node, P2PError, verify
+from twisted_p2p import AskError, Gap, InvalidMessage, Message, Node, NotJSON, P2PError, verify
 from twisted_p2p.cli.formatting import TerminalColours, status_lines
 from twisted_p2p.net.log_limits import MAX_LINES
 from twisted_p2p.testing import MemoryNetwork
@@ -66,9 +66,9 @@ class OwnBroadcastTests(PairCase):
         self.send((1, 2))
         self.assertEqual((seen[0][0], seen[1:]), ([1, 2], [seen[0]]))
 
-    def test_value_that_receivers_cannot_decode_raises_invalid_message(self) -> None:
+    def test_value_that_receivers_cannot_decode_is_refused(self) -> None:
         self.bob.validate(lambda message: True)
-        self.assertRaises(InvalidMessage, self.bob.broadcast, -(10**4299))
+        self.assertRaises(NotJSON, self.bob.broadcast, -(10**4299))
 
     def test_validator_that_changes_the_value_does_not_get_an_honest_sender_banned(self) -> None:
         for node in (self.alice, self.bob):

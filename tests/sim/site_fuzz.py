@@ -232,7 +232,7 @@ class Player:
         return any(each.ended_at is None for each in jobs) or is_waiting
 
     def is_holding(self) -> bool:
-        held = (each for each in self.site.sends if site_model.was_held(each) and not each.sender.is_exiting)
+        held = (each for each in self.site.sends if site_model.was_held(each) and not each.holders[-1][1].is_exiting)
         return any(not each.arrivals and self.site.now < each.returned_at + SETTLE_LIMIT for each in held)
 
     def is_sending(self) -> bool:
@@ -250,6 +250,7 @@ def play(plan: FaultPlan, version: str = CHECKOUT) -> FuzzResult:
         happened.update(f"the guide's row '{each.row.value}'" for each in differences if each.row)
         happened["no faults"], happened["hours"] = not player.has_faults, player.busy_until - START_TIME > 3600
         happened["two hosts"], happened["advertise"] = site.has_seeds, site.advertises
+        happened["a keeper"] = any(each.keepers for each in site.sends)
         happened["a wrong clock"] = site.has_seeds and any(site.clock_errors)
         happened.update(f"processes of {each.version}" for each in site.processes if each.version != CHECKOUT)
     return FuzzResult(plan, violations, happened, site.events)

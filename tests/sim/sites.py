@@ -19,6 +19,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import attrs
+from msgspec import msgpack
 from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
@@ -291,7 +292,8 @@ class _SimNetwork:
         self.node.on_direct(handler, topic)
 
     def remove_callback(self, handler):
-        """Do nothing: a reader stops only when the garbage collector closes the coroutine of an ended process."""
+        if self._process.ended_at is None:  # Otherwise the garbage collector is closing a reader's coroutine.
+            self.node.remove_callback(handler)
 
     def ask_any(self, *arguments, **keywords):
         return self.call(lambda: self.node.ask_any(*arguments, **keywords)).result()
@@ -334,6 +336,12 @@ class Send:
     is_linked: bool = False
     is_refused: bool = False
     arrivals: dict[Process, float] = attrs.field(factory=dict)
+    keepers: list[tuple[float, Process]] = attrs.field(factory=list)
+
+    @property
+    def holders(self):
+        """The processes that have held this task in turn, each after the time at which it began to."""
+        return [(self.returned_at, self.sender), *self.keepers]
 
     def __str__(self):
         return f"call {self.number} ({self.call.value}) of {self.sender} at {self.began_at - START_TIME:.2f} s"
@@ -356,6 +364,7 @@ class Process:
         self.world, self.name, self.host, self.version = world, name, host, version
         self.started_at, self.ready_at, self.ended_at = world.now, None, None
         self.opened_at = self.reading_at = self.exiting_at = None
+        self.runs_exit_hooks = False
         self.was_killed, self.dials, self.exit_hooks = False, 0, []
         self.received, self.warnings, self.linked_at, self.stalls, self.executors = [], [], [], [], []
         self.peer = self.network = self.channel = None
@@ -509,7 +518,7 @@ class Process:
             self.callLater(0, self.kill)
 
         if not self.is_exiting:
-            self.exiting_at = self.world.now
+            self.exiting_at, self.runs_exit_hooks = self.world.now, True
             self.lifecycle.submit(lambda: _TurnExecutor(self).submit(stop))  # A hook may wait for that thread.
 
     def kill(self):
@@ -586,6 +595,13 @@ class Site(VersionedWorld):
             self.current.warn(text % values)
 
         process_peer, site_node, channels, mailboxes = adapters_of(version)
+
+        class RecordingMailboxes(mailboxes.Mailboxes):
+            def adopt(inner, channel, message, lifetime):
+                if is_adopted := super().adopt(channel, message, lifetime):
+                    self.sends[msgpack.decode(message)["number"]].keepers.append((self.now, self.current))
+                return is_adopted
+
         loop_calls = {
             "wrap_future": lambda future: self.current.wait(future),
             "sleep": lambda seconds: self.current.sleep(seconds),
@@ -599,7 +615,7 @@ class Site(VersionedWorld):
             replace(channels, ThreadPoolExecutor=lambda *_: _TurnExecutor(self.current), time=clock, **shared),
             replace(channels, call_at_exit=lambda hook, *_: self.current.call_at_exit(hook)),
             replace(channels, peer_for=lambda _: self.current.adapter),
-            replace(channels, Mailboxes=partial(mailboxes.Mailboxes, seconds=clock.monotonic)),
+            replace(channels, Mailboxes=partial(RecordingMailboxes, seconds=clock.monotonic)),
             replace(mailboxes, **shared),
             replace(site_node, Network=make_network, always_use_standard_log=lambda: None),
             replace(site_node, thread_of=lambda network: network, lifecycle_of=lambda network: network),

@@ -105,6 +105,29 @@ class PublishingTests(NetworkCase):
         later.get(timeout=THREAD_TIMEOUT)
         self.assertEqual({future.result(THREAD_TIMEOUT) for future, _ in waiting}, {None})
 
+    def post(self, count: int) -> None:
+        """Post messages to a node that does not accept them yet."""
+        self.peer.start()
+        self.node.accepts = False
+        for number in range(count):
+            self.node_thread.publishing.post(self.node.prepare(f"{number}"))
+
+    def test_stop_sends_the_blocked_messages_of_calls_that_have_returned(self) -> None:
+        self.post(3 * UNACCEPTED_MAX)
+        node = self.node
+        self.peer.stop()
+        got = [each for _ in range(node.batches.qsize()) for each in node.batches.get()[0]]
+        self.assertEqual(got, [b"%d" % number for number in range(3 * UNACCEPTED_MAX)])
+
+    def test_log_error_counts_the_blocked_messages_of_calls_that_have_returned(self) -> None:
+        self.post(UNACCEPTED_MAX + 5)
+        refused = 0
+        while refused < UNACCEPTED_MAX + 5:
+            messages, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT)
+            refused += len(messages)
+            self.in_reactor(lambda accepted=accepted: accepted.errback(LogError("The disk is full.")))
+        self.assertIn(f"not broadcast: {refused}.", str(self.assertRaises(LogError, self.peer.stop)))
+
     def test_cancelled_blocked_broadcast_is_not_sent_and_blocks_no_other(self) -> None:
         result = self.fill(1, UNACCEPTED_MAX)
         result.get(timeout=THREAD_TIMEOUT)

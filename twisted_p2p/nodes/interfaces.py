@@ -56,7 +56,7 @@ class LocalNode(Protocol):
     def on_change(self, callback: Callable[[Changed], object]) -> None:
         """Subscribe to membership changes."""
 
-    def prepare(self, value: Any, topic: str = "") -> Prepared:
+    def prepare(self, value: Any, topic: str = "", validates: bool = True) -> Prepared:
         """Encode a value as a message."""
 
     def broadcast_prepared(self, messages: Sequence[Prepared]) -> Deferred[None]:

@@ -44,6 +44,13 @@ class SubclassTests(ValueTestCase):
         restored = restore(sent(Reading(STAMP)), Reading).at
         self.assertEqual((restored, type(restored)), (WHEN, datetime.datetime))
 
+    def test_nanoseconds_are_refused(self) -> None:
+        stamp = Timestamp.fromisoformat(WHEN.isoformat())
+        stamp.nanosecond = 0
+        self.assertEqual(sent(Reading(stamp)), sent(Reading(WHEN)))
+        stamp.nanosecond = 1
+        self.assertIn("floor", str(self.assertRaises(NotJSON, sent, Reading(stamp))))
+
     def test_naive_value_and_both_offsets_of_a_repeated_hour_are_kept(self) -> None:
         for zone, fold, offset in (None, 0, ""), (RepeatedHour(), 0, "+02:00"), (RepeatedHour(), 1, "+01:00"):
             at = Timestamp(2020, 10, 25, 2, 30, tzinfo=zone, fold=fold)

@@ -289,10 +289,18 @@ class DecodeTests(SynchronousTestCase):
         self.assertEqual(decode(bundle(part(b'"\\ud800"'))), [])
 
     def test_integers_beyond_64_bits_arrive_unchanged(self) -> None:
-        for value in (2**53 + 1, 2**64 - 1, 2**64, -(2**63) - 1, 10**30):
+        for value in (2**53 + 1, 2**64 - 1, 2**64, -(2**63) - 1, 195 * 10**17, 10**30, 10**4299, -(10**4298)):
             [message] = decode(bundle(encoded([value])))
             self.assertEqual(message.message, [value])
             self.assertIs(type(message.message[0]), int)
+
+    def test_integer_that_no_peer_can_decode_is_refused_at_any_position(self) -> None:
+        for padding in 0, 1, 2_140, 2_150:
+            self.assertIn("4,300", str(self.assertRaises(NotJSON, encoded, ["x" * padding, -(10**4299)])))
+
+    def test_long_run_of_digits_in_text_arrives(self) -> None:
+        [message] = decode(bundle(encoded("1" * 9_000)))
+        self.assertEqual(message.message, "1" * 9_000)
 
     def test_numbers_that_overflow_to_infinity_are_skipped(self) -> None:
         for message in decode(bundle(part(b"1e308"), part(b"-1e400"), part(b"[1e999]"))):

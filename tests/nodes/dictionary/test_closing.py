@@ -86,6 +86,6 @@ class ClosingTests(SynchronousTestCase):
         self.network.settle()
         for depth in (200, 201):
             value = b'["%d",1,%b]' % (depth, b"[" * depth + b"]" * depth)
-            other.broadcast_prepared([other.prepare(None, "p2p.dictionary.d")._replace(value=value)])
+            other.broadcast_prepared([other.prepare(None, "p2p.dictionary.d", validates=False)._replace(value=value)])
         self.network.settle()
         self.assertEqual([*self.fetch()], ["200", "ann"])

@@ -29,6 +29,9 @@ class HostileCase(SynchronousTestCase):
         self.play = DictionaryCluster(2)
         self.honest, self.liar = self.play.nodes
 
+    def write(self, value):
+        self.liar.broadcast_prepared([self.liar.prepare(value, TOPIC, validates=False)])
+
     def ask(self, request):
         return self.play.network.result(self.liar.ask(self.honest.peer, request, TOPIC))
 
@@ -36,11 +39,15 @@ class HostileCase(SynchronousTestCase):
 class HostileTests(HostileCase):
     """Peer 0 is honest, and peer 1 violates the protocol."""
 
+    def test_broadcast_refuses_the_topic_of_a_dictionary(self):
+        self.assertIn("reserved", str(self.assertRaises(ValueError, self.liar.broadcast, 1, TOPIC)))
+        self.assertRaises(ValueError, self.liar.broadcast_all, [1], TOPIC)
+
     def test_invalid_broadcasts_are_ignored(self):
         bad = (1, "ab", [], [1], ["k"], ["k", "x", 1], ["k", -1, 1], ["k", 2**60, 1], ["k", True, 1], [["k"], 1, 1])
         for value in (*bad, ["k" * 2_000, 1, 1], ["", 1, 1], ["k", 1.5, 1], ["k", 1, "x" * 70_000], {"k": 1}):
-            self.liar.broadcast(value, TOPIC)
-        self.liar.broadcast(["good", 1, 2, "of a later version"], TOPIC)
+            self.write(value)
+        self.write(["good", 1, 2, "of a later version"])
         self.play.network.settle()
         self.assertEqual(dict(self.play[0]), {"good": 2})
         self.assertEqual(len(self.play.entries(0)), 1)
@@ -73,7 +80,7 @@ class HostileTests(HostileCase):
 
     def test_key_with_the_maximum_timestamp_raises_key_locked(self):
         """Other keys remain writable."""
-        self.liar.broadcast(["a", MAX_STAMP, 2], TOPIC)
+        self.write(["a", MAX_STAMP, 2])
         self.play.network.settle()
         for _ in range(2):
             with self.assertRaises(KeyLocked):

@@ -98,7 +98,9 @@ class DiskTests(KeepingCase):
     def test_older_write_does_not_replace_a_stored_one(self):
         self.write(ann="new")
         node = self.join()
-        node.broadcast_prepared([node.prepare(None, "p2p.dictionary.d")._replace(value=b'["ann",1,"old"]')])
+        node.broadcast_prepared(
+            [node.prepare(None, "p2p.dictionary.d", validates=False)._replace(value=b'["ann",1,"old"]')]
+        )
         self.expire()
         self.assertEqual(self.read(), ({"ann": "new"}, {}))
 

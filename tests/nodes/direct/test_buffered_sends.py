@@ -340,6 +340,8 @@ class AdviceTests(SendCase):
         self.assertIn("concurrency", self.error_of(NoAnswer, second))
         self.assertNotIn("concurrency", self.error_of(NoAnswer, first))
 
-    def test_ping_timeout_names_the_gil(self):
+    def test_ping_timeout_names_a_machine_that_is_off_first(self):
         self.network.freeze(self.bob)
-        self.assertIn("GIL", self.error_of(PeerLost, self.ann.ask(self.bob.peer, 0)))
+        self.assertIn(
+            "does not respond. Its machine may be off", self.error_of(PeerLost, self.ann.ask(self.bob.peer, 0))
+        )

@@ -10,6 +10,7 @@ from twisted.internet.testing import StringTransport
 from tests.core.trunks.test_tunnel_channel import ChannelCase
 from twisted_p2p.core.trunks.trunk import FrameType, Reset
 from twisted_p2p.core.trunks.tunnel_channel import MAX_WINDOW
+from twisted_p2p.nodes.tunnels.drain import READ_AHEAD, STOP_TIMEOUT, TunnelDrain
 from twisted_p2p.nodes.tunnels.splice import Splice
 
 RESET = FrameType.CLOSE, 1, Reset.PROGRAM
@@ -75,6 +76,25 @@ class SpliceTests(ChannelCase):
         self.assertEqual((self.socket.value(), self.socket.resets_on_close), (b"onetwo", True))
         splice.resumeProducing()
         self.assertEqual((self.socket.has_sent_fin, self.socket.resets_on_close), (True, False))
+
+    def test_read_ahead_overrides_backpressure_up_to_its_size(self):
+        splice = self.splice()
+        splice.dataReceived(bytes(2 * MAX_WINDOW))
+        self.assertEqual(self.socket.producerState, "paused")
+        splice.begin_read_ahead(10)
+        splice.dataReceived(bytes(9))
+        self.assertEqual(self.socket.producerState, "producing")
+        splice.dataReceived(bytes(2))
+        splice.begin_read_ahead(10)
+        self.assertEqual(self.socket.producerState, "paused")
+
+    def test_drain_awaits_a_program_beyond_its_timeout_only_if_its_socket_is_empty(self):
+        splice = self.splice()
+        splice.dataReceived(bytes(2 * MAX_WINDOW))
+        drain = TunnelDrain((), [splice], lambda _: False, 0.0)
+        self.assertEqual([drain.update(0.0), drain.update(STOP_TIMEOUT)], [True, True])
+        splice.dataReceived(bytes(READ_AHEAD))
+        self.assertEqual([drain.update(1.0), drain.update(STOP_TIMEOUT)], [True, False])
 
     def test_queued_delivery_fits_into_one_system_call(self):
         splice = self.splice()

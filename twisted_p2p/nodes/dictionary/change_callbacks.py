@@ -96,8 +96,9 @@ class ChangeQueue:
         self._schedule_delivery()
         return None
 
-    def _call(self, change: Change) -> None:
+    def _call(self, change: Change) -> object:
         self._result = self.callback(change)
+        return self._result
 
     async def _wait(self, result: Awaitable[Any]) -> None:
         try:
