@@ -15,7 +15,7 @@ import pytest
 from tests.live.manual.live_recipes import shown
 from tests.live.processes import ROOT, Host, Peers, twisted_command
 from twisted_p2p.cli.entrypoint import make_parser
-from twisted_p2p.nodes.tunnels.manager import STOP_TIMEOUT
+from twisted_p2p.nodes.tunnels.drain import STALL_TIMEOUT
 from twisted_p2p.run.archive_command import ArchiveOptions
 from twisted_p2p.run.options import Options
 
@@ -50,7 +50,7 @@ def unit(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
 
 
 def test_unit_outlasts_a_stop_that_waits_for_tunnel_data() -> None:
-    assert float(*setting("TimeoutStopSec")) >= 2 * (STOP_TIMEOUT + 5)
+    assert float(*setting("TimeoutStopSec")) >= 2 * (STALL_TIMEOUT + 5)
 
 
 def test_unit_restarts_without_limit_after_a_failure_or_early_sighup() -> None:
