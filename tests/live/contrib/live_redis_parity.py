@@ -251,14 +251,23 @@ async def test_named_channel_keeps_a_message_for_a_later_reader(make_layer):
 
 @nightly
 @in_loop
-async def test_only_redis_keeps_a_message_for_a_consumer_that_is_busy_beyond_the_expiry(make_layer, redis):
+async def test_message_waits_for_a_consumer_that_is_busy_beyond_the_expiry(make_layer):
     layer = make_layer(expiry=3)
     busy, idle = await member(layer, "room"), await member(layer, "room")
+    await layer.send(busy, {})
+    await layer.receive(busy)
     await layer.group_send("room", {"is_early": True})
     await layer.receive(idle)
     await asyncio.sleep(3.1)
     await layer.send(busy, {"is_early": False})
-    assert await layer.receive(busy) == {"is_early": bool(redis)}
+    assert await layer.receive(busy) == {"is_early": True}
+
+
+def test_tasks_of_a_job_that_has_exited_reach_a_later_reader(peers, redis):
+    site = Site(peers, "channels", redis)
+    site.start("wait(adapter().new_channel()); print('ready'); input()").wait_output("ready")
+    site.run("for value in 0, 1: wait(adapter().send('tasks', {'value': value}))")
+    site.start("print('got', [wait(adapter().receive('tasks'))['value'] for _ in range(2)])").wait_output("got [0, 1]")
 
 
 @pytest.mark.parametrize("end", ["", "close(); os._exit(0)", "import atexit; atexit.register(close)"])
