@@ -337,6 +337,24 @@ def test_exit_delivers_what_was_written_and_a_kill_is_a_reset(ann, peers):
     assert results.get(timeout=TIMEOUT) == "reset"
 
 
+def test_exit_waits_for_an_upload_beyond_the_timeouts_of_the_drain_and_the_stop(ann, peers):
+    accepted = queue.Queue()
+    ann.serve_tunnel("in", lambda sock, peer: accepted.put(sock.dup()), allow=lambda peer: True)
+    code = (
+        "from twisted_p2p.nodes.tunnels import drain; from twisted_p2p.threaded import node_thread; "
+        "drain.WRITE_PERIOD, drain.STOP_TIMEOUT, node_thread.STOP_TIMEOUT = 2, 3, 1; "
+        f"sock = peer.open_tunnel({ann.id!r}, 'in'); sock.setblocking(False); size = 0; import select\n"
+        "while select.select([], [sock], [], 1)[1]: size += sock.send(bytes(65_536))\n"
+        "print(size); sock.close()"
+    )
+    remote = peers.process(sys.executable, "-c", REMOTE, str(ann.port), code)
+    with accepted.get(timeout=TIMEOUT) as server:
+        remote.wait_output("Waiting until the data")
+        assert len(read_all(server)) == int(remote.stdout.split()[-1])
+    assert remote.wait_end() == 0
+    assert "did not stop" not in remote.stderr
+
+
 def test_killed_peer_resets_the_clients_of_its_forward(ann, peers):
     ann.serve_tunnel("hello", lambda sock, peer: (sock.sendall(b"hi"), sock.recv(1)), allow=lambda peer: True)
     code = f"peer.forward_tunnel({ann.id!r}, 'hello', {(port := free_port())}); print('ready'); input()"

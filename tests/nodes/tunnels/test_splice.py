@@ -93,8 +93,14 @@ class SpliceTests(ChannelCase):
         splice.dataReceived(bytes(2 * MAX_WINDOW))
         drain = TunnelDrain((), [splice], lambda _: False, 0.0)
         self.assertEqual([drain.update(0.0), drain.update(STOP_TIMEOUT)], [True, True])
+        splice.dataReceived(bytes(10_000_000))  # as much as Linux buffers
+        self.assertEqual([drain.update(1.0), drain.update(STOP_TIMEOUT)], [True, True])
         splice.dataReceived(bytes(READ_AHEAD))
         self.assertEqual([drain.update(1.0), drain.update(STOP_TIMEOUT)], [True, False])
+
+    def test_idle_connection_does_not_extend_a_drain(self):
+        drain = TunnelDrain((), [self.splice()], lambda _: False, 0.0)
+        self.assertEqual([drain.update(0.0), drain.update(STOP_TIMEOUT)], [True, False])
 
     def test_queued_delivery_fits_into_one_system_call(self):
         splice = self.splice()
