@@ -95,7 +95,7 @@ def test_archive_stores_a_message_which_its_export_history_and_restored_backup_h
     started(machine.start_program(program), "orders tea\n").stop()
 
     guide.skip_to("## Backups and disk usage")
-    machine.run(guide.step(".backup"))
+    machine.run(guide.step("VACUUM INTO"))
     assert machine.run(guide.step("count(*)")) == "2\n"
     for process in peer, archive:
         process.stop(signal.SIGINT)

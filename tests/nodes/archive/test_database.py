@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import re
 import sqlite3
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
-from unittest import skipUnless
+from unittest import mock, skipUnless
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -254,6 +255,12 @@ class DatabaseTests(SynchronousTestCase):
             each._connection.close()
         self.assertEqual(reconnecting.add([bundle(1, "one")]), 1)
         self.assertRaises(DatabaseUnavailable, self.database.is_new)
+
+    def test_file_system_without_shared_memory_is_named_but_lack_of_memory_is_not(self) -> None:
+        with mock.patch("mmap.mmap", side_effect=OSError(errno.ENODEV, "No such device")):
+            self.assertRaisesRegex(WrongDatabase, "without shared memory", sqlite_driver(self.path).connect)
+        with mock.patch("mmap.mmap", side_effect=OSError(errno.ENOMEM, "Out of memory")):
+            sqlite_driver(self.path).connect().close()
 
     def test_unavailable_database_is_retried_at_the_next_call(self) -> None:
         folder = Path(self.mktemp())

@@ -35,6 +35,7 @@ class FileTestCase(SynchronousTestCase):
         self.data = os.urandom(5 * MIN_PIECE_SIZE + 1_000)
         self.film = Path(self.mktemp())
         self.film.write_bytes(self.data)
+        self.film.chmod(0o644)
 
     def share(self, name: str | None = "film.mkv") -> dict[str, Any]:
         descriptor: dict[str, Any] = self.network.result(self.alice.share(self.film, name))
@@ -311,6 +312,7 @@ class RestartTests(RestartCase):
     """A node is killed, and restarts with its persisted offers."""
 
     def test_shared_and_fetched_files_are_offered_after_a_restart_but_unshared_ones_are_not(self) -> None:
+        self.film.chmod(0o600)
         node, theirs = self.start(), self.share()
         fetched = self.network.result(node.fetch(theirs, self.folder))
         own = [self.network.result(node.share(path)) for path in (__file__, os.__file__)]

@@ -14,6 +14,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
 from twisted_p2p.nodes.archive.schema import DATABASE_TIMEOUT
+from twisted_p2p.store.user_files import open_user_file
 
 _URL = re.compile(r"\w+://(?:(?P<user>[^@/]*)@)?(?P<location>[^?]*)")
 """Splits a URL as libpq does. Unlike in urllib, the user part ends at the first @, and may contain ? and #."""
@@ -86,7 +87,8 @@ def _credential_copy(passfile: str | None) -> Iterator[str | None]:
         return
     try:
         with tempfile.NamedTemporaryFile(prefix="p2p-pgpass-") as copy:
-            copy.write(Path(passfile).read_bytes())
+            with open_user_file(passfile) as file:
+                copy.write(file.read())
             copy.flush()
             yield copy.name
     except OSError as error:
