@@ -60,6 +60,19 @@ class PostponedSwitchTests(OutageCase):
         self.interrupt(self.bob, self.share(), self.target)
         self.assertEqual(read_files(self.target), self.old)
 
+    def test_rename_waits(self) -> None:
+        (self.source / "a.txt").rename(self.source / "b.txt")
+        write_tree(self.source, {"newer": NEWER})
+        self.interrupt(self.bob, self.share(), self.target)
+        self.assertEqual(read_files(self.target)["a.txt"], b"first")
+
+    def test_file_that_the_holder_of_an_id_denies_delays_no_other(self) -> None:
+        write_tree(self.source, {"a.txt": b"second", "large": NEWER})
+        folder = self.share()["folder"]
+        (self.source / "large").unlink()
+        self.assertRaises(FolderIncomplete, self.fetch, folder)
+        self.assertEqual(read_files(self.target), self.old | {"a.txt": b"second"})
+
     def test_file_that_a_live_publisher_denies_delays_no_other(self) -> None:
         write_tree(self.source, {"a.txt": b"second", "large": NEWER})
         folder = self.share()
@@ -85,6 +98,14 @@ class TightDiskTests(OutageCase):
         with self.disks.enforced():
             self.assertRaises(FileError, self.fetch, self.folder, delete=True)
         self.assertEqual(read_files(self.target), self.old)
+
+    def test_whole_copy_on_the_same_peer_allows_the_deletion(self) -> None:
+        self.network.result(self.bob.fetch(self.folder, self.root / "other"))
+        self.network.kill(self.ann)
+        self.network.advance(60)
+        with self.disks.enforced():
+            self.fetch(self.folder, delete=True)
+        self.assert_equal_trees()
 
     def test_whole_copy_of_a_follower_allows_the_deletion(self) -> None:
         self.network.result(self.eve.fetch(self.folder, self.root / "eve"))
