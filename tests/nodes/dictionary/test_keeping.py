@@ -393,7 +393,7 @@ class MemoryTests(KeepingCase):
 
     def test_unreadable_bundle_has_no_writes_while_a_dictionary_is_open(self):
         bundle = Bundle("a" * 64, 1, 1, b'["p2p.dictionary.d"]', 1, False)
-        self.assertEqual(log_follower.writes_by_topic([bundle], {"p2p.dictionary.d"}), {})
+        self.assertEqual(log_follower.writes_by_topic([bundle], lambda topic: False), {})
 
     def test_one_expired_write_among_many_is_reported(self):
         keys = dict.fromkeys((f"key {number}" for number in range(100)), 1)

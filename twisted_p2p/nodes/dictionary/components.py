@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+from bisect import bisect_right
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.nodes.dictionary.keeper import DictionaryKeeper
+from twisted_p2p.core.actions import cursor_after
+from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.dictionary.log_follower import LogFollower
+from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import DictionaryRounds
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
@@ -28,9 +32,8 @@ class LoadedDictionary:
         was_borrowed: whether a request has used it since the latest turn of anti-entropy.
     """
 
-    def __init__(
-        self, replica: Replica, neighbours: NeighbourWait, follower: LogFollower, keeper: DictionaryKeeper
-    ) -> None:
+    def __init__(self, replica: Replica, neighbours: NeighbourWait, follower: LogFollower, indexer: LogIndexer) -> None:
+        self._indexer, keeper = indexer, indexer.load_keeper()
         self.replica, self.server, self._follower = replica, DictionaryServer(replica), follower
         self.server.repairs = keeper.repairs
         self._keeper = keeper
@@ -57,11 +60,35 @@ class LoadedDictionary:
         return found
 
     def _load(self) -> Generator[None, None, None]:
+        before = self._indexed_until()  # the load may miss what the keeper stores meanwhile
         yield from self.replica.loading
-        yield from self._follower.replay(self.replica)
+        indexed = 0 if self.replica.is_unread else min(before, self._indexed_until())  # the load may find damage
+        yield from self._follower.replay(self.replica, self._skipping(indexed))
         self.is_loaded = True
         if not self.replica.is_ended():
+            if self.replica.is_handed_over:
+                self.replica.save()  # from now on, the stored cursor alone tells what the store has
             self._keeper.followed.add(self.replica.name)
+
+    def _indexed_until(self) -> int:
+        with contextlib.suppress(DataDirError):  # the replica reports the store's errors
+            return self._indexer.indexed_until()
+        return 0
+
+    def _skipping(self, indexed: int) -> Callable[[int], int]:
+        """Return the function with which a replay passes over the log entries that add nothing to the store."""
+        try:
+            numbers = self._keeper.unstored_entries(self.replica.name, self.replica.is_handed_over)
+        except DataDirError:
+            numbers = None
+
+        def skip(last: int) -> int:
+            if numbers is None or last >= indexed:
+                return last
+            index = bisect_right(numbers, last)
+            return indexed if index == len(numbers) else min(indexed, numbers[index] - 1)
+
+        return skip
 
     def load(self) -> None:
         """Read the stored entries, and replay the log."""
@@ -107,5 +134,6 @@ class LoadedDictionary:
         self.end_gap()
         self._loading.close()
         self._follower.remove(self.replica)
-        self.replica.close(reason, save)
+        is_current = self.replica.cursor >= cursor_after(self.replica.node.shell.core.log.last)
+        self.replica.close(reason, save, is_current and self.is_loaded)
         self.rounds.end()

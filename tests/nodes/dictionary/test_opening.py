@@ -1,0 +1,125 @@
+"""Opening a dictionary reads only the part of the log that the store may lack, and still has every write."""
+
+import attrs
+
+from tests.nodes.dictionary.test_durability import failing
+from tests.nodes.dictionary.test_keeping import KeepingCase
+from twisted_p2p import LAN, DataDirError
+from twisted_p2p.nodes.dictionary import keeper, log_follower
+from twisted_p2p.nodes.dictionary.log_follower import LogFollower
+from twisted_p2p.nodes.dictionary.lww_map import part_of
+from twisted_p2p.store.dictionary_db import DictionaryDatabase
+
+
+class OpeningCase(KeepingCase):
+    """The writers have left, so the server has only its own store and log."""
+
+    config = LAN
+
+    def open(self, name="d"):
+        """Return what a dictionary has as soon as it is open, and the number of log entries that this has read."""
+        batches, read_batch = [], log_follower.read_batch
+        patch = self.patch(log_follower, "read_batch", lambda *given: batches.append(read_batch(*given)) or batches[-1])
+        content = dict(self.server.dictionary(name))
+        patch.restore()
+        return content, sum(batch.count for batch in batches)
+
+    def restart(self, is_killed=False):
+        if is_killed:
+            self.network.kill(self.server)
+        else:
+            self.network.result(self.server.stopService())
+        self.server = self.network.restart(self.server)
+
+    def fail_to_store(self, method):
+        self.addCleanup(self.flushLoggedErrors)
+        return self.patch(DictionaryDatabase, method, failing(DataDirError("The disk is full.")))
+
+
+class StoredTests(OpeningCase):
+    def test_new_and_never_opened_dictionaries_read_no_log(self):
+        self.write(ann=1)
+        self.write("other", bob=2)
+        self.assertEqual([self.open("new"), self.open()], [({}, 0), ({"ann": 1}, 0)])
+
+    def test_dictionary_that_is_opened_right_after_the_start_reads_no_log(self):
+        self.write(ann=1)
+        self.restart()
+        self.assertEqual(self.open(), ({"ann": 1}, 0))
+
+    def test_closed_dictionary_reads_no_log_in_this_run_or_a_later_one(self):
+        self.write(ann=1)
+        self.server.dictionary("d").close()
+        self.write(bob=2)
+        self.assertEqual(self.open(), ({"ann": 1, "bob": 2}, 0))
+        self.restart()
+        self.network.advance(1)
+        self.write(eve=3)
+        self.restart()
+        self.assertEqual(self.open(), ({"ann": 1, "bob": 2, "eve": 3}, 0))
+
+    def test_writes_that_an_open_dictionary_had_not_stored_at_a_crash_are_replayed(self):
+        self.write(ann=1)
+        self.server.dictionary("d").close()
+        self.server.dictionary("d")
+        lagging = self.patch(LogFollower, "_read", lambda follower: setattr(follower, "_is_failing", True))
+        self.write(bob=2)
+        self.write("other", eve=3)
+        self.network.advance(1)
+        self.network.kill(self.server)
+        lagging.restore()
+        self.server = self.network.restart(self.server)
+        self.assertEqual(self.open()[0], {"ann": 1, "bob": 2})
+
+    def test_dictionary_that_is_closed_while_it_lags_is_replayed(self):
+        self.write(ann=1)
+        shared = self.server.dictionary("d")
+        lagging = self.patch(LogFollower, "_read", lambda follower: setattr(follower, "_is_failing", True))
+        self.write(bob=2)
+        shared.close()
+        lagging.restore()
+        self.assertEqual(self.open()[0], {"ann": 1, "bob": 2})
+
+    def test_writes_that_a_full_disk_has_refused_are_replayed(self):
+        self.write(ann=1)
+        self.network.advance(1)
+        self.fail_to_store("keeping")
+        self.write(bob=2)
+        self.assertEqual(self.open()[0], {"ann": 1, "bob": 2})
+
+    def test_unreadable_store_is_replaced_by_the_log(self):
+        self.write(ann=1)
+        self.fail_to_store("read")
+        self.assertEqual(self.open()[0], {"ann": 1})
+
+    def test_removed_dictionary_is_replayed(self):
+        self.write(ann=1)
+        self.server.dictionary("d").remove()
+        self.assertEqual(self.open()[0], {"ann": 1})
+
+    def test_dropped_and_forgotten_dictionaries_are_replayed(self):
+        self.patch(keeper, "KEPT_MAX", 1)
+        for name in "abc":
+            self.write(name, ann=1)
+        self.write("b", bob=2)
+        self.restart()
+        self.assertEqual([self.open(name)[0] for name in "ab"], [{"ann": 1}, {"ann": 1, "bob": 2}])
+
+    def test_clear_deletes_in_the_order_of_the_store(self):
+        deleted, node = [], self.join()
+        node.dictionary("d").update(dict.fromkeys("abcdefgh", 1))
+        self.complete(self.server)
+        self.server.dictionary("d").on_change(lambda change: change.is_deleted and deleted.append(change.key))
+        node.dictionary("d").clear()
+        self.network.advance(1)
+        self.assertEqual(deleted, sorted("abcdefgh", key=part_of))
+
+
+class UnstoredTests(OpeningCase):
+    config = attrs.evolve(LAN, kept_dictionary_bytes=0)
+
+    def test_replay_begins_at_the_first_write_of_the_dictionary(self):
+        for _ in range(3):
+            self.write("other", bob=2)
+        self.write(ann=1)
+        self.assertEqual([self.open(), self.open("new")], [({"ann": 1}, 1), ({}, 0)])
