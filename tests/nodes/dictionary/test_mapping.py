@@ -169,6 +169,29 @@ class DrainTests(SynchronousTestCase):
         self.assertLess(len(entries._heap or ()), 200)
         self.assertEqual(entries.first_key(), "ann")
 
+    def test_listing_the_keys_after_a_few_changes_does_not_examine_every_key(self):
+        """The web UI lists them every second."""
+        hashed = set()
+
+        class Key(str):
+            def __hash__(self):
+                hashed.add(str(self))
+                return super().__hash__()
+
+        entries, live = LwwMap(), {f"{number:04}" for number in range(1_000)}
+        for key in live:
+            entries.merge(Key(key), Entry(1, "a" * 64, b"1"))
+        before = entries.keys()
+        changes = [("", b"1"), ("0000", b""), ("0500", b""), ("0500", b"2"), ("0500a", b"1"), ("0501", b"")]
+        changes += [("0700a", b"1"), ("0700a", b""), ("0999", b""), ("z", b"1")]
+        for stamp, (key, value) in enumerate(changes, 2):
+            entries.merge(key, Entry(stamp, "a" * 64, value))
+            (live.add if value else live.discard)(key)
+        hashed.clear()
+        after = entries.keys()
+        self.assertLess(len(hashed), 10)
+        self.assertEqual((after, len(before), before[0]), (sorted(live), 1_000, "0000"))
+
 
 class InternalTopicTests(SynchronousTestCase):
     """The broadcasts that replicate dictionaries."""

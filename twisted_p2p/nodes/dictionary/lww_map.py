@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import zlib
+from bisect import bisect_left
 from hashlib import blake2b
 from heapq import heappop, heappush
 from typing import NamedTuple
@@ -28,6 +29,8 @@ _MAX_ITERATING_THREADS, _MAX_DELETED_BYTES = 100, 4 * 1024 * 1024
 """The number of iterating threads for which deleted values are retained, and the bytes retained per thread."""
 _SPARE_HEAP_KEYS = 100
 """The heap of keys is discarded once it has more than twice as many keys as the dictionary, plus this number."""
+_KEYS_PER_SEARCH = 50
+"""A binary search for a changed key takes about as long as merging this many keys."""
 
 
 class Entry(NamedTuple):
@@ -135,15 +138,34 @@ class LwwMap:
         with self.lock:
             self._deleted.pop(threading.get_ident(), None)
             if self._changed:
-                # Timsort merges two concatenated sorted runs in one pass.
-                ordered = [key for key in self._order if key not in self._changed]
-                found = {key: self.get(key) for key in self._changed}
-                ordered += sorted(key for key, entry in found.items() if entry is not None and entry.value)
-                ordered.sort()
-                self._order = ordered
+                is_few = len(self._changed) * _KEYS_PER_SEARCH < len(self._order)
+                self._order = self._patched_order() if is_few else self._merged_order()
                 self._changed = {}
             put_bounded(self._deleted, threading.get_ident(), _DeletedValues(), _MAX_ITERATING_THREADS, refresh=False)
             return self._order
+
+    def _is_live(self, key: str) -> bool:
+        entry = self.get(key)
+        return entry is not None and bool(entry.value)
+
+    def _merged_order(self) -> list[str]:
+        """Return the sorted keys. Timsort merges two concatenated sorted runs in one pass."""
+        ordered = [key for key in self._order if key not in self._changed]
+        ordered += sorted(filter(self._is_live, [*self._changed]))
+        ordered.sort()
+        return ordered
+
+    def _patched_order(self) -> list[str]:
+        """Return the sorted keys, with a binary search for each change. The keys in between are only copied."""
+        old, ordered, start = self._order, list[str](), 0
+        for key in sorted(self._changed):
+            end = bisect_left(old, key, start)
+            ordered += old[start:end]
+            start = end + (end < len(old) and old[end] == key)
+            if self._is_live(key):
+                ordered.append(key)
+        ordered += old[start:]
+        return ordered
 
     def first_key(self) -> str | None:
         """Return the lowest key that is not deleted, or None. Unlike `keys`, this stays cheap after a change."""
