@@ -114,6 +114,27 @@ def test_every_delivery_count_catches_up_with_a_suspended_peer(peers: Peers, bro
     wait_for_receipts(page, "delivered to 2 peers", 4)
 
 
+def test_page_spaces_its_receipt_queries(peers: Peers, browser: Browser) -> None:
+    """They share a rate limit with `who_has` on all peers, and each join repeats those of incomplete receipts."""
+    viewer = peers.genesis("--web", "0")
+    peers.peer(join=viewer)
+    page = open_page(browser, viewer, "2 peers.")
+    page.run("""{
+      const original = fetch, field = document.getElementById("text");
+      window.times = [];
+      window.fetch = (url, options) => {
+        if (`${url}`.includes("receipts")) times.push(performance.now());
+        return original(url, options);
+      };
+      for (let number = 0; number < 8; number++) {
+        field.value = number;
+        field.form.requestSubmit();
+      }
+    }""")
+    wait_for_receipts(page, "delivered to 1 peer", 8)
+    assert page.run("Math.min(...times.slice(1).map((time, index) => time - times[index]))") > 200
+
+
 def test_wrong_token_is_explained_and_the_right_url_works(peers: Peers, browser: Browser, tmp_path: Path) -> None:
     (tmp_path / "token").touch(0o600)
     (tmp_path / "token").write_text(SECRET)

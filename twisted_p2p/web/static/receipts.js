@@ -7,7 +7,7 @@ const MAX_RECEIPTS = 300;
 const FIRST_TURN = 1500; // ms for which a new broadcast has the connection
 const LATER_TURN = 5000; // ms; enough for a slow network
 const MAX_PAUSE = 30; // s between two turns of a broadcast; each turn queries all peers
-const IDLE_PAUSE = 0.25; // s
+const MIN_PAUSE = 0.25; // s between any two turns; all peers and programs share one rate limit for receipt queries
 
 export class Receipts {
   /** Called with the id of a broadcast whose receipt has changed. */
@@ -47,7 +47,7 @@ export class Receipts {
   /** Give a turn to the broadcast that has waited longest, or to the newest. Return the seconds until the next call. */
   async poll(signal) {
     const [receipt] = [...this.#byId.values()].reverse().sort((a, b) => a.due - b.due);
-    if (!receipt || receipt.due > now()) return IDLE_PAUSE;
+    if (!receipt || receipt.due > now()) return MIN_PAUSE;
     const turn = (this.#turn = new AbortController());
     const timer = setTimeout(() => turn.abort(), receipt.turns ? LATER_TURN : FIRST_TURN);
     receipt.due = now() + Math.min(MAX_PAUSE, 2 ** receipt.turns++);
@@ -59,7 +59,7 @@ export class Receipts {
       // The count keeps its time, and gets another turn.
     }
     clearTimeout(timer);
-    return 0;
+    return MIN_PAUSE;
   }
 
   #update(receipt, { has, of, waiting, new: peers }) {
