@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.cli.test_entrypoint import CommandCase, MemoryControlClient
 from twisted_p2p.cli import output_errors
-from twisted_p2p.cli.client import PeerStopped
+from twisted_p2p.cli.client import PeerStopped, RequestRejected
 
 
 class RestartTests(CommandCase):
@@ -38,6 +38,16 @@ class RestartTests(CommandCase):
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "watch", "scores", peer=peer)
         self.assertEqual(self.printed(), "changed: 1\ndeleted: 1\nsame: 1\nchanged: 2\ndeleted was deleted\n")
         self.assertEqual(self.err.getvalue().count("Waiting"), 1)
+
+    def test_watch_of_a_forgotten_dictionary_fails_without_reporting_a_stop(self) -> None:
+        scores = self.ann.dictionary("scores")
+        scores["ann"] = 1
+        self.network.advance(3)
+        self.patch(output_errors, "wait", lambda *_: self.ann.dictionaries.remove("scores"))
+        peer = MemoryControlClient(self.network, self.overview)
+        peer.ends = 1
+        self.assertRaisesRegex(RequestRejected, "was deleted", self.run_p2p, "watch", "scores", peer=peer)
+        self.assertEqual((self.printed(), self.err.getvalue()), ("ann: 1\n", ""))
 
     def test_watch_fails_if_no_peer_runs_at_the_start(self) -> None:
         """A wrong data directory is an error, not an endless wait."""

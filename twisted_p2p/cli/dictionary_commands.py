@@ -105,12 +105,12 @@ def watch(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn:
     peer.output, screen.ends_with_output = screen.out, True
     path = f"{_url_path(options)}?watch=1"
     printed: dict[str, int] = {}  # maps each key to the hash of the event that set it
-    is_resumed = is_reported = False
+    is_reported = False
     while True:
         # A resumed stream repeats every key, including keys that were deleted long ago.
         repeated = printed.copy()
         try:
-            for line in peer.events(f"{path}&deleted=1" if is_resumed else path):
+            for line in peer.events(path):
                 event = json.loads(line)
                 key = event["key"]
                 if "value" in event:
@@ -118,16 +118,18 @@ def watch(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn:
                     is_new = repeated.pop(key, None) != printed[key]
                 else:
                     repeated.pop(key, None)
-                    is_new = printed.pop(key, None) is not None or not is_resumed
+                    is_new = printed.pop(key, None) is not None or not peer.is_reconnecting
                 if is_new:
                     _print_change(event, screen, options)
             is_reported = False
         except PeerUnavailable:
-            if not is_resumed:
+            if not peer.is_reconnecting:
                 raise
-        if not is_reported:
-            screen.print_error(waiting_notice(options.group))
-        is_resumed = is_reported = True
+            # The end of a stream does not show that the peer has stopped: it may have closed or deleted the copy.
+            if not is_reported:
+                screen.print_error(waiting_notice(options.group))
+            is_reported = True
+        peer.is_reconnecting = True
         output_errors.wait(RECONNECT_DELAY, screen.out)
 
 
