@@ -77,6 +77,23 @@ class GeneratorTests(SynchronousTestCase):
         self.network.advance(5)
         self.assertEqual(len(self.flushLoggedErrors(TypeError)), 3)
 
+    def test_callback_may_return_a_generator_that_it_has_run(self):
+        def sink():
+            while True:
+                stored.append((yield))
+
+        def store(message):
+            next(generator := sink())
+            generator.send(message.value)
+            return generator
+
+        stored = []
+        self.bob.on_message(store)
+        self.bob.subscribe(">", store)
+        self.ann.broadcast(1)
+        self.network.settle()
+        self.assertEqual((stored, self.flushLoggedErrors()), ([1, 1], []))
+
     def test_generator_that_a_handler_returns_for_a_send_is_logged(self):
         self.bob.on_direct(decorated)
         self.ann.send(self.bob.id, 1).addErrback(lambda failure: failure.trap(AskError))
