@@ -55,6 +55,7 @@ class SearchCase(SynchronousTestCase):
             "always_use_standard_log": self.use_log,
             "neighbour_ids": lambda _: self.neighbours,
             "has_met_peers": lambda _: self.has_met_peers,
+            "watch_stalls": lambda _: lambda: False,
             "awaits_contact": lambda _: self.clock.seconds() < self.contact_until,
             "is_dialling_seeds": lambda _: self.clock.seconds() < self.dialling_until,
         }.items():
