@@ -74,5 +74,6 @@ class QueryTests(ApiCase):
 
     def test_invalid_topic_shares_nothing(self) -> None:
         """A request to share a file that fails leaves the file unshared."""
-        answer = self.request("POST", "/api/files", {"path": __file__, "topic": "\n"}, wait=1.0)
-        self.assertEqual((answer.status, self.ann.shared), (400, []))
+        for topic in "\n", "p2p.dictionary.x":
+            answer = self.request("POST", "/api/files", {"path": __file__, "topic": topic}, wait=1.0)
+            self.assertEqual((answer.status, self.ann.shared), (400, []))
