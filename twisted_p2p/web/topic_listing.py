@@ -5,7 +5,9 @@ the IMG_0001.JPG of two cameras. A file is an earlier version in these cases:
 
 - A later announcement names it in `replaces`, because it was at the same path on that sender.
 - Its sender has announced the name again without `replaces`, as a plain broadcast of a descriptor does.
-- Its sender has announced the name again, and now denies having the earlier file.
+
+A file is *withdrawn* if its sender has announced the name again, and now denies having it. It may be either kind, so it
+is not fetched, but a copy of it is not overwritten either.
 """
 
 from __future__ import annotations
@@ -35,11 +37,13 @@ class _NameHistory:
             The newest of an origin comes last.
         authors: By file id, the origin that announced it first. In log order.
         replaced_at: By file id, the time of the last announcement that replaced it.
+        withdrawn: By file id, the announcements that have left `current` because their files are withdrawn.
     """
 
     current: dict[str, dict[str, tuple[float, FileDescriptor]]] = attrs.field(factory=dict)
     authors: dict[str, str] = attrs.field(factory=dict)
     replaced_at: dict[str, float] = attrs.field(factory=dict)
+    withdrawn: dict[str, tuple[float, FileDescriptor]] = attrs.field(factory=dict)
 
     def add(self, message: Message, wanted: FileDescriptor) -> None:
         """Record an announcement."""
@@ -59,10 +63,16 @@ class _NameHistory:
         last = ((origin, *own[next(reversed(own))]) for origin, own in self.current.items())
         return max((time, origin, wanted) for origin, time, wanted in last)[2]
 
-    def unreplaced(self) -> dict[str, FileDescriptor]:
-        """Return the files that have not been replaced since their last announcement, by id."""
-        announced = (each for own in self.current.values() for each in own.values())
-        return {wanted.file: wanted for time, wanted in announced if time >= self.replaced_at.get(wanted.file, -inf)}
+    def namesakes(self, newest: str) -> list[dict[str, Any]]:
+        """List the other files that have not been replaced since their last announcement."""
+        current = self._unreplaced(each for own in self.current.values() for each in own.values())
+        withdrawn = {
+            file: each | {"withdrawn": True} for file, each in self._unreplaced(self.withdrawn.values()).items()
+        }
+        return [each for file, each in (withdrawn | current).items() if file != newest]
+
+    def _unreplaced(self, announced: Iterable[tuple[float, FileDescriptor]]) -> dict[str, dict[str, Any]]:
+        return {each.file: listed(each) for time, each in announced if time >= self.replaced_at.get(each.file, -inf)}
 
 
 @attrs.define
@@ -95,13 +105,13 @@ class AnnouncementIndex:
                     found.setdefault(origin, []).extend([*own][:-1])
         return found
 
-    def drop_earlier(self, origin: str, files: Iterable[str]) -> None:
-        """Treat some of an origin's `earlier_files` as earlier versions, because it no longer has them."""
+    def withdraw(self, origin: str, files: Iterable[str]) -> None:
+        """Record that an origin no longer has some of its `earlier_files`."""
         gone = {*files}
         for history in self._names.values():
             own = history.current.get(origin, {})
             for file in gone.intersection([*own][:-1]):
-                del own[file]
+                history.withdrawn[file] = own.pop(file)
 
     def current_versions(self) -> list[dict[str, Any]]:
         """Return the response to `GET /api/files?topic=`: one entry for each name."""
@@ -110,7 +120,7 @@ class AnnouncementIndex:
             wanted = history.newest()
             if wanted.name or wanted.file not in self._named_files:
                 versions = [{"file": file, "own": author == self.peer} for file, author in history.authors.items()]
-                namesakes = [listed(each) for file, each in history.unreplaced().items() if file != wanted.file]
+                namesakes = history.namesakes(wanted.file)
                 entry = listed(wanted) | {"versions": versions}
                 entries.append(entry | ({"namesakes": namesakes} if namesakes else {}))
         return entries
