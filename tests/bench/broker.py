@@ -1,7 +1,8 @@
-"""Runs a private NATS server, for the comparisons with NATS."""
+"""Runs a private NATS or Redis server, for the comparisons with them."""
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import ipaddress
 import os
@@ -10,13 +11,15 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+
+from tests.live.processes import free_port, is_listening, wait_until
 
 HOST = "127.0.0.1"
 START_TIMEOUT = 30.0
@@ -102,6 +105,19 @@ class Broker:
         self.process.kill()
         self.process.wait()
         self._folder.cleanup()
+
+
+@contextlib.contextmanager
+def redis_server(folder: str, *options: str) -> Iterator[int]:
+    """Run Redis without snapshots in `folder`, and yield its port."""
+    port = free_port()
+    command = ["redis-server", "--bind", HOST, "--port", str(port), "--save", "", *options]
+    with subprocess.Popen(command, cwd=folder, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL) as process:
+        try:
+            wait_until(lambda: is_listening(port), "Redis")
+            yield port
+        finally:
+            process.kill()
 
 
 def write_certificate(certificate: Path, key_file: Path, address: str = HOST) -> None:

@@ -32,10 +32,10 @@ from typing import Any
 
 import psutil
 
+from tests.bench.broker import redis_server
 from tests.bench.meters import enter_network_namespace, machine, revision
 from tests.bench.results.report import write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
-from tests.live.processes import free_port, is_listening, wait_until
 
 ROOT = Path(__file__).resolve().parents[2]
 OURS, BUFFERED = "twisted_p2p", "with `buffered`"
@@ -84,10 +84,7 @@ def prepare(stack: contextlib.ExitStack, name: str) -> tuple[list[str], dict[str
     """Start Redis if a layer needs it, and return the command and the environment of a worker."""
     folder, config = stack.enter_context(tempfile.TemporaryDirectory()), {"buffered": True} if name == BUFFERED else {}
     if name not in (OURS, BUFFERED):
-        port = free_port()
-        server = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--loglevel", "warning"]
-        stack.enter_context(running(server, cwd=folder))
-        wait_until(lambda: is_listening(port), "Redis")
+        port = stack.enter_context(redis_server(folder))
         host = {"address": f"redis://127.0.0.1:{port}", "socket_timeout": 60, "max_connections": 1_000}
         config = {"hosts": [host], "capacity": 10_000}
     command = [sys.executable, str(ROOT / "tests/bench/peers/layer_worker.py"), BACKENDS[name], json.dumps(config)]

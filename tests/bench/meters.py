@@ -47,6 +47,12 @@ def memory(pid: int) -> float:
     raise ValueError("no Pss in smaps_rollup")
 
 
+def written_bytes() -> int:
+    """Return the bytes that this process has passed to `write` and `pwrite`. Sockets use `send`, and do not count."""
+    counters = dict(line.split(": ") for line in Path("/proc/self/io").read_text(encoding="utf-8").splitlines())
+    return int(counters["wchar"])
+
+
 def loopback_bytes() -> int:
     """Return the bytes sent over loopback in this network namespace, including headers and ACKs."""
     for line in Path("/proc/self/net/dev").read_text(encoding="utf-8").splitlines():

@@ -1,0 +1,1 @@
+"""Times the operations that the other benchmarks omit. `__main__.py` describes the method."""
