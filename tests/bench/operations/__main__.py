@@ -102,6 +102,7 @@ def main() -> None:
     """Run the benchmark, and print the table. Progress and the logs of failed trials go to stderr."""
     options = parse_options()
     enter_network_namespace()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that `run_trial` stops its processes
     before = [options.before] if options.before else []
     results = Results([*before, RIVAL] if options.rivals else before)
     with tempfile.TemporaryDirectory() as folder:
