@@ -1,7 +1,4 @@
-"""A subscription that resumes with unread messages, and a peer that returns after three weeks.
-
-As a program, this module plays the start of the absence, with a wall clock that is three weeks behind.
-"""
+"""A subscription that resumes with unread messages, and a peer that returns after three weeks."""
 
 from __future__ import annotations
 
@@ -18,6 +15,21 @@ from twisted_p2p import Config, Network
 
 UNREAD, MISSED, SENDERS = 100_000, 100_000, 4
 ABSENCE_SECONDS = 21 * 86_400
+PAST_PROGRAM = f"""
+import sys, time
+
+real_time = time.time
+time.time = lambda: real_time() - {ABSENCE_SECONDS}
+
+from twisted_p2p.system import machine
+
+machine.boot_id = lambda: "0" * 12
+
+from tests.bench.operations.returning import play_absence
+
+play_absence(*map(int, sys.argv[1:]))
+"""
+"""Plays the absence on machines that have been off since. The clock is set back first, because imports bind it."""
 RESUMING, RETURNING = "a subscription with unread messages", "a peer after three weeks"
 
 
@@ -63,24 +75,16 @@ def measure_peer(trial: Trial) -> None:
         for unit in CPU, WALL:
             trial.report(RETURNING, unit, count, None)
         return
-    run(sys.executable, "-m", __name__, str(port), str(count), str(trial.inputs.random.getrandbits(32)))
+    run(sys.executable, "-c", PAST_PROGRAM, str(port), str(count), str(trial.inputs.random.getrandbits(32)))
     trial.stack.enter_context(Network(HOST, port=port, data_dir="server", genesis=True))
     with trial.timed(RETURNING, count, WALL):
         laptop = start_peer(trial, "laptop")
         messages = laptop.subscribe("t", timeout=TIMEOUT)
         laptop.join_network(HOST, port)
         take(messages, count)
+    assert time.time() - next(laptop.messages(after=0, timeout=0)).time > ABSENCE_SECONDS
 
 
 def measure(trial: Trial) -> None:
     measure_subscription(trial)
     measure_peer(trial)
-
-
-if __name__ == "__main__":
-    from twisted_p2p.system import machine
-
-    real_time = time.time
-    time.time = lambda: real_time() - ABSENCE_SECONDS
-    machine.boot_id = lambda: "0" * 12  # as on machines that have been switched off since
-    play_absence(*map(int, sys.argv[1:]))
