@@ -6,6 +6,7 @@ import io
 import re
 import tarfile
 from pathlib import Path
+from unittest import SkipTest
 
 from tests.systems import write_secret
 
@@ -16,7 +17,7 @@ def version_of(release: Path) -> tuple[int, ...]:
 
 
 HERE = Path(__file__).parent
-RELEASES = sorted((file.parent for file in HERE.glob("*/surface.json")), key=version_of)
+RELEASES = sorted((file.parent for file in HERE.glob("*/left.tar.xz")), key=version_of)
 MINOR_RELEASES = [*{version_of(release)[:2]: release for release in RELEASES}.values()]
 """The newest release of each minor version."""
 BEFORE_1 = [release for release in RELEASES if version_of(release) < (1,)]
@@ -31,6 +32,8 @@ BEFORE_1_4 = [release for release in RELEASES if version_of(release) < (1, 4)]
 
 def unpack(archive: Path, folder: Path) -> Path:
     """Extract an archive with its file modes. Git does not preserve them, and key files must be private."""
+    if not archive.exists() and (HERE.parents[1] / "PKG-INFO").exists():
+        raise SkipTest("The source distribution lacks the code of earlier releases.")
     with tarfile.open(archive) as files:
         for member in files:
             content = files.extractfile(member)

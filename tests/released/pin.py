@@ -4,6 +4,7 @@
 
 A new folder next to this file receives the commit's code, its API surface, the data directory and events of a peer that
 was killed while running, and the database of an archive. By default, the folder is named after the commit's version.
+Its API surface replaces that of the previous release.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from pathlib import Path
 
 from tests.live.processes import Host, Peers, wait_until
 from tests.live.security.live_bans import violate_protocol
-from tests.released import HERE, pack, unpack
+from tests.released import HERE, RELEASES, pack, unpack
 from twisted_p2p.store.identity import Ed25519Signer
 
 CODE = ("twisted_p2p", "twisted", "setup.cfg")
@@ -106,6 +107,8 @@ def main() -> None:
         command = [sys.executable, str(HERE / "surface.py")]
         surface = subprocess.run(command, cwd=code, env=environment, capture_output=True, check=True).stdout
         (release / "surface.json").write_bytes(surface)
+        for earlier in RELEASES:
+            (earlier / "surface.json").unlink(missing_ok=True)
         left.mkdir()
         record(code, left)
         pack(release / "left.tar.xz", left)

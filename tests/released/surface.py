@@ -15,11 +15,13 @@ import io
 import json
 import re
 from collections.abc import Iterable, Iterator
+from functools import cache
 from typing import Any, TypeVar
 
 MODULES = ("twisted_p2p", "twisted_p2p.testing", "twisted_p2p.core.config")
 ADAPTERS = ("twisted_p2p.contrib.channels", "twisted_p2p.contrib.socketio")
 PLAIN = (type(None), bool, int, float, str, bytes)
+_JSON_TYPES = {type(None): "null", bool: "boolean", int: "integer", str: "string"}
 
 LIBRARY_CONSTRUCTED = (
     "MessageReader",
@@ -37,13 +39,15 @@ REQUIRED = "required"
 
 def describe() -> Surface:
     """Describe the public names with their parameters, the fields of events, the command line and the HTTP routes."""
+    types = _field_types()
     return {
         "names": describe_names(MODULES),
         "events": _events(),
         "options": _options(),
         "commands": _commands() | _simulator_commands(),
         "routes": _routes(),
-        "schemas": _schemas(),
+        "schemas": {name: sorted(fields) for name, fields in types.items()},
+        "types": types | _response_types(),
     }
 
 
@@ -172,13 +176,47 @@ def _routes() -> dict[str, list[str]]:
     return {f"{route.method} {route.path}": sorted(each.name for each in route.query) for route in ROUTES}
 
 
-def _schemas() -> dict[str, list[str]]:
-    """Return the fields of each object in the bodies of HTTP requests and responses."""
+@cache
+def _openapi() -> dict[str, Any]:
     from twisted_p2p.web.openapi import describe_api
     from twisted_p2p.web.routing_table import ROUTES
 
-    schemas = describe_api(ROUTES)["components"]["schemas"]
-    return {name: sorted(schema.get("properties", ())) for name, schema in schemas.items()}
+    return describe_api(ROUTES)
+
+
+def _field_types() -> dict[str, dict[str, str]]:
+    """Return the type of each field of each object in the bodies of HTTP requests and responses."""
+    return {
+        name: {field: _type_of(each) for field, each in schema.get("properties", {}).items()}
+        for name, schema in _openapi()["components"]["schemas"].items()
+    }
+
+
+def _response_types() -> dict[str, dict[str, str]]:
+    """Return the type of each route's successful response, by media type."""
+    return {
+        f"{method.upper()} {path}": {
+            media: _type_of(content.get("schema", {}))
+            for media, content in operation["responses"].get("200", {}).get("content", {}).items()
+        }
+        for path, operations in _openapi()["paths"].items()
+        for method, operation in operations.items()
+    }
+
+
+def _type_of(schema: dict[str, Any]) -> str:
+    """Summarise a JSON schema, as in "array of (string) or null". Limits and the values of an enum are omitted."""
+    if "$ref" in schema:
+        name = schema["$ref"].rpartition("/")[2]
+        target = _openapi()["components"]["schemas"][name]
+        return name if "properties" in target else _type_of(target)
+    if choices := schema.get("anyOf") or schema.get("oneOf"):
+        return " or ".join(sorted({*map(_type_of, choices)}))
+    if "enum" in schema:
+        return " or ".join(sorted({_JSON_TYPES[type(value)] for value in schema["enum"]}))
+    parts = schema.get("prefixItems") or [schema.get("items") or schema.get("additionalProperties")]
+    inner = ", ".join(_type_of(part) for part in parts if isinstance(part, dict))
+    return schema.get("type", "any") + (f" of ({inner})" if inner else "")
 
 
 def text(surface: Surface) -> str:
@@ -203,12 +241,16 @@ def missing(old: Surface, new: Surface) -> Iterator[str]:
             yield f"the event {event} has no field {field}"
     for option in sorted({*old["options"]} - {*new["options"]}):
         yield f"the option {option} is gone"
-    for part, verb in (("commands", "takes"), ("routes", "takes"), ("schemas", "has")):  # older pins lack these
-        for name, accepted in old.get(part, {}).items():
+    for part, verb in (("commands", "takes"), ("routes", "takes"), ("schemas", "has")):
+        for name, accepted in old[part].items():
             if name not in new[part]:
                 yield f"{name} is gone"
             else:
                 yield from (f"{name} no longer {verb} {each}" for each in accepted if each not in new[part][name])
+    for name, fields in old["types"].items():
+        for field, was in fields.items():
+            if (now := new["types"].get(name, {}).get(field, was)) != was:
+                yield f"{name}.{field} is {now}, not {was}"
 
 
 def missing_names(old: Surface, new: Surface) -> Iterator[str]:

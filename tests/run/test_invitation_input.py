@@ -36,9 +36,9 @@ class InvitationInputTests(SynchronousTestCase):
         mail = f"Hi Bob,\n\n> \u201c{LINE[:72]}\n>\n> {LINE[72:]}\u201d\nhello\n"
         self.assertEqual(self.read(mail.encode()), (LINE, b"hello\n"))
 
-    def test_file_is_read_in_any_encoding_and_without_a_line_end(self) -> None:
+    def test_file_is_read_in_utf8_or_utf16_and_without_a_line_end(self) -> None:
         """PowerShell saves UTF-16, and Notepad may add a byte order mark."""
-        for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-32"):
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
             for end in ("", "\r\n", "\r"):
                 self.assertEqual(self.read(f"{LINE}{end}".encode(encoding)), (LINE, b""))
 

@@ -124,7 +124,7 @@ def test_wheel_contains_every_module_and_static_file(built: Distributions) -> No
     assert sorted(packed) == sorted(path.relative_to(ROOT).as_posix() for path in files)
 
 
-def test_sdist_contains_tests_docs_and_scripts_but_no_build_artefacts(built: Distributions) -> None:
+def test_sdist_contains_tests_docs_and_scripts_but_no_old_code_or_build_artefacts(built: Distributions) -> None:
     with tarfile.open(built.sdist) as archive:
         names = {member.name.partition("/")[2] for member in archive if member.isfile()}
     folders = {name.partition("/")[0] for name in names if "/" in name}
@@ -132,7 +132,9 @@ def test_sdist_contains_tests_docs_and_scripts_but_no_build_artefacts(built: Dis
     assert {"CONTRIBUTING.md", "LICENSE", "README.md", "pyproject.toml", "setup.cfg", "setup.py"} <= names
     files = [path.relative_to(built.tree) for path in built.tree.rglob("*") if path.is_file()]
     own = {path.as_posix() for path in files if path.parts[0] in folders and not unwanted("", [*path.parts])}
-    assert sorted(own - names) == []
+    old_code = {path.relative_to(built.tree).as_posix() for path in built.tree.glob("tests/released/*/code.tar.xz")}
+    assert old_code
+    assert own - names == old_code
     assert [name for name in names if name.endswith(("dropin.cache", ".pyc"))] == []
 
 

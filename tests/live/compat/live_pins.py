@@ -1,4 +1,4 @@
-"""Each release's surface.json matches the archived code of that release."""
+"""The previous release's surface.json matches the archived code of that release."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ pytestmark = pytest.mark.nightly
 PROGRAM = "import json, surface; print(json.dumps(surface.describe_names(['twisted_p2p'])))"
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_pinned_surface_lists_every_released_member(tmp_path: Path, release: Path) -> None:
+def test_pinned_surface_lists_every_released_member(tmp_path: Path) -> None:
     """Deleting a name from surface.json cannot hide its removal from the package."""
+    release = RELEASES[-1]
     code = unpack(release / "code.tar.xz", tmp_path / "code")
     environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(code), str(HERE)])}
     command = [sys.executable, "-c", PROGRAM]

@@ -125,7 +125,7 @@ class DisturbedHistory(FolderHistory):
         writers = (
             (staging, "write_all"),
             (target_state, "write_all"),
-            (target_state, "replace_file"),
+            (target_state, "write_file"),
             (disk, "write_at"),
         )
         with contextlib.ExitStack() as stack:

@@ -10,8 +10,7 @@ from pathlib import Path
 import attrs
 import msgspec
 
-from twisted_p2p.store.datadir import make_durable_folder
-from twisted_p2p.store.folders.file_hashing import replace_file
+from twisted_p2p.store.datadir import make_durable_folder, write_file
 
 
 class FollowRecord(msgspec.Struct, frozen=True):
@@ -55,4 +54,4 @@ class FollowRecordFile:
     def save(self, record: FollowRecord) -> None:
         """Replace the record. Raises OSError."""
         make_durable_folder(self.path.parent)
-        replace_file(str(self.path), msgspec.json.encode(record), is_durable=True)
+        write_file(self.path, msgspec.json.encode(record), 0o600)
