@@ -4,7 +4,7 @@
 
 A new folder next to this file receives the commit's code, its API surface, the data directory and events of a peer that
 was killed while running, and the database of an archive. By default, the folder is named after the commit's version.
-Its API surface replaces that of the previous release.
+Its API surface and its pickles replace those of the previous release.
 """
 
 from __future__ import annotations
@@ -104,11 +104,11 @@ def main() -> None:
         release.mkdir()  # fails if it exists: a published snapshot must never change
         pack(release / "code.tar.xz", peer)
         environment = os.environ | {"PYTHONPATH": str(code)}
-        command = [sys.executable, str(HERE / "surface.py")]
-        surface = subprocess.run(command, cwd=code, env=environment, capture_output=True, check=True).stdout
-        (release / "surface.json").write_bytes(surface)
-        for earlier in RELEASES:
-            (earlier / "surface.json").unlink(missing_ok=True)
+        for script, name in ("surface.py", "surface.json"), ("pickles.py", "values.pickle"):
+            output = subprocess.check_output([sys.executable, str(HERE / script)], cwd=code, env=environment)
+            (release / name).write_bytes(output)
+            for earlier in RELEASES:
+                (earlier / name).unlink(missing_ok=True)
         left.mkdir()
         record(code, left)
         pack(release / "left.tar.xz", left)

@@ -216,7 +216,8 @@ def _type_of(schema: dict[str, Any]) -> str:
         return " or ".join(sorted({_JSON_TYPES[type(value)] for value in schema["enum"]}))
     parts = schema.get("prefixItems") or [schema.get("items") or schema.get("additionalProperties")]
     inner = ", ".join(_type_of(part) for part in parts if isinstance(part, dict))
-    return schema.get("type", "any") + (f" of ({inner})" if inner else "")
+    kinds = schema.get("type", "any")
+    return (kinds if isinstance(kinds, str) else " or ".join(sorted(kinds))) + (f" of ({inner})" if inner else "")
 
 
 def text(surface: Surface) -> str:

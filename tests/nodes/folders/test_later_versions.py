@@ -65,6 +65,13 @@ class LaterVersionTests(FolderCase):
         intercept(self.ann, lambda request: {} if request.get(WHOLE) else None)
         self.assertTrue(self.counts())
 
+    def test_poll_asks_for_the_newest_of_several_later_versions(self):
+        self.wait_for(self.share())
+        for content in b"second", b"third version", b"the fourth version":
+            self.publish({"a.txt": content})
+        intercept(self.ann, lambda request: {} if request.get(WHOLE) else None)
+        self.assertTrue(self.counts())
+
     def test_earlier_version_does_not_count_even_if_the_publisher_fetches_it_too(self):
         self.fetch(first := self.share())
         self.wait_for(self.publish({"a.txt": b"second"}))
