@@ -19,8 +19,8 @@ class StreamClosed(BaseException):
     need to catch it.
     """
 
-    def __init__(self) -> None:
-        super().__init__("The streamed reply is closed.")
+    def __init__(self, text: str = "The streamed reply is closed.") -> None:
+        super().__init__(text)  # unpickling passes the text
 
 
 class CloseSignal:
