@@ -6,6 +6,8 @@ import pickle
 import sys
 from typing import Any
 
+from msgspec.structs import replace
+
 import twisted_p2p as p2p
 from twisted_p2p.testing import make_message
 
@@ -46,11 +48,12 @@ def samples() -> dict[str, Any]:
     for name in p2p.__all__:
         if name not in found and isinstance(kind := getattr(p2p, name), type) and issubclass(kind, BaseException):
             found[name] = kind("text")
-    return found | {
+    marked = {
         "early message": make_message("value", early=True),
         "archived message": make_message("value", offset=7),
         "early archived message": make_message("value", offset=7, early=True),
     }
+    return found | {name: replace(message, group="b" * 64) for name, message in marked.items()}  # it is random
 
 
 if __name__ == "__main__":
