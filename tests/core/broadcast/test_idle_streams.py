@@ -9,7 +9,7 @@ from twisted_p2p.core.broadcast.idle_server import PAGE, PAGE_INTERVAL, PAGES_BU
 from twisted_p2p.core.broadcast.idle_streams import _PAUSE, _RETRY_DELAY
 from twisted_p2p.core.broadcast.positions import MAX_TOMBSTONES, period_of
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.reachability_format import IDLE_LEVEL
+from twisted_p2p.core.directory.reachability_format import MIN_LEVEL
 
 DAY = 86_400
 ALICE, BOB = Puppet(0x10), Puppet(0x20)
@@ -71,7 +71,7 @@ class RequestTests(IdleCase):
             self.assertEqual([each.all_forgotten for each in self.link()[1]], [not has_neighbour])
 
     def test_older_neighbour_is_not_asked(self):
-        self.assertEqual(self.link(Puppet(0x10, level=IDLE_LEVEL - 1))[1], [])
+        self.assertEqual(self.link(Puppet(0x10, level=MIN_LEVEL))[1], [])
 
     def test_newcomer_and_peer_with_a_short_retention_do_not_ask(self):
         for config, age in (LAN, 9), (attrs.evolve(LAN, retention_age=DAY / 2), 3 * DAY):
