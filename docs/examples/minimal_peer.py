@@ -9,6 +9,7 @@ This peer has no log and only one neighbour, so it cannot help other peers to ca
 docs/internals/protocol/core.md.
 """
 
+import base64
 import json
 import secrets
 import socket
@@ -21,6 +22,8 @@ from nacl.signing import SigningKey, VerifyKey
 
 KEY, NETWORK, START = SigningKey.generate(), "p2p", int(time.time() * 1000)
 ME = KEY.verify_key.encode().hex()
+MORE = "p2p=13"  # the protocol level
+seen, positions = set(), {}  # the bundles that have arrived, and the first missing one of each stream
 
 
 def sign(*parts):
@@ -33,12 +36,25 @@ def verify(peer, sig, *parts):
 
 def record(incarnation, state):
     host, port = listener.getsockname()[:2]
-    sig = sign("p2p record", NETWORK, ME, incarnation, state, host, port, "")
-    return {"peer": ME, "incarnation": incarnation, "state": state, "ip_addr": host, "port": port, "sig": sig}
+    sig = sign("p2p record", NETWORK, ME, incarnation, state, host, port, MORE)
+    return dict(peer=ME, incarnation=incarnation, state=state, ip_addr=host, port=port, more=MORE, sig=sig)
 
 
 def send(link, title, **fields):
     link.sendall(json.dumps({"title": title, **fields}).encode() + b"\n")
+
+
+def lines(link):
+    """Yield each line, with its raw chunks encoded again. An inserted line precedes the one that it interrupts."""
+    file, parts = link.makefile("rb"), [b""]
+    for part in file:
+        if part.endswith(b"\x1d\n"):
+            parts[-1] += part[:-2] + base64.b64encode(file.read(3 * int.from_bytes(file.read(4), "big")))
+        elif part.endswith(b"\x1e\n"):
+            parts[-1:] = parts[-1] + part[:-2], b""
+        else:
+            yield (parts.pop() + part).decode()
+            parts = parts or [b""]
 
 
 def frames(link, dialled):
@@ -46,7 +62,7 @@ def frames(link, dialled):
     hello = {"version": 1, "network": NETWORK, "record": record(START, "alive"), "nonce": secrets.token_hex(16)}
     if dialled:
         send(link, "#HELLO", **hello)
-    for line in link.makefile(encoding="utf-8", newline="\n"):
+    for line in lines(link):
         frame = json.loads(line)
         if frame["title"] == "#HELLO":
             peer, nonces = frame["record"]["peer"], (frame["nonce"], hello["nonce"])
@@ -86,9 +102,21 @@ def show(bundle, line):
     origin, body = bundle["origin"], line.partition('"messages":')[2][:-1]
     digest = sha256(body.encode()).hexdigest()
     verify(origin, bundle["sig"], "p2p bundle", NETWORK, origin, bundle["epoch"], bundle["seq"], digest)
+    if (origin, bundle["epoch"], bundle["seq"]) in seen:
+        return
+    seen.add((origin, bundle["epoch"], bundle["seq"]))
     for group in bundle["messages"]:
         for value in group["values"]:
             print(f"{origin[:8]}: {json.dumps(value)}", flush=True)
+
+
+def pull(link, offers):
+    """Request the large bundles that a neighbour has offered, because it does not push them."""
+    for origin, epoch, end in offers:
+        first = positions.get((origin, epoch), 1)
+        positions[origin, epoch] = max(first, end)
+        if missing := [seq for seq in range(first, end) if (origin, epoch, seq) not in seen]:
+            send(link, "#PULL", streams=[[origin, epoch, missing[0]]])
 
 
 host, _, port = sys.argv[1].rpartition(":")
@@ -107,6 +135,9 @@ try:
             send(link, "#DIGEST", of="streams", buckets={})
         elif title == "#POSITIONS":
             send(link, **frame)  # adopt the neighbour's positions, to receive only later bundles
+            positions.update({(origin, epoch): seq for origin, epoch, seq in frame["streams"]})
+        elif title == "#FRONTIER" and frame.get("pulled"):
+            pull(link, frame["streams"])
         elif title == "#BROADCAST":
             show(frame, line)
         elif title == "#BYE":

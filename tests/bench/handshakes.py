@@ -42,6 +42,7 @@ def measure(count: int, is_plain: bool) -> dict[str, float]:
     from zope.interface import implementer
 
     from twisted_p2p.core import wire
+    from twisted_p2p.core.directory.reachability_format import LEVEL
     from twisted_p2p.net.service import PeerService
     from twisted_p2p.net.tls import TLSCredentials, TLSFactory
     from twisted_p2p.settings import Settings
@@ -50,8 +51,8 @@ def measure(count: int, is_plain: bool) -> dict[str, float]:
     service = PeerService(reactor, Settings(plaintext=is_plain))
     service.start()
     signer, verifier, nonce = Ed25519Signer(), Ed25519Verifier(), "0" * 32
-    data = wire.record_bytes("p2p", signer.peer, 1, "alive", "127.0.0.1", 1, "")
-    record = wire.Record(signer.peer, 1, "alive", "127.0.0.1", 1, signer.sign(data))
+    data = wire.record_bytes("p2p", signer.peer, 1, "alive", "127.0.0.1", 1, f"p2p={LEVEL}")
+    record = wire.Record(signer.peer, 1, "alive", "127.0.0.1", 1, signer.sign(data), f"p2p={LEVEL}")
     hello = wire.encode(wire.Hello(wire.VERSION, "p2p", record, nonce, False)) + b"\n"
 
     @implementer(IHandshakeListener)

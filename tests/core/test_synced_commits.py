@@ -47,7 +47,7 @@ class PowerFailureTests(NewcomerCase):
         line = stage.meet(ALICE)
         assert line.become_neighbour()
         stage.befriend(Puppet(0x40))
-        line.send(wire.NodesInNetwork([ALICE.record()], [], [(*BOB.stream, 5)], None))
+        line.send(wire.NodesInNetwork([ALICE.record()], [], [(*BOB.stream, 5)], None, starts=[(*BOB.stream, 5, 5)]))
         self.assertEqual(rebooted(stage).core.positions.of(BOB.stream), 5)
 
     def test_epochs_and_incarnations_increase_although_the_clock_goes_back(self) -> None:

@@ -24,6 +24,7 @@ from tests import scale
 from tests.live.processes import HERE, TIMEOUT, Host, Peers, TwistdPeer, wait_until
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.store.identity import Ed25519Signer
 
 ACTIVE_MAX = 8
@@ -217,8 +218,8 @@ class RawPeer:
     def record(self) -> wire.Record:
         """Return this client's signed membership record. Nothing listens at its address."""
         host, port = self.socket.getsockname()[:2]
-        data = wire.record_bytes(self.network, self.peer, 1, "alive", host, port, "")
-        return wire.Record(self.peer, 1, "alive", host, port, self.signer.sign(data))
+        data = wire.record_bytes(self.network, self.peer, 1, "alive", host, port, f"p2p={LEVEL}")
+        return wire.Record(self.peer, 1, "alive", host, port, self.signer.sign(data), f"p2p={LEVEL}")
 
     def say_hello(self, record: wire.Record | None = None) -> wire.Hello:
         """Send a HELLO with this client's record or the given one, and return the peer's HELLO."""

@@ -16,6 +16,7 @@ from tests.net.memory import Net, Wire
 from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.net.tls import TLSCredentials, TLSFactory
 from twisted_p2p.store.identity import Ed25519Signer
 
@@ -44,8 +45,8 @@ class ScriptedClient(Protocol):
 
     def hello(self) -> None:
         """Send a HELLO."""
-        data = wire.record_bytes(NETWORK, SIGNER.peer, 1, "alive", "127.0.0.1", 9, "")
-        record = wire.Record(SIGNER.peer, 1, "alive", "127.0.0.1", 9, SIGNER.sign(data))
+        data = wire.record_bytes(NETWORK, SIGNER.peer, 1, "alive", "127.0.0.1", 9, f"p2p={LEVEL}")
+        record = wire.Record(SIGNER.peer, 1, "alive", "127.0.0.1", 9, SIGNER.sign(data), f"p2p={LEVEL}")
         self.send(wire.Hello(wire.VERSION, NETWORK, record, NONCE))
 
     def proof(self) -> None:

@@ -289,12 +289,6 @@ class TunnelTests(SynchronousTestCase):
         self.assertEqual((self.inside.received, self.link.transport.take()), (b"hello", b"good day"))
         self.assertEqual((self.tunnel.getPeer().host, self.tunnel.getHost().host), ("", ""))
 
-    def test_pong_that_was_meant_for_the_relay_is_skipped(self) -> None:
-        pong = b'{"title":"#PONG","n":1}\n'
-        for data in pong, pong + b"hello", pong:
-            self.tunnel.on_data(data)
-        self.assertEqual(self.inside.received, b"hello" + pong)
-
     def test_tunnel_propagates_backpressure_in_both_directions(self) -> None:
         calls = list[str]()
 

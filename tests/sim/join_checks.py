@@ -11,7 +11,6 @@ from typing import Any
 
 import attrs
 
-from tests.released import RELEASES, version_of
 from tests.sim.feed_checks import count_held, is_needless
 from twisted_p2p.core.broadcast.marks import CLOCK_TOLERANCE
 from twisted_p2p.core.broadcast.state_transfer import JOIN_ALLOWANCE
@@ -20,8 +19,6 @@ from twisted_p2p.sim.feeds import Feed
 SELF_LISTED = "list", "name", "range"
 JOINERS = "address", "invitation"
 GROUP_MEMBER = "group"
-BEFORE_RULE = {release.name for release in RELEASES if version_of(release) < (1, 10)}
-BEFORE_AGES = {release.name for release in RELEASES if version_of(release) < (1, 11)}
 MINUTE = 60.0
 TRANSIT = 1.5
 """The seconds around each time in the table within which a message may count for either side."""
@@ -162,8 +159,7 @@ class Ledger:
             has = host.values
             for value, (sender, at) in enumerate(self.sent):
                 is_due = host.ready_at < at < inf and sender is not host and (sender in hosts or value in surviving)
-                is_lost = is_due and value not in has and not self.has_gap(host, value, surviving.get(value))
-                if is_lost and not self.is_hidden_by_old_release(host, value):
+                if is_due and value not in has and not self.has_gap(host, value, surviving.get(value)):
                     found.append(f"{host} lacks what {sender} sent {at - host.ready_at:.3f} s after it was ready")
             for sender in self.hosts:
                 values = [message.value[0] for message, _ in host.messages if message.origin == sender.peer.peer]
@@ -184,32 +180,6 @@ class Ledger:
         before = max((place for other, place in places.items() if other < value), default=(0, 0))
         after = min((place for other, place in places.items() if other > value), default=(inf, inf))
         return any(before < (gap.epoch, gap.first) < after for gap in gaps)
-
-    def is_hidden_by_old_release(self, host: Host, value: int) -> bool:
-        """Return whether a peer of a release before the rule was running, and takes the message for an earlier one.
-
-        It does so if it has skipped or marked the message, or has dropped it before the host's first link.
-
-        changelog.md, on 1.9.0: "As a genesis, it can miss a broadcast from after its start without a gap. So can a
-        newer genesis that has it among its first neighbours, if it has skipped that broadcast or no longer retains it."
-        """
-        sender, at = self.sent[value]
-        was_cut_off = any(
-            each.number == host.number and each.began <= host.ready_at + TRANSIT and at < each.ended
-            for each in self.outages
-        )
-
-        def hides(old: Host) -> bool:
-            copy = old.values.get(value)
-            if copy is None or copy.replayed:
-                return True
-            return was_cut_off and not old.peer.log.read((copy.origin, copy.epoch), copy.seq, 1)
-
-        return host.way not in JOINERS and any(
-            hides(old)
-            for old in self.hosts
-            if old.version in BEFORE_RULE - {self.version} and old is not sender and old.started_at < at
-        )
 
     # --- losses
 
@@ -256,7 +226,7 @@ class Ledger:
                 counts[DELIVERIES] += 1
                 if message.replayed and host.history == "none":
                     found.append(f"{host} has delivered a marked message of {sender}")
-                if message.replayed and host.new_from < at < inf and not self.has_older_peer(host, delivered_at):
+                if message.replayed and host.new_from < at < inf:
                     counts[NEW_MARKED] += 1
                     found.append(f"{host} has marked what {sender} sent {at - host.started_at:.3f} s after its start")
                 if not message.replayed and at < host.started_at - OLD:
@@ -266,14 +236,6 @@ class Ledger:
                         found.append(f"{host} has not marked what {sender} sent {host.started_at - at:.1f} s earlier")
         return found
 
-    def has_older_peer(self, host: Host, until: float) -> bool:
-        """Return whether a peer that reports no ages has started. The API does not show the path of a message.
-
-        changelog.md, on 1.10.0: "It reports no ages, so an old message that passes it can lack the mark `replayed`. As
-        a peer's first neighbour, it can also cause that mark on a new message."
-        """
-        return any(each.version in BEFORE_AGES - {host.version} and each.started_at < until for each in self.hosts)
-
     def case_of_unmarked(self, host: Host, message: Any, delivered_at: float) -> str:
         """Return the documented case in which an old message may lack the mark, or "".
 
@@ -282,8 +244,6 @@ class Ledger:
         """
         _, at = self.sent[message.value[0]]
         reboots = [each for each in self.outages if each.is_reboot and at < each.ended <= delivered_at]
-        if self.has_older_peer(host, delivered_at):
-            return "older release"
         if message.time >= host.started_at + host.peer.clock_error + CLOCK_TOLERANCE:
             return "sender's clock"
         if any(each.number == host.number and each.ended > host.started_at for each in reboots):

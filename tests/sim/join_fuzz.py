@@ -10,9 +10,8 @@ The oracle, `join_checks`, applies the contract for a peer's first messages (doc
 checks that no new message is marked `replayed`, that each unmarked old one is a documented case
 (docs/internals/delivery.md), and that a loss, a fault in the last 30 seconds or a documented doubt explains each gap. A
 quarter of the plans have no faults, and also check the table of earlier messages (docs/internals/delivery.md) and the
-requested history. Another quarter include peers of the last two minor versions. Wrong marks are excused there once a
-peer without ages runs, and a missing message only if a peer before 1.10.0 has itself taken it for an earlier one. The
-oracle quotes the manual for each case that it accepts. `python -m tests.sim.join_marks` counts the marks.
+requested history. Another quarter include peers of the last two minor versions. The oracle
+quotes the manual for each case that it accepts. `python -m tests.sim.join_marks` counts the marks.
 
 The plans without faults, in which the hosts start one after another, are called *orderly*. The table of earlier
 messages describes a peer that finds one network, so it holds only there. In a *grown* plan, the neighbours of the last

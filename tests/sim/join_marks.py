@@ -7,6 +7,7 @@ import argparse
 from collections import Counter
 from itertools import count, islice
 
+from tests.released import PREVIOUS
 from tests.sim.conditions.versions import CHECKOUT
 from tests.sim.join_checks import DELIVERIES, NEW_MARKED, OLD_UNMARKED
 from tests.sim.join_fuzz import Conditions, generate_plan, play
@@ -30,7 +31,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.sim.join_marks", description=__doc__)
     parser.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
-    parser.add_argument("versions", nargs="*", default=["1.10.0", CHECKOUT], help="(default: 1.10.0 checkout)")
+    parser.add_argument("versions", nargs="*", default=[PREVIOUS.name, CHECKOUT], help="(default: %(default)s)")
     options = parser.parse_args()
     uniform = (seed for seed in count(options.first) if not Conditions.of(seed).has_older_releases)
     seeds = [*islice(uniform, options.seeds)]

@@ -17,7 +17,6 @@ from twisted_p2p.sim.fault_plan import FaultPlan
 
 Remedy = Callable[[FaultPlan], FaultPlan]
 
-SILENT_SENDER = "the indexer raises ArchiveBehind for a silent sender, beside an archive of release 1.10.0"
 ENDED_DURING_JOIN = "all older receivers have ended during its join"
 WAITS_FOR_LEAVING = "it has waited for a receiver whose exit is slow"
 """The texts with which the checkers name a cause that they have established."""
@@ -106,13 +105,6 @@ KNOWN_FAILURES = (
         "A stalled process prolongs the exit of a receiver, which confirms nothing meanwhile. A call that all "
         "receivers confirm returns when that one has left, and loses nothing.",
         rf"\(group_discard, .* has taken [\d.]+ s \({WAITS_FOR_LEAVING}\)$",
-    ),
-    KnownFailure(
-        "archive of release 1.10.0",
-        ("fuzz_indexer",),
-        "That archive cannot declare the messages of a silent sender lost. An indexer that has later messages of that "
-        "sender lets all senders wait, and raises `ArchiveBehind`.",
-        f"^{SILENT_SENDER}$",
     ),
 )
 

@@ -1,6 +1,6 @@
 """Let several peers without a data directory broadcast and leave at about the same time, on slow and shared lines.
 
-The leavers sit on one to three hosts, each with one line. Some plans have peers behind NAT, peers of release 1.5.0
+The leavers sit on one to three hosts, each with one line. Some plans have peers behind NAT, a released peer
 among those that stay, a newcomer, or a line that fails. In others, all peers leave, or those that
 stay restart at that moment.
 
@@ -17,8 +17,8 @@ import sys
 from collections import Counter
 from functools import partial
 
-from tests.released import HERE
-from tests.sim.release_fuzz import old_core_class
+from tests.released import PREVIOUS
+from tests.released.peers import old_core_class
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.handoff import SLOWEST_UPLINK
@@ -95,7 +95,7 @@ def restart(world: World, peer: SimPeer, downtime: float) -> None:
 class _Peer(SimPeer):
     def _make_core(self):
         is_old = self.name == "peer0" and self.world.seed % 4 == 3
-        return super()._make_core(old_core_class(HERE / "1.5.0")) if is_old else super()._make_core()
+        return super()._make_core(old_core_class(PREVIOUS)) if is_old else super()._make_core()
 
 
 class _World(World):
@@ -138,9 +138,9 @@ def _inject(world: World, step: FaultStep, leavers: list[SimPeer], others: list[
         victim.kill()
 
 
-def play(plan: FaultPlan, world_class: type[World] = _World) -> FuzzResult:
+def play(plan: FaultPlan) -> FuzzResult:
     rng, names = random.Random(f"leavers {plan.seed}"), [step.what for step in plan.steps]
-    world = world_class(plan.seed, latency=plan.latency, at_home=plan.at_home)
+    world = _World(plan.seed, latency=plan.latency, at_home=plan.at_home)
     world.compresses, world.reply_share = draw_compression(plan.seed), draw_reply_share(plan.seed)
     peers = build(world, plan.peers)
     world.run(rng.uniform(0, 10))

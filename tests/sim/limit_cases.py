@@ -14,7 +14,7 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.protocol import Factory, Protocol
 from twisted.python.failure import Failure
 
-from tests.released import HERE
+from tests.released import PREVIOUS
 from tests.released.peers import add_released
 from tests.sim.piece_hosts import PieceHost, PieceWorld
 from twisted_p2p import (
@@ -70,7 +70,7 @@ class LimitScene:
         self.world.routers.usual = NatPortPolicy.DRAWS
         self.hub, self.ann, self.bob = (self.add(SETTINGS[name]) for name in settings)
         if "old" in topology:
-            old = add_released(self.world, HERE / "1.10.0", address=("30.9.9.9", 5050))
+            old = add_released(self.world, PREVIOUS, address=("30.9.9.9", 5050))
             old._hand_over = lambda action: None
             old.start()
             old.join([self.hub.address])

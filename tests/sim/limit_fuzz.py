@@ -2,7 +2,7 @@
 
 Each seed uses one feature of `limit_cases` through the public API, with the largest values that it accepts, and with
 text that grows when it is normalised or escaped. The peers have different settings, and are public, behind symmetric
-NAT, cut off from each other, or beside a core of release 1.10.0. The feature must work, and no peer may log an error,
+NAT, cut off from each other, or beside a released core. The feature must work, and no peer may log an error,
 withhold or reject a frame, or ban another peer. `tests/sim/long_limits.py` plays each feature once.
 """
 

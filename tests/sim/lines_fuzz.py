@@ -1,10 +1,9 @@
 """Run the fuzzer's plans on hosts with slow and unequal lines, with slow spells and bursts of large messages.
 
-The hosts have lines of 256 kbit/s to 10 Mbit/s, with slow spells at 64 kbit/s. Some plans have peers of release 1.4.0,
-1.5.0 or 1.6.0. A third of the hosts have fair queueing. In every fifth plan, a peer offers bundles and then declines or
+The hosts have lines of 256 kbit/s to 10 Mbit/s, with slow spells at 64 kbit/s. Some plans have peers of an earlier
+release. A third of the hosts have fair queueing. In every fifth plan, a peer offers bundles and then declines or
 ignores the requests. Besides the usual contract, every line must drain, and without older peers a last burst may take
-at most 2.5 copies per delivery. Plans with 1.4.0 omit requests, direct messages and receipts, because of that release's
-known faults (docs/changelog.md).
+at most 2.5 copies per delivery.
 
 The phases with validators and member lists are left out. Older peers take part if the seed is odd. `P2P_FUZZ_PEERS`
 sets the initial number of peers (default: 8).
@@ -16,12 +15,10 @@ import gc
 import random
 import sys
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import attrs
 
-from tests.released import HERE
 from tests.sim.release_fuzz import MixedPeer, generate_plan
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p.core import wire
@@ -37,9 +34,6 @@ SLOW_SPELL = 8_000
 """In bytes per second: 256 kbit/s to 10 Mbit/s, and 64 kbit/s."""
 SPELLS_END = START_TIME + 2 * fuzz.PLAN_DURATION
 """About when the final checks begin. Their deadlines assume that the faults are over."""
-OLD_RELEASES = ("1.4.0", "1.5.0", "1.6.0")
-UNSAFE_IN_1_4 = ("one talks and asks who has it", "some ask each other", "some write to each other")
-"""Behind long queues, peers of that release pass a receipt query around for ever, and deliver a request twice."""
 MIN_LATENCY = 0.002
 """With this added to the plan's latency, most networks do not count as local, so that long bundles are pulled."""
 LAST_BURST, MAX_COPIES = 10, 2.5
@@ -101,20 +95,10 @@ class LimitedWorld(World):
         return peer
 
 
-def _old_release(seed: int) -> str:
-    return OLD_RELEASES[seed // 2 % len(OLD_RELEASES)]
-
-
-class _PartlyOldPeer(MixedPeer):
-    @property
-    def release(self) -> Path:
-        return HERE / _old_release(self.world.seed)
-
-
 class MixedLimitedWorld(LimitedWorld):
     """Limited lines, and some peers of an earlier release."""
 
-    peer_class = _PartlyOldPeer
+    peer_class = MixedPeer
 
 
 def copies_bounded(world: World) -> list[str]:
@@ -140,8 +124,6 @@ def play(plan: FaultPlan) -> fuzz.FuzzResult:
     """Run a plan on limited lines. Without older peers, which cause copies, a last burst follows."""
     plan = attrs.evolve(plan, latency=(plan.latency[0] + MIN_LATENCY, plan.latency[1] + MIN_LATENCY))
     if plan.seed % 2:
-        if _old_release(plan.seed) == "1.4.0":
-            plan = attrs.evolve(plan, steps=tuple(step for step in plan.steps if step.what not in UNSAFE_IN_1_4))
         return fuzz.play(plan, MixedLimitedWorld)
     worlds = []
 

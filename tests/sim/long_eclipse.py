@@ -12,6 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.core.wire import Record, record_bytes
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.eclipse import EclipseAttack, eclipse, own_range
@@ -175,9 +176,9 @@ class StaleDirectoryTests(SynchronousTestCase):
             address = f"{100 + number // 250}.{number % 250}.1.1", 5050
             signer = CheapSigner(f"{number:08x}" * 8)
             incarnation = int(world.now * 1000)
-            sig = signer.sign(record_bytes(world.network, signer.peer, incarnation, "alive", *address, ""))
+            sig = signer.sign(record_bytes(world.network, signer.peer, incarnation, "alive", *address, f"p2p={LEVEL}"))
             world.listening[address] = hole
-            record = Record(signer.peer, incarnation, "alive", *address, sig)
+            record = Record(signer.peer, incarnation, "alive", *address, sig, f"p2p={LEVEL}")
             peer.log.keep_peer(signer.peer, msgspec.json.encode(record), None, 0.0)
         peer.log.commit()
         begin = world.now

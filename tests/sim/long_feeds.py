@@ -5,9 +5,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.archive import fuzz_indexer
 from tests.released import HERE
+from tests.released.peers import old_core_class
 from tests.scale import sized
 from tests.sim import dictionary_fuzz, feed_fuzz, join_fuzz
-from tests.sim.release_fuzz import old_core_class
 from twisted_p2p.core.broadcast.wants import WantedStream
 from twisted_p2p.nodes.archive.selection import ArchiveSelection
 from twisted_p2p.nodes.caught_up import Completion

@@ -10,7 +10,7 @@ from pathlib import Path
 import attrs
 
 from tests import withheld
-from tests.released import HERE, MINOR_RELEASES
+from tests.released import HERE, MINOR_RELEASES, SUPPORTED
 from tests.sim import known_failures
 from twisted_p2p.core.links.compression import MIN_BYTES
 from twisted_p2p.sim import fuzz
@@ -22,14 +22,14 @@ from twisted_p2p.sim.world import World
 RELEASES_VARIABLE, PEERS_VARIABLE = "P2P_FUZZ_RELEASES", "P2P_FUZZ_PEERS"
 
 
-def recent_releases(*older: Path) -> list[Path]:
-    """Return the releases from which a seed draws: `older` and the last two minor versions.
+def recent_releases() -> list[Path]:
+    """Return the releases from which a seed draws: the last two minor versions that are supported.
 
     Each release shifts that list, and with it the meaning of a seed. The command that reproduces a failure therefore
     replaces the list through the environment.
     """
     named = [HERE / name for name in os.environ.get(RELEASES_VARIABLE, "").split(",") if name]
-    return named or [*older, *MINOR_RELEASES[-2:]]
+    return named or [release for release in MINOR_RELEASES[-2:] if release in SUPPORTED]
 
 
 def command_for(module: str, seed: int, releases: Sequence[str] = (), feed: Feed | None = None) -> str:

@@ -1,7 +1,7 @@
 """Plays random web sites: workers, task workers, pools, jobs and readers, through pauses, deploys and quiet hours.
 
 It runs the channel layer in virtual time, and replaces only the blocking `Network`, the event loop and the sockets. It
-draws one or two hosts, `advertise`, wrong clocks, web workers of the checkout or of release 1.10.0 or 1.11.1, task
+draws one or two hosts, `advertise`, wrong clocks, web workers of the checkout or of an earlier release, task
 workers, pools, jobs that also receive, readers of a named channel, rolling and full restarts, and deploys after which
 workers send for up to two hours before their first client. Three plans in five also have pauses of up to 10 s, and
 kills.
@@ -13,7 +13,7 @@ its last new link and the send's return; the receiver's gap for that bundle; or 
 process that had the message, unless all of those were killed during one stall of the receiver. The summary counts the
 seeds for each row. No peer may dial a process without a port.
 
-With `--release 1.10.0` or `--release 1.11.1`, all processes run that release, and many seeds fail.
+With `--release 1.11.1`, all processes run that release, and many seeds fail.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ from collections import Counter
 from functools import partial
 
 from tests import withheld
+from tests.released import PREVIOUS
 from tests.sim import known_failures, site_model
 from tests.sim.conditions.versions import CHECKOUT
-from tests.sim.sites import PORTLESS_RELEASE, RELEASE, Call, Site
+from tests.sim.sites import PORTLESS_RELEASE, Call, Site
 from twisted_p2p import WORKERS
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult, shrink
@@ -77,7 +78,7 @@ class Player:
         has_seeds = rng.random() < 0.65
         advertises, errors = has_seeds and rng.random() < 0.3, (0, rng.choice(CLOCK_ERRORS))
         self.site = Site(plan.seed, version, has_seeds, advertises, errors, latency=plan.latency)
-        self.old_version = rng.choice((RELEASE, PORTLESS_RELEASE)) if rng.random() < 0.3 else None
+        self.old_version = rng.choice((PREVIOUS.name, PORTLESS_RELEASE)) if rng.random() < 0.3 else None
         self.has_faults = rng.random() < 0.6
         """Whether processes stall and are killed."""
         self.web_hosts = rng.choice([(0,), (0, 1)])
@@ -263,7 +264,9 @@ def main() -> int:
     )
     parser.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
-    parser.add_argument("--release", choices=(RELEASE, PORTLESS_RELEASE), help="run all processes with this release")
+    parser.add_argument(
+        "--release", choices=(PREVIOUS.name, PORTLESS_RELEASE), help="run all processes with this release"
+    )
     parser.add_argument("--shrink", action="store_true", help="print only the steps that a violation needs")
     options = parser.parse_args()
     run, occurred, bad = partial(play, version=options.release or CHECKOUT), Counter(), 0

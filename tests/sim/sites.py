@@ -33,8 +33,8 @@ from twisted_p2p.net.service import PeerService
 from twisted_p2p.sim.node_shell import SimProcess
 from twisted_p2p.sim.world import START_TIME
 
-RELEASE, PORTLESS_RELEASE = "1.10.0", "1.11.1"
-"""The last release whose senders have a port, and one whose senders have none."""
+PORTLESS_RELEASE = "1.11.1"
+"""The first release whose senders have no port."""
 HOSTS = "10.9.0.1", "10.9.0.2"
 PORTS = range(5051, 5075)
 SEEDS = [f"{host}:{PORTS[0]}-{PORTS[-1]}" for host in HOSTS]
@@ -264,7 +264,7 @@ class _SimNetwork:
 
     def start(self):
         process = self._process
-        has_port = process.version == RELEASE or self.make_node.keywords["shell"].keywords["receives"]
+        has_port = self.make_node.keywords["shell"].keywords["receives"]
         shell = _SiteShell(process.add_peer(has_port, history=self._settings["history"]))
         wall_clock = SimpleNamespace(callLater=process.callLater, seconds=process.date)
         self.node = module_of(process.version, "nodes.node").Node(wall_clock, shell=lambda *_: shell, **self._settings)
@@ -620,8 +620,6 @@ class Site(VersionedWorld):
             replace(site_node, Network=make_network, always_use_standard_log=lambda: None),
             replace(site_node, thread_of=lambda network: network, lifecycle_of=lambda network: network),
         ]
-        if version == RELEASE:
-            patches.append(replace(module_of(version, "contrib.anchoring"), _log=SimpleNamespace(warning=warn)))
         for each in patches:
             self._exits.enter_context(each)
 

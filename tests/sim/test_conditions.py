@@ -6,6 +6,7 @@ import random
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.released import PREVIOUS
 from tests.sim.conditions.broadcasts import BroadcastCase, Deliveries
 from tests.sim.conditions.comparison import compare
 from tests.sim.conditions.environments import describe
@@ -86,7 +87,9 @@ class DrawTests(SynchronousTestCase):
         self.assertEqual({"queue=fair", "nat=symmetric", "jitter=0.5", *expected} - drawn, set())
 
     def test_default_run_meets_each_kind_of_condition(self) -> None:
-        self.assert_drawn(BroadcastCase, "group=True", "older=1.4.0", "work=outbox", "work=chatter", "varying=True")
+        self.assert_drawn(
+            BroadcastCase, "group=True", f"older={PREVIOUS.name}", "work=outbox", "work=chatter", "varying=True"
+        )
         self.assert_drawn(TransferCase, "receivers=30", "disk=0.25", "churn=arrive", "churn=vanish", "throttled=1024")
 
     def test_default_run_has_compressed_live_broadcasts_from_one_and_from_all_peers(self) -> None:

@@ -17,6 +17,7 @@ from twisted_p2p.sim.fuzz import FuzzResult
 from twisted_p2p.sim.world import World
 
 DISORDER = "fifo: <peer7 a21429> received the streams of 82aa3f out of order"
+RELEASE = release_fuzz.release_of(0).name
 
 
 class KnownFailureTests(SynchronousTestCase):
@@ -36,7 +37,7 @@ class KnownFailureTests(SynchronousTestCase):
     def test_known_failure_is_printed_with_its_command_and_passes(self):
         code, output = self.run_seed(lambda wants: [DISORDER] * (wants == 10))
         self.assertEqual(code, 0)
-        self.assertIn("KNOWN (evicted stream): P2P_FUZZ_RELEASES=1.3.0 python -m tests.sim.release_fuzz", output)
+        self.assertIn(f"KNOWN (evicted stream): P2P_FUZZ_RELEASES={RELEASE} python -m tests.sim.release_fuzz", output)
 
     def test_same_violation_fails_if_it_has_another_cause(self):
         self.assertEqual(self.run_seed(lambda wants: [DISORDER])[0], 1)
@@ -45,11 +46,11 @@ class KnownFailureTests(SynchronousTestCase):
     def test_further_violation_fails_the_seed_and_its_command_names_the_release(self):
         code, output = self.run_seed(lambda wants: [DISORDER, "silent loss"] * (wants == 10))
         self.assertEqual(code, 1)
-        self.assertIn("to reproduce: P2P_FUZZ_RELEASES=1.3.0 python -m tests.sim.release_fuzz --first 0", output)
+        self.assertIn(f"to reproduce: P2P_FUZZ_RELEASES={RELEASE} python -m tests.sim.release_fuzz --first 0", output)
 
     def test_named_release_replaces_the_drawn_one(self):
-        self.patch(os, "environ", {RELEASES_VARIABLE: "1.10.0"})
-        self.assertEqual({release_fuzz.release_of(seed).name for seed in range(3)}, {"1.10.0"})
+        self.patch(os, "environ", {RELEASES_VARIABLE: "1.11.1"})
+        self.assertEqual({release_fuzz.release_of(seed).name for seed in range(3)}, {"1.11.1"})
 
 
 class FeedTests(SynchronousTestCase):

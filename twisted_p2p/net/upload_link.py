@@ -252,7 +252,7 @@ class UploadLink(PieceLink):
     def _begin_response(
         self, request: PieceLinkRequest, found: ServedPart | None, is_busy: bool
     ) -> PieceResponseHeader:
-        """Decide whether to serve a request, and record the upload. Releases up to 1.5 are always served."""
+        """Decide whether to serve a request, and record the upload."""
         self._responses += 1
         if found is None:
             return PieceResponseHeader(0, room=MAX_QUEUED_REQUESTS, busy=is_busy)
@@ -261,7 +261,7 @@ class UploadLink(PieceLink):
             return PieceResponseHeader(0, found.next, MAX_QUEUED_REQUESTS, later=True)
         if wants_ack := request.patient is not None and found.size > 0:
             self._acks_allowed += 1 + found.size // BYTES_PER_ACK
-            # Older downloaders never wait. If their pieces counted, no other downloader would get a turn.
+            # Small and overdue requests never wait. If they counted, they could leave other downloaders no turn.
             if request.queue is True and len(self._place.uploads) < 2 * MAX_QUEUED_REQUESTS:
                 self._queue.on_started(self._place, self._responses, found.size, now)
             if copy := self._ledger.on_started(part, self.peer, now):

@@ -17,6 +17,7 @@ import attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, Dial, Hangup, Reason, WriteLines
 from twisted_p2p.core.config import LAN, Config
+from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.sim.fake_signatures import CheapSigner
 from twisted_p2p.sim.peer import Address, SimPeer, TrafficCounters
 
@@ -220,8 +221,8 @@ class SybilAttacker:
     def signed(self, signer: CheapSigner, address: Address) -> wire.Record:
         """Return a signed record for one of the attacker's keys, at any address."""
         incarnation = int(self.world.now * 1000)
-        data = wire.record_bytes(self.world.network, signer.peer, incarnation, "alive", *address, "")
-        return wire.Record(signer.peer, incarnation, "alive", *address, signer.sign(data))
+        data = wire.record_bytes(self.world.network, signer.peer, incarnation, "alive", *address, f"p2p={LEVEL}")
+        return wire.Record(signer.peer, incarnation, "alive", *address, signer.sign(data), f"p2p={LEVEL}")
 
     def attack(self, *targets: SimPeer) -> None:
         """Add `targets` to the peers that every key keeps dialling in random order."""

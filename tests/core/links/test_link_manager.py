@@ -10,8 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import NETWORK, OWN, Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Dial, Hangup, Kind, Reason, WriteLines
+from twisted_p2p.core.actions import Dial, Hangup, Kind, Reason, RefusalReason, WriteLines
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.directory.reachability_format import MIN_LEVEL
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.fake_signatures import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.memory_log import MemoryLog
@@ -126,6 +127,15 @@ class HandshakeViolationTests(LinkCase):
     def test_wrong_protocol_version_is_refused(self) -> None:
         for version in (0, 2, 2**53 - 1):
             self.check_ended(self.send_hello(version=version), Reason.WRONG_VERSION)
+
+    def test_peer_below_the_minimum_level_is_refused_and_reported(self) -> None:
+        self.check_ended(self.send_hello(record=Puppet(0x10, level=MIN_LEVEL - 1).record()), Reason.WRONG_VERSION)
+        self.assertEqual(
+            [(each.peer, each.why) for each in self.stage.refused], [(self.puppet.peer, RefusalReason.TOO_OLD)]
+        )
+
+    def test_peer_of_the_minimum_level_becomes_a_neighbour(self) -> None:
+        self.assertTrue(self.stage.meet(Puppet(0x10, level=MIN_LEVEL)).become_neighbour())
 
     def test_wrong_network_name_is_refused(self) -> None:
         self.check_ended(self.send_hello(network="other"), Reason.WRONG_NETWORK)

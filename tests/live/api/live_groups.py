@@ -16,7 +16,7 @@ from tests.live.net.live_nat import Internet
 from tests.live.net.live_nat import internet as internet  # a fixture
 from tests.live.network import LiveNetwork
 from tests.live.processes import Host, Peers
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import AsyncNetwork, FileError, JoinError, Message, Network, NoAnswer, NotRunning
 
 DEADLINE = 60.0
@@ -177,12 +177,11 @@ def test_ephemeral_group_of_async_peers_writes_nothing(tmp_path: Path) -> None:
     assert not (tmp_path / "groups").exists()
 
 
-def test_members_behind_symmetric_nat_meet_through_a_relay_without_groups(
+def test_members_behind_symmetric_nat_meet_through_a_relay_outside_their_group(
     internet: Internet, network: LiveNetwork, peers: Peers, tmp_path: Path
 ) -> None:
-    """Hole punching cannot succeed, so the trunk is a circuit of the only public peer, which runs release 1.2.0."""
-    release = next(each for each in RELEASES if each.name == "1.2.0")
-    code, lab = unpack(release / "code.tar.xz", tmp_path / "code"), internet(1, [1, 1])
+    """Hole punching cannot succeed, so the trunk is a circuit of the only public peer, a released one."""
+    code, lab = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code"), internet(1, [1, 1])
     public = lab.public[0]
     old = Host(public.address, (*public.command, "env", f"PYTHONPATH={code}"), public.options)
     relay = network.start("--genesis", host=old)

@@ -13,7 +13,7 @@ import pytest
 from tests.fakenode import threaded
 from tests.live.patient import PATIENT
 from tests.live.processes import TIMEOUT, wait_until
-from tests.released import HERE, unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import AsyncNetwork, Network, NoAnswer, NoHandler, SendBufferFull
 from twisted_p2p.nodes.handler_scope import in_direct_handler
 from twisted_p2p.nodes.sends import drain, inbox, sender
@@ -253,8 +253,8 @@ with Network() as peer:
 """
 
 
-def test_asyncio_peer_and_release_1_7_0_reply_to_each_other(peers, tmp_path):
-    program = unpack(HERE / "1.7.0" / "code.tar.xz", tmp_path / "code") / "program.py"
+def test_asyncio_peer_and_previous_release_reply_to_each_other(peers, tmp_path):
+    program = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code") / "program.py"
     program.write_text(RELEASED_REPLIER)
 
     async def main():

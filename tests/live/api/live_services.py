@@ -7,7 +7,6 @@ import re
 import signal
 import sys
 import threading
-from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,7 +14,7 @@ import pytest
 
 from tests.live.processes import ROOT, TIMEOUT, Peers, Process, wait_until
 from tests.live.together import together
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import AsyncNetwork, Direct, Network, NoAnswer, NoHandler
 
 JOBS = ROOT / "docs" / "examples" / "jobs.py"
@@ -76,34 +75,6 @@ def test_thousand_jobs_complete_while_the_workers_restart_in_turn_and_then_all_a
     asyncio.run(main())
 
 
-RELEASED_PROGRAM = """
-import sys
-from twisted_p2p import Network
-with Network() as peer:
-    if sys.argv[2] == "worker":
-        peer.on_direct(lambda request: print("ran", request.value, flush=True) or "released", topic="jobs")
-    peer.join_network("127.0.0.1", int(sys.argv[1]))
-    input()
-"""
-
-
-def test_workers_of_release_1_2_0_are_found_among_its_other_peers(peers: Peers, tmp_path: Path) -> None:
-    [release] = [each for each in RELEASES if each.name == "1.2.0"]
-    program = unpack(release / "code.tar.xz", tmp_path / "code") / "program.py"
-    program.write_text(RELEASED_PROGRAM)  # a program imports from its own folder first
-    with Network() as peer:
-        worker, _ = (
-            peers.process(sys.executable, program, str(peer.port), role, name=role) for role in ("worker", "idle")
-        )
-        wait_until(lambda: len(peer.peers) == 2, "both released peers")
-        assert [peer.ask_any(n, topic="jobs", timeout=TIMEOUT) for n in range(3)] == ["released"] * 3
-        assert worker.stdout == "ran 0\nran 1\nran 2\n"
-        with pytest.raises(NoHandler, match="'other'"):
-            peer.ask_any(None, topic="other", timeout=TIMEOUT)
-        peer.on_direct(lambda _: "own", topic="jobs")
-        assert Counter(peer.ask_any(n, topic="jobs", timeout=TIMEOUT) for n in range(8)).keys() == {"released", "own"}
-
-
 RELEASED_CALLER_AND_WORKER = """
 import sys
 from twisted_p2p import Network
@@ -116,9 +87,8 @@ with Network() as peer:
 """
 
 
-def test_service_calls_work_in_both_directions_with_release_1_3_0(peers: Peers, tmp_path: Path) -> None:
-    [release] = [each for each in RELEASES if each.name == "1.3.0"]
-    program = unpack(release / "code.tar.xz", tmp_path / "code") / "program.py"
+def test_service_calls_work_in_both_directions_with_the_previous_release(peers: Peers, tmp_path: Path) -> None:
+    program = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code") / "program.py"
     program.write_text(RELEASED_CALLER_AND_WORKER)
     with Network() as peer, ThreadPoolExecutor(5) as pool:
         peer.on_direct(lambda request: -request.value, topic="new", concurrency=1)
@@ -128,38 +98,6 @@ def test_service_calls_work_in_both_directions_with_release_1_3_0(peers: Peers, 
         assert [*results] == [["released", n] for n in range(10)]
         released.say("call")
         released.wait_output("[0, -1, -2]")
-
-
-RELEASED_STREAMER = """
-import sys
-from twisted_p2p import Network
-with Network() as peer:
-    peer.on_direct(lambda request: iter(range(request.value)), topic="old", concurrency=1)
-    peer.on_direct(lambda request: "short", topic="search")
-    peer.join_network("127.0.0.1", int(sys.argv[1]))
-    input()
-    [other] = peer.peers
-    print(sum(peer.ask_stream(other, 100, "new", 60)), peer.ask_all(None, "search", 60), flush=True)
-    input()
-"""
-
-
-def test_streams_and_long_responses_with_release_1_6_0(peers: Peers, tmp_path: Path, caplog) -> None:
-    [release] = [each for each in RELEASES if each.name == "1.6.0"]
-    program = unpack(release / "code.tar.xz", tmp_path / "code") / "program.py"
-    program.write_text(RELEASED_STREAMER)
-    with Network() as peer, ThreadPoolExecutor(4) as pool:
-        peer.on_direct(lambda request: iter(range(request.value)), topic="new", concurrency=1)
-        peer.on_direct(lambda request: "x" * 5_000, topic="search")
-        released = peers.process(sys.executable, program, str(peer.port))
-        wait_until(lambda: peer.peers, "the released peer")
-        for topic in "old", "new":
-            sums = pool.map(lambda n, topic=topic: sum(peer.ask_any_stream(n, topic, TIMEOUT)), [100] * 6)
-            assert [*sums] == [4950] * 6
-        assert [*peer.ask_all(None, "search", 60).values()] == ["short"]
-        released.say("call")
-        released.wait_output("4950 {}")
-        wait_until(lambda: "runs release 1.6 or older" in caplog.text, "the warning")
 
 
 def test_job_leaves_a_threaded_worker_without_a_limit_that_is_busy_with_a_long_one() -> None:

@@ -20,7 +20,6 @@ from tests.live.browser import PROGRAM, Browser
 from tests.live.manual.live_examples import DOCS, page_block
 from tests.live.processes import TIMEOUT, free_port, wait_until
 from tests.live.web.live_page import page_of
-from tests.released import RELEASES, unpack
 from twisted_p2p import AsyncNetwork, CannotListen, Network, P2PError, TunnelRefused
 from twisted_p2p.net.listen_address import pausable_sockets
 from twisted_p2p.nodes.node import internals_of
@@ -303,23 +302,6 @@ def test_another_local_program_cannot_take_the_socket_of_a_connection():
         assert other.recv(1) == b""
 
 
-def test_connections_with_release_1_9_work_in_both_roles_and_end_with_their_trunk(ann, peers, tmp_path):
-    code = unpack(next(each for each in RELEASES if each.name == "1.9.0") / "code.tar.xz", tmp_path / "code")
-    ann.serve_tunnel("data", lambda sock, peer: (sock.sendall(DATA), sock.recv(1)), allow=lambda peer: True)
-    program = f"port = peer.forward_tunnel({ann.id!r}, 'data').port; "
-    program += f"peer.serve_tunnel('back', port, allow=[{ann.id!r}]); print('serving'); input()"
-    older = peers.process("env", f"PYTHONPATH={code}", sys.executable, "-c", REMOTE, str(ann.port), program)
-    older.wait_output("serving")
-    with ann.open_tunnel(older.stdout.split()[0], "back") as sock, sock.makefile("rb") as file:
-        sock.settimeout(TIMEOUT)
-        assert file.read(len(DATA)) == DATA
-        table = internals_of(thread_of(ann).node).tunnels.table
-        assert (len(table.channels), table.resumable, table.retained) == (2, {}, 0)
-        older.stop(signal.SIGKILL)
-        with pytest.raises(ConnectionResetError):
-            sock.recv(1)
-
-
 def test_exit_delivers_what_was_written_and_a_kill_is_a_reset(ann, peers):
     results = queue.Queue()
 
@@ -364,14 +346,6 @@ def test_killed_peer_resets_the_clients_of_its_forward(ann, peers):
         assert sock.recv(2) == b"hi"
         remote.stop(signal.SIGKILL)
         sock.recv(1)
-
-
-def test_older_release_as_the_server_is_named_as_the_cause(ann, peers, tmp_path):
-    code = unpack(next(each for each in RELEASES if each.name == "1.8.0") / "code.tar.xz", tmp_path / "code")
-    peers.process("env", f"PYTHONPATH={code}", sys.executable, "-c", REMOTE, str(ann.port), "input()")
-    (older,) = wait_until(lambda: ann.peers, "the older peer")
-    with pytest.raises(TunnelRefused, match="Upgrade it"):
-        ann.open_tunnel(older, "ssh")
 
 
 def test_plaintext_peer_has_no_tunnels():

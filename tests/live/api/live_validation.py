@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.live.processes import TIMEOUT, wait_until
-from tests.released import BEFORE_1_2, BEFORE_1_3, unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import AsyncNetwork, InvalidMessage, Message, Network, verify
 
 
@@ -71,7 +71,7 @@ with Network() as peer:
 
 
 def test_released_peer_that_forwards_an_invalid_message_stays_a_neighbour(tmp_path: Path) -> None:
-    environment = {**os.environ, "PYTHONPATH": str(unpack(BEFORE_1_2[-1] / "code.tar.xz", tmp_path / "code"))}
+    environment = {**os.environ, "PYTHONPATH": str(unpack(PREVIOUS / "code.tar.xz", tmp_path / "code"))}
     strict, seen = Network(), list[Any]()
     strict.validate(is_positive)
     strict.on_message(lambda message: seen.append(message.value))
@@ -96,7 +96,7 @@ def test_released_peer_that_forwards_an_invalid_message_stays_a_neighbour(tmp_pa
 
 
 def test_released_peer_stays_linked_during_a_validator_ban_and_its_valid_backlog_arrives(tmp_path: Path) -> None:
-    environment = {**os.environ, "PYTHONPATH": str(unpack(BEFORE_1_3[-1] / "code.tar.xz", tmp_path / "code"))}
+    environment = {**os.environ, "PYTHONPATH": str(unpack(PREVIOUS / "code.tar.xz", tmp_path / "code"))}
     strict, seen = Network(), list[Any]()
     strict.validate(lambda message: message.value != -1)
     strict.on_message(lambda message: seen.append(message.value))

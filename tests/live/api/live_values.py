@@ -1,15 +1,12 @@
-"""Bytes and typed values on real sockets, with both threaded APIs and with release 1.2.0."""
+"""Bytes and typed values on real sockets, with both threaded APIs."""
 
 from __future__ import annotations
 
 import asyncio
 import base64
-import json
-import os
 import queue
 import subprocess
 import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -17,7 +14,6 @@ import pytest
 from tests.live.manual.live_examples import DOCS, page_block
 from tests.live.processes import TIMEOUT
 from tests.nodes.codec.test_typed import RAW, Order
-from tests.released import RELEASES, unpack
 from twisted_p2p import AskError, AsyncNetwork, Direct, Network, TypeMismatch
 
 TEXT = base64.b64encode(RAW).decode()
@@ -59,44 +55,6 @@ def test_blocking_and_asyncio_peers_exchange_bytes_and_typed_values() -> None:
         blocking.on_message(lambda message: inbox.put(message.value))
         blocking.on_direct(lambda direct: direct.value, "echo", type=bytes)
         asyncio.run(main(blocking))
-
-
-RELEASED_PROGRAM = """
-import json, sys
-from twisted_p2p import Network
-def show(item):
-    print(json.dumps(item.value), flush=True)
-    return item.value
-with Network() as peer:
-    peer.on_message(show)
-    peer.on_direct(show)
-    peer.join_network("127.0.0.1", int(sys.argv[1]))
-    print(json.dumps(peer.peer), flush=True)
-    other = input()
-    replies = [peer.ask(other, None), *peer.ask_all(None, timeout=60).values(), *peer.ask_stream(other, None)]
-    print(json.dumps(replies), flush=True)
-"""
-
-
-def test_release_1_2_sees_a_base64_string_in_every_kind_of_message(tmp_path: Path) -> None:
-    [release] = [each for each in RELEASES if each.name == "1.2.0"]
-    environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
-    with Network(genesis=True) as peer:
-        peer.on_direct(lambda _: RAW)
-        command = [sys.executable, "-c", RELEASED_PROGRAM, str(peer.port)]
-        with subprocess.Popen(
-            command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        ) as old:
-            assert old.stdout is not None
-            other = json.loads(old.stdout.readline())
-            peer.broadcast(RAW)
-            assert json.loads(old.stdout.readline()) == TEXT
-            peer.send(other, RAW)
-            assert peer.ask(other, RAW) == TEXT
-            assert peer.ask_all(RAW, timeout=TIMEOUT) == {other: TEXT}
-            assert [*peer.ask_stream(other, RAW)] == [TEXT]
-            output, _ = old.communicate(f"{peer.peer}\n", TIMEOUT)
-    assert [*map(json.loads, output.splitlines())] == [*[TEXT] * 4, [TEXT] * 3]
 
 
 WITHOUT_PYDANTIC = """

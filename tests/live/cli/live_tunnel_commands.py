@@ -20,7 +20,7 @@ from tests.live.gateways import SSHServer
 from tests.live.manual.live_recipes import shown
 from tests.live.natlab import NatLab, available
 from tests.live.processes import HERE, TIMEOUT, free_port, is_listening, wait_until
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 
 P2P = sys.executable, "-m", "twisted_p2p"
 PAGE = os.urandom(300_000).hex()
@@ -209,7 +209,7 @@ def test_standalone_invitation_works_from_a_file_and_from_standard_input(peers, 
 def test_ssh_of_the_guide_crosses_two_nats_with_an_older_relay(peers, path, outage, tmp_path):
     if why_not := available():
         pytest.skip(why_not)
-    code = unpack(next(each for each in RELEASES if each.name == "1.8.0") / "code.tar.xz", tmp_path / "code")
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     with NatLab(public=1, machines=[1, 1]) as lab:
         if path != "directly":
             lab.make_symmetric(0), lab.make_symmetric(1)

@@ -6,20 +6,17 @@ import json
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.live.compat.live_released_transfers import PROGRAM
 from tests.live.processes import TIMEOUT, Peers, wait_until
 from tests.nodes.folders.trees import read_tree, write_tree
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import Network
 
 PATHS = [f"{'d' * 240}/{'e' * 240}/{number:03}" for number in range(500)]
 
 
-@pytest.mark.parametrize("version", ["1.5.0", "1.6.0"])
-def test_updates_travel_in_both_directions(peers: Peers, tmp_path: Path, version: str) -> None:
-    code = unpack(next(each for each in RELEASES if each.name == version) / "code.tar.xz", tmp_path / "code")
+def test_updates_travel_in_both_directions(peers: Peers, tmp_path: Path) -> None:
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     source, old_copy, new_copy = (tmp_path / name for name in ("project", "old", "new"))
     write_tree(source, dict.fromkeys(PATHS, b""))
     with Network(genesis=True) as new:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import subprocess
@@ -15,11 +14,11 @@ from tests.live.network import LiveNetwork
 from tests.live.processes import TIMEOUT, Host, wait_until
 from tests.live.releases import release_params
 from tests.live.together import wait_refusal
-from tests.released import BEFORE_1, RELEASES, unpack
+from tests.released import SUPPORTED, unpack
 from twisted_p2p import FileAbsent, Message, Network, NoAnswer
 
 
-@pytest.mark.parametrize("release", release_params(RELEASES))
+@pytest.mark.parametrize("release", release_params(SUPPORTED))
 def test_released_and_current_peers_join_exchange_messages_and_leave(
     network: LiveNetwork, tmp_path: Path, release: Path
 ) -> None:
@@ -50,14 +49,12 @@ with Network() as peer:
 """A program for any release: it broadcasts each message that it receives."""
 
 
-@pytest.mark.parametrize("release", release_params(RELEASES))
+@pytest.mark.parametrize("release", release_params(SUPPORTED))
 def test_large_text_and_bytes_travel_in_both_directions_and_through_a_current_peer(
     tmp_path: Path, release: Path
 ) -> None:
     code = unpack(release / "code.tar.xz", tmp_path / "code")
     values = [os.urandom(60_000 + number) if number % 2 else f"{number} " * 25_000 for number in range(60)]
-    # A release without bytes values delivers their base64 text.
-    texts = [value if isinstance(value, str) else base64.b64encode(value).decode() for value in values]
     sent, echoed = list[Message](), list[Message]()
     with Network(genesis=True, port=0) as first, Network(port=0) as second:
         first.on_message(sent.append)
@@ -75,7 +72,7 @@ def test_large_text_and_bytes_travel_in_both_directions_and_through_a_current_pe
             finally:
                 old.kill()
         assert [message.value for message in sent if message.origin == second.peer] == values
-    assert [message.value for message in echoed] in (values, texts)
+    assert [message.value for message in echoed] == values
 
 
 FETCH_PROGRAM = """
@@ -83,16 +80,16 @@ import sys
 from twisted_p2p import Network
 with Network() as peer:
     peer.join_network("127.0.0.1", int(sys.argv[1]))
-    print("joined", hasattr(peer, "fetch"), flush=True)
+    print("joined", flush=True)
     input()
-    print(peer.fetch(sys.argv[2], "film") if hasattr(peer, "fetch") else "no files", flush=True)
+    print(peer.fetch(sys.argv[2], "film"), flush=True)
     input()
 """
-"""A program for any release: it joins, and fetches a file when it reads a line of input."""
+"""Joins, and fetches a file when it reads a line of input."""
 
 
-@pytest.mark.parametrize("release", release_params(RELEASES))
-def test_who_has_counts_a_released_downloader_and_skips_releases_without_files(tmp_path: Path, release: Path) -> None:
+@pytest.mark.parametrize("release", release_params(SUPPORTED))
+def test_who_has_counts_a_released_downloader(tmp_path: Path, release: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
     with Network() as peer:
         film = peer.share(os.urandom(1_000_000))
@@ -101,16 +98,16 @@ def test_who_has_counts_a_released_downloader_and_skips_releases_without_files(t
             command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         ) as friend:
             assert friend.stdin is not None and friend.stdout is not None
-            has_files = {"joined True\n": True, "joined False\n": False}[friend.stdout.readline()]
+            assert friend.stdout.readline() == "joined\n"
             wait_until(lambda: len(peer.nodes_in_network) == 2, "the friend in the list of peers")
-            before = "0 of 1 have it, 1 " + ("waiting" if has_files else "silent")
+            before = "0 of 1 have it, 1 waiting"
             wait_until(lambda: str(peer.who_has(film, timeout=1)) == before, before)
             friend.stdin.write("\n")
             friend.stdin.flush()
             got = friend.stdout.readline().strip()
             after = peer.who_has(film, timeout=TIMEOUT)
             friend.communicate("\n")
-    assert (got, str(after)) == ((str(tmp_path / "film"), "1 of 1 has it") if has_files else ("no files", before))
+    assert (got, str(after)) == (str(tmp_path / "film"), "1 of 1 has it")
 
 
 EXCHANGE_PROGRAM = """
@@ -127,7 +124,7 @@ with Network() as peer:
 """A program for releases with file transfer: it shares files, and fetches those named on its input."""
 
 
-@pytest.mark.parametrize("release", release_params([each for each in RELEASES if each not in BEFORE_1]))
+@pytest.mark.parametrize("release", release_params(SUPPORTED))
 def test_files_travel_in_both_directions(tmp_path: Path, release: Path) -> None:
     """Covers transfers by requests and over a piece link, and the released peer's reply for an absent file."""
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
@@ -144,27 +141,3 @@ def test_files_travel_in_both_directions(tmp_path: Path, release: Path) -> None:
             error = wait_refusal(lambda timeout: peer.fetch("0" * 64, timeout=timeout), NoAnswer, "all live peers deny")
             assert isinstance(error, FileAbsent)
             old.communicate("\n")
-
-
-@pytest.mark.parametrize("release", BEFORE_1, ids=lambda release: release.name)
-def test_release_without_dictionaries_forwards_writes_and_shows_them_as_messages(
-    network: LiveNetwork, tmp_path: Path, release: Path
-) -> None:
-    """Current peers do not show the writes as messages."""
-    old = Host(command=("env", f"PYTHONPATH={unpack(release / 'code.tar.xz', tmp_path / 'code')}"))
-    between = network.start("--genesis", "--port", "0", host=old)
-    ours = network.start("--join", between.address)
-    ours.wait("ready")
-    host, _, port = between.address.rpartition(":")
-    with Network(network=network.name) as one, Network(network=network.name) as other:
-        for peer in (one, other):
-            peer.join_network(host, port)
-        there = other.dictionary("scores")
-        there.when_complete()
-        one.dictionary("scores")["ann"] = 3
-        wait_until(lambda: dict(there) == {"ann": 3}, "the write")
-        shown = between.wait("message", peer=one.peer)["message"]
-        assert (shown[0], shown[2]) == ("ann", 3)
-        one.broadcast("seen")
-        ours.wait("message", message="seen")
-        assert len(ours.find("message")) == 1

@@ -1,4 +1,4 @@
-"""Dictionary synchronisation between the current code and the releases that support it, in both directions."""
+"""Dictionary synchronisation between the current code and the supported releases, in both directions."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 
 from tests.live.processes import TIMEOUT, wait_until
 from tests.live.releases import release_params
-from tests.released import BEFORE_1, RELEASES, unpack
+from tests.released import SUPPORTED, unpack
 from twisted_p2p import Network
 
 OLD_PEER = """
@@ -26,7 +26,7 @@ KEYS = '{f"k{n}": str(n) * 40 for n in range(3000)}'
 Evaluate = Callable[[str], str]
 
 
-@pytest.fixture(params=release_params([each for each in RELEASES if each not in BEFORE_1]))
+@pytest.fixture(params=release_params(SUPPORTED))
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Evaluate]:
     """Yield a function that evaluates an expression in a released peer's process."""
     code = unpack(request.param / "code.tar.xz", tmp_path / "code")

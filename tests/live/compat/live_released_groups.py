@@ -17,8 +17,7 @@ RELEASE = next(each for each in RELEASES if each.name == "1.3.0")
 PROGRAM = """
 import sys
 from twisted_p2p import Network
-with Network(data_dir=sys.argv[1]) as peer:
-    peer.join_network(sys.argv[2], timeout=60)
+with Network(data_dir=sys.argv[1], genesis=sys.argv[1] == "ann") as peer:
     for number, line in enumerate(sys.stdin):
         result = None
         exec(line)
@@ -28,8 +27,8 @@ with Network(data_dir=sys.argv[1]) as peer:
 
 
 class ReleasedPeer:
-    def __init__(self, peers: Peers, code: Path, name: str, seed: Network) -> None:
-        command = "env", f"PYTHONPATH={code}", sys.executable, "-c", PROGRAM, name, "{}:{}".format(*seed.address)
+    def __init__(self, peers: Peers, code: Path, name: str) -> None:
+        command = "env", f"PYTHONPATH={code}", sys.executable, "-c", PROGRAM, name
         self.process: Process = peers.process(*command, name=name)
         self._calls = 0
 
@@ -43,34 +42,37 @@ class ReleasedPeer:
 
 def test_upgraded_founder_keeps_data_and_members_and_stays_apart_from_a_namesake(peers: Peers, tmp_path: Path) -> None:
     code = unpack(RELEASE / "code.tar.xz", tmp_path / "code")
-    with Network(genesis=True, data_dir=peers.folder / "dan") as dan:
-        ann, bob, cat = (ReleasedPeer(peers, code, name, dan) for name in ("ann", "bob", "cat"))
-        line = ann.run("g = peer.group('staff', private=True); g.join_network(); result = g.invite(name='bob')")
-        bob.run(f"g = peer.group('staff'); g.join_network({line!r}); g.dictionary('pay')['account'] = 'secret'")
-        wait_until(lambda: ann.run("result = g.dictionary('pay').get('account')") == "secret", "the write")
-        bob.run("g.stop()")
-        ann.run("peer.stop()")
+    ann, bob = (ReleasedPeer(peers, code, name) for name in ("ann", "bob"))
+    bob.run(f"peer.join_network('127.0.0.1', {ann.run('result = peer.port')}, timeout=60)")
+    line = ann.run("g = peer.group('staff', private=True); g.join_network(); result = g.invite(name='bob')")
+    bob.run(f"g = peer.group('staff'); g.join_network({line!r}); g.dictionary('pay')['account'] = 'secret'")
+    wait_until(lambda: ann.run("result = g.dictionary('pay').get('account')") == "secret", "the write")
+    for each in bob, ann:
+        each.process.end_input()
+        each.process.wait_end()
 
-        # The namesake has a peer of each release.
-        wait_until(lambda: len(dan.peers) == 2, "the founder's departure")
-        cat.run("import time; time.sleep(1); g = peer.group('staff'); g.join_network(); g.dictionary('pay')['x'] = 1")
+    with (
+        Network(genesis=True, data_dir=peers.folder / "ann") as upgraded,
+        Network(data_dir=peers.folder / "dan") as dan,
+    ):
+        dan.join_network(*upgraded.address, timeout=TIMEOUT)
         public = dan.group("staff")
         public.join_network(timeout=TIMEOUT)
-        wait_until(lambda: public.dictionary("pay").get("x"), "the public write")
-
-        with Network(data_dir=peers.folder / "ann") as upgraded:
-            upgraded.join_network(*dan.address, timeout=TIMEOUT)
-            founder = upgraded.group("staff", about={"room": "secret"})
-            founder.join_network(timeout=TIMEOUT)
-            bob.run("g = peer.group('staff'); g.join_network(timeout=60)")
+        public.dictionary("pay")["x"] = 1
+        founder = upgraded.group("staff", about={"room": "secret"})
+        founder.join_network(timeout=TIMEOUT)
+        with Network(data_dir=peers.folder / "bob") as returned:
+            returned.join_network(*upgraded.address, timeout=TIMEOUT)
+            member = returned.group("staff")
+            member.join_network(timeout=TIMEOUT)
             founder.dictionary("pay")["new"] = "secret"
-            wait_until(lambda: bob.run("result = g.dictionary('pay').get('new')") == "secret", "the new write")
-            wait_until(lambda: "secret" in bob.run(f"result = g.about({upgraded.id!r})"), "the founder's metadata")
-            for invitation in (founder.invite(), founder.invite(name="dan")):
-                with pytest.raises(JoinError, match="must not mix"):
-                    public.join_network(invitation)
-            assert dict(founder.dictionary("pay")) == {"account": "secret", "new": "secret"}
-            assert "secret" not in cat.run("result = g.peers, dict(g.dictionary('pay'))") + str(public.peers)
+            wait_until(lambda: member.dictionary("pay").get("new") == "secret", "the new write")
+            wait_until(lambda: "secret" in str(member.about(upgraded.id)), "the founder's metadata")
+        for invitation in (founder.invite(), founder.invite(name="dan")):
+            with pytest.raises(JoinError, match="must not mix"):
+                public.join_network(invitation)
+        assert dict(founder.dictionary("pay")) == {"account": "secret", "new": "secret"}
+        assert "secret" not in str((public.peers, dict(public.dictionary("pay"))))
 
 
 def test_moved_archive_of_the_release_creates_no_public_group(peers: Peers, tmp_path: Path) -> None:

@@ -17,6 +17,17 @@ from tests.systems import write_secret
 from twisted_p2p import Network, P2PError
 
 RELEASE = next(each for each in RELEASES if each.name == "1.4.0")
+SEND = """
+import ast, sys
+from twisted_p2p import Network
+with Network(genesis=True, network_key_file=sys.argv[1]) as member:
+    group = member.group("video")
+    group.join_network()
+    for value in ast.literal_eval(sys.argv[2]):
+        group.broadcast(value)
+    print(member.port, "sent", flush=True)
+    sys.stdin.read()
+"""
 SHARE = """
 from twisted_p2p import Network
 with Network(genesis=True, data_dir="ann") as peer:
@@ -55,9 +66,9 @@ def test_group_archive_keeps_its_history_and_takes_the_audience_of_its_network(p
     key, values = tmp_path / "network.key", ["text", {"a": 1}, b"\0\xff"]
     write_secret(key, secrets.token_hex(32).encode())
 
-    def start(member: Network, data_dir: str, *options: str, prefix: tuple[str, ...] = ()) -> Process:
+    def start(port: int, data_dir: str, *options: str, prefix: tuple[str, ...] = ()) -> Process:
         words = "archive", "sqlite:///video.db", "--group", "video", "--port", "0", "--data-dir", data_dir, *options
-        return peers.process(*prefix, sys.executable, "-m", "twisted_p2p", *words, "--join", f"127.0.0.1:{member.port}")
+        return peers.process(*prefix, sys.executable, "-m", "twisted_p2p", *words, "--join", f"127.0.0.1:{port}")
 
     def select(columns: str) -> list[Any]:
         uri = f"{(peers.folder / 'video.db').as_uri()}?mode=ro"
@@ -74,28 +85,27 @@ def test_group_archive_keeps_its_history_and_takes_the_audience_of_its_network(p
         archive.send_signal(signal.SIGTERM)
         archive.wait_end()
 
-    with Network(genesis=True, network_key_file=key) as member:
-        group = member.group("video")
-        group.join_network()
-        for value in values:
-            group.broadcast(value)
-        archive = start(member, "first", "--network-key-file", str(key), prefix=old)
-        wait_until(lambda: len(select("* FROM p2p_messages")) == len(values), "the archived messages")
-        stop(archive)
-        before = select("* FROM p2p_messages"), select("* FROM p2p_bundles")
-        assert select("audience FROM p2p_archive") == [("public",)]
+    sender = peers.process(*old, sys.executable, "-c", SEND, str(key), repr(values))
+    sender.wait_output("sent")
+    archive = start(int(sender.stdout.split()[0]), "first", "--network-key-file", str(key), prefix=old)
+    wait_until(lambda: len(select("* FROM p2p_messages")) == len(values), "the archived messages")
+    stop(archive)
+    sender.end_input()
+    sender.wait_end()
+    before = select("* FROM p2p_messages"), select("* FROM p2p_bundles")
+    assert select("audience FROM p2p_archive") == [("public",)]
 
     # No other peer has the history any more.
     with Network(genesis=True) as outsider:
         outsider.group("video").join_network()
-        archive = start(outsider, "moved before")
+        archive = start(outsider.port, "moved before")
         archive.wait_output("serves nothing until it meets a peer from that history")
         stop(archive)
 
     with Network(genesis=True, network_key_file=key) as member:
         group = member.group("video")
         group.join_network()
-        archive = start(member, "first", "--network-key-file", str(key))
+        archive = start(member.port, "first", "--network-key-file", str(key))
         wait_until(lambda: read_history(group) == values, "the history")
         assert (select("* FROM p2p_messages"), select("* FROM p2p_bundles")) == before
         group.broadcast("new")
@@ -104,4 +114,4 @@ def test_group_archive_keeps_its_history_and_takes_the_audience_of_its_network(p
 
     with Network(genesis=True) as outsider:
         outsider.group("video").join_network()
-        start(outsider, "moved after").wait_output("has the history of a public group in a network with the key")
+        start(outsider.port, "moved after").wait_output("has the history of a public group in a network with the key")

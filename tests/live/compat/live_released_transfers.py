@@ -15,7 +15,7 @@ from tests.live.natlab import PORT, NatLab, available
 from tests.live.net.live_layouts import Layout, http_proxy
 from tests.live.processes import Peers, Process
 from tests.nodes.folders.trees import read_tree, write_tree
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, RELEASES, unpack
 
 NO_ZSTD = "without-zstd"
 """In place of a release: the current code, on a platform that lacks Zstandard."""
@@ -72,11 +72,9 @@ def transfer(source: Path, publisher: Process, *receivers: Process) -> None:
     ("version", "prepare"),
     [
         (NO_ZSTD, direct),
-        ("1.7.0", direct),
-        ("1.6.0", direct),
-        ("1.5.0", direct),
-        ("1.5.0", relay),
-        ("1.5.0", http_proxy),
+        (PREVIOUS.name, direct),
+        (PREVIOUS.name, relay),
+        (PREVIOUS.name, http_proxy),
     ],
 )
 def test_files_and_folders_travel_in_both_directions(

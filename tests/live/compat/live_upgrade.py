@@ -1,4 +1,4 @@
-"""A running network of 1.5.0 is upgraded one peer at a time, during a folder transfer and a stream of blocks."""
+"""A running network is upgraded one peer at a time, during a folder transfer and a stream of blocks."""
 
 from __future__ import annotations
 
@@ -12,9 +12,8 @@ import attrs
 
 from tests.live.processes import ROOT, Peers, Process, free_port
 from tests.nodes.folders.trees import read_tree, write_tree
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 
-RELEASE = next(each for each in RELEASES if each.name == "1.5.0")
 PROGRAM = """
 import inspect, json, random, sys, threading
 from pathlib import Path
@@ -142,7 +141,7 @@ def wait_traffic(members: list[Member]) -> None:
 
 
 def test_rolling_upgrade_loses_no_block_and_completes_the_folder(peers: Peers, tmp_path: Path) -> None:
-    rng, released = random.Random(0), unpack(RELEASE / "code.tar.xz", tmp_path / "code")
+    rng, released = random.Random(0), unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     source = peers.folder / "source"
     files = {f"large/{number}": rng.randbytes(5_000_000) for number in range(6)}
     write_tree(source, files | {f"small/{number}": rng.randbytes(30_000) for number in range(20)})

@@ -25,7 +25,7 @@ from tests.live.postgres import Postgres
 from tests.live.processes import ROOT, Peers, Process, TwistdPeer, wait_until
 from tests.live.talk import LinePublisher
 from tests.nodes.archive.test_database import US, bundle
-from tests.released import BEFORE_1_2, RELEASES, unpack
+from tests.released import PREVIOUS, RELEASES, unpack
 from twisted_p2p.nodes.archive.bundle_rows import messages_in
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, WrongDatabase, open_database
 from twisted_p2p.nodes.archive.drivers import driver_of
@@ -270,16 +270,12 @@ def test_postgresql_lock_held_by_another_transaction_times_out_with_an_error(pos
     archive.close()
 
 
-@pytest.mark.parametrize("is_oldest", [True, False], ids=["oldest", "1.1.0"])
-def test_released_archive_backfills_current_one_and_both_serve_either_version(
-    peers: Peers, tmp_path: Path, is_oldest: bool
-) -> None:
-    code = unpack((archive_release() if is_oldest else BEFORE_1_2[-1]) / "code.tar.xz", tmp_path / "code")
+def test_released_archive_backfills_current_one_and_both_serve_either_version(peers: Peers, tmp_path: Path) -> None:
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     old = ["env", f"PYTHONPATH={code}", sys.executable]
     genesis = peers.genesis()
     archive = peers.process(*old, "-m", "twisted_p2p", "archive", "--data-dir", "old.data", "--join", genesis.address)
-    # The wording depends on the release.
-    archive.wait_for(lambda: re.search("All messages are archived|Archiving all messages", archive.output), "its start")
+    archive.wait_output("Archiving all messages")
     genesis.say(*map(str, range(100)))
     with contextlib.closing(sqlite3.connect(peers.folder / "old.data" / "archive.sqlite")) as found:
         wait_until(lambda: found.execute("SELECT count(*) FROM p2p_messages").fetchone() == (100,), "100 messages")

@@ -10,7 +10,7 @@ import pytest
 
 from tests.live.processes import Peers
 from tests.nodes.folders.trees import read_files, write_tree
-from tests.released import unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import FolderIncomplete, Network
 
 WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
@@ -69,7 +69,7 @@ with Network() as peer:
 
 
 def test_released_peer_fetches_from_an_incomplete_copy_and_its_target_is_continued(tmp_path: Path) -> None:
-    code = unpack(Path(__file__).parents[2] / "released" / "1.2.0" / "code.tar.xz", tmp_path / "code")
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     source, target = tmp_path / "project", tmp_path / "old"
     intact = {"large": os.urandom(2_000_000), "small": b"1"}
     write_tree(source, {**intact, "edited": b"2"})

@@ -1,4 +1,4 @@
-"""Real trees with links over real sockets, and their exchange with release 1.2.0."""
+"""Real trees with links over real sockets, and the shared folders that release 1.2.0 has stored."""
 
 import os
 import shutil
@@ -9,22 +9,12 @@ from pathlib import Path
 import pytest
 
 from tests.nodes.folders.test_patterns import git
-from tests.nodes.folders.trees import LINK, read_files, read_tree, write_tree
+from tests.nodes.folders.trees import LINK, read_tree, write_tree
 from tests.released import unpack
 from twisted_p2p import FolderResult, Network
 
 WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 ZONEINFO = Path("/usr/share/zoneinfo")
-RELEASED_FETCH = """
-import sys
-from twisted_p2p import FileError, Network
-with Network() as peer:
-    peer.join_network("127.0.0.1", int(sys.argv[1]))
-    try:
-        print(peer.fetch("project/", "copy", delete=True))
-    except FileError as error:
-        print(error)
-"""
 RELEASED_SHARE = """
 import sys
 from twisted_p2p import Network
@@ -77,21 +67,6 @@ def test_git_checkout_arrives_clean(tmp_path: Path) -> None:
     assert read_tree(target) == read_tree(source)
     assert git(target, "status", "--porcelain") == "?? .p2p-sync/\n"
     assert git(target, "show", "HEAD:README") == "docs/README"
-
-
-def test_released_receiver_refuses_a_skipped_path_and_deletes_nothing(tmp_path: Path) -> None:
-    source, tree = tmp_path / "project", {"list": b"1", "videos/a": b"2"}
-    write_tree(source, tree)
-    for path in source.rglob("*"):
-        path.chmod(0o755)  # A strict umask would make the entries private.
-    with Network() as ann:
-        ann.share(source)
-        assert run_released(tmp_path, RELEASED_FETCH, ann.port) == "2 written, 0 unchanged\n"
-        (source / "videos").rename(tmp_path / "disk")
-        (source / "videos").symlink_to(tmp_path / "disk")
-        ann.share(source)
-        assert "needs a newer release" in run_released(tmp_path, RELEASED_FETCH, ann.port)
-    assert read_files(tmp_path / "copy") == tree
 
 
 def test_neither_upgrade_nor_downgrade_publishes_an_excluded_file(tmp_path: Path) -> None:

@@ -12,7 +12,7 @@ import pytest
 from tests.live.manual.live_examples import DOCS
 from tests.live.manual.live_recipes import shown
 from tests.live.natlab import NatLab, available
-from tests.released import HERE, unpack
+from tests.released import PREVIOUS, unpack
 from twisted_p2p import Network
 
 
@@ -27,7 +27,7 @@ def lab(peers):
 
 def test_message_and_tick_pass_through_an_older_peer_that_cannot_read_them(lab, peers, tmp_path):
     """After they have met, Ann and Bob are never online together, and each run ends with SIGKILL."""
-    code = unpack(HERE / "1.6.0" / "code.tar.xz", tmp_path / "code")
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     host = attrs.evolve(lab.public[0], command=(*lab.public[0].command, "env", f"PYTHONPATH={code}"))
     (tmp_path / "mail.toml").write_text(shown("messenger", "departed_keep"), encoding="utf-8")
     server = peers.peer("--genesis", "--network", "mail", "--config", "mail.toml", "--data-dir", "server", host=host)

@@ -1,5 +1,6 @@
 """The standalone minimal peer and the worked examples of docs/internals/protocol/core.md."""
 
+import base64
 import hmac
 import json
 import re
@@ -9,7 +10,8 @@ import sys
 from nacl.signing import SigningKey
 
 from tests.live.patient import DEFINE_PATIENT
-from tests.live.processes import ROOT, Peers
+from tests.live.processes import ROOT, Peers, wait_until
+from twisted_p2p import Network
 from twisted_p2p.core import wire
 from twisted_p2p.core.directory.hash_tree import BucketDigest, bucket_of
 from twisted_p2p.core.links.access import Role, admission_proof, derive_key
@@ -65,6 +67,22 @@ def test_minimal_peer_joins_exchanges_messages_answers_probes_and_leaves(peers: 
     network.wait_output("other left")
     assert small.wait_end() == 0
     assert "failed" not in network.stdout
+
+
+def test_minimal_peer_receives_large_messages_between_small_ones(peers: Peers) -> None:
+    """They are offered instead of pushed, and arrive as raw chunks."""
+    with Network(genesis=True, plaintext=True) as genesis, Network(plaintext=True) as other:
+        other.join_network(*genesis.address)
+        received = list[object]()
+        other.on_message(received.append)
+        small = peers.process(sys.executable, MINIMAL_PEER, f"127.0.0.1:{genesis.port}")
+        wait_until(lambda: received, "its message")
+        for number, sender in enumerate([genesis, other] * 2):
+            value = bytes([number]) * 150_000
+            sender.broadcast(value)
+            sender.broadcast(f"number {number}")
+            small.wait_output(base64.b64encode(value).decode())
+            small.wait_output(f"number {number}")
 
 
 def numbers_in(output: str) -> list[int]:

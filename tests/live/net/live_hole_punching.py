@@ -12,15 +12,12 @@ import socket
 import time
 from pathlib import Path
 
-import pytest
-
 from tests.live.natlab import NatLab
 from tests.live.net.live_nat import Internet
 from tests.live.net.live_nat import internet as internet  # a fixture
 from tests.live.network import LiveNetwork
 from tests.live.processes import Host, TwistdPeer, wait_until
 from tests.live.talk import CONVERGENCE_TIMEOUT
-from tests.released import BEFORE_1, unpack
 from twisted_p2p.system import machine
 
 
@@ -97,20 +94,3 @@ def test_restarted_nat_peer_reconnects_and_catches_up_without_the_public_peer(
     print(f"\nthe restarted peer had a link after {time.monotonic() - began:.1f} s")
     back.wait_messages("where are you?")
     network.exchange_messages("all together")
-
-
-@pytest.mark.parametrize("release", BEFORE_1, ids=lambda release: release.name)
-def test_nat_peers_work_without_direct_links_through_a_released_public_peer(
-    internet: Internet, network: LiveNetwork, tmp_path: Path, release: Path
-) -> None:
-    """All messages arrive, no link is lost, and no peer is declared failed."""
-    code = unpack(release / "code.tar.xz", tmp_path / "code")
-    lab = internet(1, [1, 1])
-    host = lab.public[0]
-    old = Host(host.address, (*host.command, "env", f"PYTHONPATH={code}"), host.options)
-    _, nat_peers = start(network, lab, old)
-    network.exchange_messages("hello")
-    time.sleep(5)  # allow time for a direct link, which must not appear
-    network.exchange_messages("still there")
-    assert not [event for peer in network.alive for event in (*peer.find("failed"), *peer.find("link-down"))]
-    assert not {peer.peer for peer in nat_peers} & nat_peers[0].neighbours()

@@ -17,7 +17,7 @@ import pytest
 from tests.live.manual.reader import Guide
 from tests.live.natlab import NatLab, available
 from tests.live.processes import Peers, Process, wait_until
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 
 NETWORK = "11.0.0"
 """MiniUPnPd refuses the documentation ranges. The lab has no route to the real owner of this one."""
@@ -159,8 +159,8 @@ def test_two_peers_behind_one_router_both_get_a_port(lans: MappingLab, protocol:
     lans.join(FRIEND)
 
 
-def test_release_1_9_fetches_and_joins_with_the_invitations(lans: MappingLab, tmp_path: Path) -> None:
-    code = unpack(next(each for each in RELEASES if each.name == "1.9.0") / "code.tar.xz", tmp_path / "code")
+def test_previous_release_fetches_and_joins_with_the_invitations(lans: MappingLab, tmp_path: Path) -> None:
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     lans.boot_router("PCP")
     assert "(PCP)" in lans.send_file(STRANGER, code=code).stderr
     lans.wait_mappings(0)

@@ -12,6 +12,7 @@ import pytest
 from tests.bench.versions import checkout
 from tests.live import mobile, natlab, netlab
 from tests.live.processes import Host, Process
+from tests.released import PREVIOUS
 
 Start = Callable[..., Process]
 
@@ -69,7 +70,7 @@ def test_idle_metered_peers_stay_connected_behind_a_forgetful_nat(
     with natlab.NatLab(public=3, machines=[1, 1]) as lab:
         for home in 0, 1:
             lab.forget_idle(home, seconds=120)
-        public = [("METERED", ""), ("WAN", ""), ("LAN", "1.7.0")][:: -1 if server_is_older else 1]
+        public = [("METERED", ""), ("WAN", ""), ("LAN", PREVIOUS.name)][:: -1 if server_is_older else 1]
         peers = [start(host, *kind) for host, kind in zip(lab.public, public, strict=True)]
         peers += [start(host, "METERED") for (host,) in lab.lans]
         time.sleep(330)

@@ -23,7 +23,7 @@ from tests.live.natlab import PORT, NatLab, available
 from tests.live.network import LiveNetwork
 from tests.live.processes import Event, Peers, TwistdPeer, wait_until
 from tests.live.talk import CONVERGENCE_TIMEOUT, BackgroundTraffic, spread
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, unpack
 
 SETTLING_TIME = 15.0
 """Seconds during which a new network may still replace links."""
@@ -175,11 +175,11 @@ def test_only_the_killed_nat_peer_is_declared_failed_in_a_mostly_public_network(
     assert accused == {victim.peer}
 
 
-def test_first_release_and_current_peers_interoperate_across_nat(
+def test_previous_release_and_current_peers_interoperate_across_nat(
     internet: Internet, network: LiveNetwork, tmp_path: Path, crowd: NatWorkload
 ) -> None:
-    """Half of the peers, both public and NATed, run the first release. No link is refused."""
-    code = unpack(RELEASES[0] / "code.tar.xz", tmp_path / "code")
+    """Half of the peers, both public and NATed, run the previous release. No link is refused."""
+    code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     lab = internet(2, [1] * (crowd.nat_peers // 2 * 2))
     began = [*lab.public, *(host for [host] in lab.lans)]
     old = [attrs.evolve(host, command=(*host.command, "env", f"PYTHONPATH={code}")) for host in began[1::2]]

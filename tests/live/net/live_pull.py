@@ -17,7 +17,7 @@ import pytest
 from tests.live.netlab import Lab, available
 from tests.live.patient import DEFINE_PATIENT
 from tests.live.processes import Host, Peers, Process
-from tests.released import HERE, unpack
+from tests.released import PREVIOUS, unpack
 
 DELAY, PORT = 0.015, 5050
 SIZES = [200_000, 10, 10, 40_000, 5_000, 200_000, 20_000, 10, 200_000]
@@ -76,7 +76,7 @@ def test_large_and_small_messages_arrive_in_order_from_senders_that_stop_at_once
         arguments = host.address, json.dumps(seeds), json.dumps(options)
         return peers.process(*host.command, *prefix, sys.executable, "-c", PROGRAM, *arguments)
 
-    released = unpack(HERE / "1.5.0" / "code.tar.xz", tmp_path / "code")
+    released = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     first = start(lab.hosts[0])
     first.wait_output("started")
     second = start(lab.hosts[1])

@@ -10,7 +10,7 @@ import pytest
 
 from tests.live.processes import HERE, Host, Peers, wait_until
 from tests.live.security.live_members import P2P, NamedPeers
-from tests.released import RELEASES, unpack
+from tests.released import PREVIOUS, RELEASES, unpack
 
 
 def released_host(name: str, folder: Path) -> Host:
@@ -65,7 +65,7 @@ def test_founder_from_before_the_list_is_refused_until_it_follows_the_advice(
 
 
 def test_backups_with_an_outdated_list_catch_up_under_both_releases(peers: Peers, tmp_path: Path) -> None:
-    named, old = NamedPeers(peers), released_host("1.2.0", tmp_path)
+    named, old = NamedPeers(peers), released_host(PREVIOUS.name, tmp_path)
     named.begin(old)
     for name in ("bob", "eve"):
         named.start(name, "--join", named.invite(name), host=old).wait("ready")

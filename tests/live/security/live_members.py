@@ -22,7 +22,6 @@ from tests.live.browser import PROGRAM as CHROMIUM
 from tests.live.browser import Browser
 from tests.live.natlab import NatLab, available
 from tests.live.processes import HERE, TIMEOUT, Host, Peers, Process, TwistdPeer, free_port, wait_until
-from tests.released import RELEASES, unpack
 from twisted_p2p import AsyncNetwork, Changed, JoinError, Kind, Network, NoAnswer, NotAMember, PeerAway
 from twisted_p2p.core import queries
 from twisted_p2p.core.invitation import Ticket, TicketKind, read_invitation
@@ -399,40 +398,6 @@ def test_founder_without_a_data_directory_is_told_to_use_one(peers: Peers) -> No
 
 
 # --- older releases, and the web page
-
-
-def test_released_peers_stay_in_are_named_and_enforce_after_their_upgrade(named: NamedPeers, tmp_path: Path) -> None:
-    release = next(each for each in RELEASES if each.name == "1.1.0")
-    old = Host(command=("env", f"PYTHONPATH={unpack(release / 'code.tar.xz', tmp_path / 'code')}"))
-    ann = named.begin().address
-    named.start("tom", "--join", named.invite(), host=old)
-    named.start("una", "--join", ann, host=old)
-    named.wait_linked("ann", "tom", "una")
-    named.wait_for_commands("tom")
-    assert "before 1.2" in named.run("tom", "members").stderr
-    first = named.run("ann", "invite", "eve")
-    assert "Created the member list, with ann, tom and una." in first.stderr
-    named.start("eve", "--join", first.stdout.strip())
-    named.wait_linked("eve", "ann")
-    kept = named.run("ann", "expel", "eve", "--not-enforcing", "keep")
-    assert "do not enforce the list: tom and una." in kept.stderr
-    named.json("ann", "send", "still members")
-    for name in ("tom", "una"):
-        named[name].wait_messages("still members")
-
-    def wait_not_enforcing(*names: str) -> None:
-        def found() -> list[str]:
-            return [each["name"] for each in named.json("ann", "members") if each["enforces"] is False]
-
-        wait_until(lambda: found() == [*names], f"only {names} not to enforce the list")
-
-    named.stop("tom", "una", "eve")
-    for name in ("tom", "una"):
-        named.start(name, "--join", ann)
-        named.wait_linked(name, "ann")
-    wait_not_enforcing()  # Tom's invitation names the founder, and Una adopts it from the peer at her address.
-    named.start("eve", "--join", named["tom"].address, "--join", named["una"].address).wait("expelled")
-    named.assert_shut_out("eve", "tom", "una")
 
 
 @pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")

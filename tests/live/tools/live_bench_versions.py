@@ -7,16 +7,17 @@ import sys
 from pathlib import Path
 
 from tests.bench.versions import consumer_cpu
+from tests.released import PREVIOUS
 
 ROOT = Path(__file__).resolve().parents[3]
 
 
 def test_catch_up_is_measured_for_a_release_and_for_this_checkout() -> None:
     command = [sys.executable, "-m", "tests.bench.versions", "--rounds", "1", "--cases", "catch-up", "--behind", "50"]
-    done = subprocess.run([*command, "--before", "1.2.0"], cwd=ROOT, capture_output=True, text=True, timeout=600)
+    done = subprocess.run([*command, "--before", PREVIOUS.name], cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     head, _, *rows = [line.split(" | ") for line in done.stdout.splitlines() if line.startswith("|")]
-    assert head[1:3] == ["1.2.0", "this version"]
+    assert head[1:3] == [PREVIOUS.name, "this version"]
     assert [row[0] for row in rows] == [
         "| wait for the first missed message, ms",
         "| missed messages per second",
@@ -25,7 +26,17 @@ def test_catch_up_is_measured_for_a_release_and_for_this_checkout() -> None:
 
 
 def test_networks_of_both_versions_take_turns() -> None:
-    command = [sys.executable, "-m", "tests.bench.versions", "--before", "1.5.0", "--cases", "bulk", "--peers", "2"]
+    command = [
+        sys.executable,
+        "-m",
+        "tests.bench.versions",
+        "--before",
+        PREVIOUS.name,
+        "--cases",
+        "bulk",
+        "--peers",
+        "2",
+    ]
     sizes = ["--rounds", "1", "--repeats", "2", "--messages", "1000"]
     done = subprocess.run([*command, *sizes], cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
@@ -34,7 +45,7 @@ def test_networks_of_both_versions_take_turns() -> None:
 
 
 def test_start_of_twistd_is_measured_in_pairs() -> None:
-    command = [sys.executable, "-m", "tests.bench.versions", "--before", "1.10.0", "--cases", "twistd"]
+    command = [sys.executable, "-m", "tests.bench.versions", "--before", PREVIOUS.name, "--cases", "twistd"]
     sizes = ["--rounds", "1", "--repeats", "1"]
     done = subprocess.run([*command, *sizes], cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr

@@ -14,8 +14,7 @@ A quarter of the seeds have a second run, in which a feed never pauses, so that 
 archives may then be slow, and a sender may have left before both. The indexer must have processed everything, and
 follow the feed, before that stops and while the archive is still slow.
 
-Each case that the checks accept cites the sentence that tells the user. It is in the archive guide, or for an archive
-of release 1.10.0 in the changelog's "Networks with older peers", to which the guide links.
+Each case that the checks accept cites the sentence that tells the user. It is in the archive guide.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from twisted.logger import globalLogBeginner
 from tests.nodes.archive.indexer import Feed, Indexer, LaggingArchive, StepBudget
 from tests.sim import known_failures
 from tests.sim.seed_runner import command_for
-from twisted_p2p import LAN, ArchiveBehind, Config, Gap, History, Message, Node
+from twisted_p2p import LAN, Config, Gap, History, Message, Node
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.queries import positions_of
 from twisted_p2p.core.wire import read_bundle
@@ -71,7 +70,6 @@ MODULE = "tests.nodes.archive.fuzz_indexer"
 class Run:
     """One seed."""
 
-    released_share = 0.4
     """The share of the archives that respond like release 1.10.0."""
     histories: Sequence[History | None] = History(), History(), None
     """The history that an archive requests."""
@@ -108,8 +106,6 @@ class Run:
         """The bundles that their sender has lost."""
         self.witnesses = dict[Gap, int]()
         """The value of `established` when each gap was reported."""
-        self.unproved = set[Gap]()
-        """"A gap can cover bundles that the archive is still catching up on", says the changelog."""
         self.established = 0
         """How many archives have had time to join. A reader cannot wait for one that is not a member yet."""
         self.topic = rng.choice([None, "entry"])
@@ -259,9 +255,7 @@ class Run:
         if len(self.archives) < (1 if self.is_forgetful else 2):
             self.note("late archive" if self.sent else "archive")
             node = self.new_node(about={"roles": "archive"}, history=self.rng.choice(self.histories))
-            self.archives.append(
-                LaggingArchive(self.network, node, is_released=self.rng.random() < self.released_share)
-            )
+            self.archives.append(LaggingArchive(self.network, node))
             self.network.advance(self.join_time)
             self.established += 1
 
@@ -332,8 +326,6 @@ class Run:
             self.check_reply(item, self.named[item.id])
         if isinstance(item, Gap):
             self.witnesses[item] = self.established
-            if any(each.hides_catch_up((item.origin, item.epoch)) for each in self.archives):
-                self.unproved.add(item)
             self.counts[f"{item.reason} gaps"] += 1
 
     # --- checks
@@ -347,25 +339,13 @@ class Run:
         for _ in range(FINAL_WAIT // 5):
             if not self.unprocessed():
                 break
-            known = len(self.indexer.errors)
             self.network.advance(5)
-            for error in self.indexer.errors[known:]:
-                if isinstance(error, ArchiveBehind) and any(each.is_released for each in self.archives):
-                    self.give_up(error)
         self.violations += [f"{each} was never processed" for each in sorted(self.unprocessed())[:3]]
         if self.indexer.done.called:
             self.violations.append(f"the loop has ended: {self.indexer.done.result}")
         self.check_rows()
         self.check_gaps()
         self.counts.update(type(error).__name__ for error in self.indexer.errors)
-
-    def give_up(self, error: ArchiveBehind) -> None:
-        """Follow the guide: "store the offsets of the `gaps` of `ArchiveBehind`, and create a new reader"."""
-        self.note("abandoned wait")
-        self.indexer.reader.close()
-        for gap in error.gaps:
-            self.indexer._apply(gap)
-        self.indexer.start(self.indexer.node)
 
     def check_feed(self) -> None:
         """After a restart, the indexer follows a steady feed beside a broken replica, and then without any archive."""
@@ -374,8 +354,6 @@ class Run:
         # "A hole needs the response of every archive", so the indexer must have passed all holes that are known.
         self.hub.broadcast(0, "entry")
         self.network.advance(REDISCOVERY)
-        if indexer.reader._waiting and any(each.is_released for each in self.archives):
-            return  # It "cannot declare the last messages of a silent sender lost", and a reply names one of them.
         self.network.kill(indexer.node)
         if len(self.archives) > 1:
             self.note("broken replica")
@@ -388,9 +366,6 @@ class Run:
         self.network.advance(16)
         stalled = max((now - max(sent, began) for sent, now in delays), default=16)
         if max(stalled, self.network.world.now - delays[-1][1] if delays else 0) > STALL_MAX + 1:
-            if self.waits_for_silent_sender():
-                self.violations.append(known_failures.SILENT_SENDER)
-                return
             self.violations.append("a broken replica has stalled the indexer")
         for archive in self.archives:
             archive.kill()
@@ -399,29 +374,11 @@ class Run:
         if not delays or self.network.world.now - delays[-1][0] > STALL_MAX:
             self.violations.append("beside a steady feed, the indexer has never switched to its log")
 
-    def waits_for_silent_sender(self) -> bool:
-        """Run until the stalled indexer raises an error. Return whether that blames only a released archive."""
-        errors, known = self.indexer.errors, len(self.indexer.errors)
-        released = [each.node.peer for each in self.archives if each.is_released]
-        if not (released and self.network.world.run_until(lambda: errors[known:], LONG_PAUSE)):
-            return False
-        error, others = errors[known], [each.node.peer for each in self.archives if not each.is_released]
-        is_silent = isinstance(error, ArchiveBehind) and all(gap.origin != self.hub.peer for gap in error.gaps)
-        return (
-            is_silent
-            and any(each in str(error) for each in released)
-            and not any(each in str(error) for each in others)
-        )
-
     def unprocessed(self) -> set[BundlePosition]:
-        """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost.
-
-        A released archive cannot: it "cannot declare the last messages of a silent sender lost".
-        """
+        """Return the bundles beyond the offsets that an archive has, or that all archives can declare lost."""
         due = set[BundlePosition]().union(*(archive.positions() for archive in self.archives))
-        if not any(archive.is_released for archive in self.archives):
-            positions = positions_of(self.indexer.node.shell.core)
-            due |= {each for each in self.sent if each[2] < positions.of(each[:2])}
+        positions = positions_of(self.indexer.node.shell.core)
+        due |= {each for each in self.sent if each[2] < positions.of(each[:2])}
         offsets = self.indexer.offsets
         return {
             each
@@ -456,17 +413,7 @@ class Run:
 
         "Each sender's messages arrive in order, unless they are marked `late`", which links to the causes.
         """
-        return (row.origin, row.epoch, row.seq) in self.may_be_late or self.is_end_unproved(row)
-
-    def is_end_unproved(self, row: Message) -> bool:
-        """Return whether the first bundle of the sender's next stream is lost, beside an archive of release 1.10.0.
-
-        The changelog says that "the stream's end can be `late`, and a reply to it `early`".
-        """
-        later = [epoch for origin, epoch, _ in self.sent if origin == row.origin and epoch > row.epoch]
-        first = row.origin, min(later, default=0), 1
-        is_lost = any((gap.origin, gap.epoch, gap.first) == first for gap in self.witnesses)
-        return is_lost and any(archive.is_released for archive in self.archives)
+        return (row.origin, row.epoch, row.seq) in self.may_be_late
 
     def check_reply(self, reply: Message, question: Message) -> None:
         """The named message or its gap comes first.
@@ -480,7 +427,7 @@ class Run:
             self.violations.append(f"{reply} precedes the message that it names, {question}")
         is_calm = not self.repairs and self.network.world.now > self.repaired_at + REDISCOVERY
         is_archived = any(position in each.positions() for each in self.archives) if reply.early else False
-        if is_calm and is_archived and not self.is_end_unproved(question):
+        if is_calm and is_archived:
             self.violations.append(f"{reply} is early, although an archive has {question}")
 
     def check_gaps(self) -> None:
@@ -493,14 +440,12 @@ class Run:
                 is_invalid = any(each.value == INVALID for each in self.sent.get(position, ()))
                 if gap.reason != "lost" and not (gap.reason == "rejected" and is_invalid):
                     self.violations.append(f"{gap} has the wrong reason")
-                if gap.reason == "lost" and position in fillable and gap not in self.unproved:
+                if gap.reason == "lost" and position in fillable:
                     self.violations.append(f"{gap} is false: an archive has seq {position[2]}")
 
 
 class FeedRun(Run):
-    """A seed in which the hub never pauses. Its archives all run the checkout."""
-
-    released_share = 0.0
+    """A seed in which the hub never pauses."""
 
     def __init__(self, seed: int, feed: feeds.Feed) -> None:
         self.feed = feed

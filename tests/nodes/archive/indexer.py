@@ -10,7 +10,6 @@ from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.task import LoopingCall, deferLater
 
 from twisted_p2p import Gap, Message, Node, P2PError
-from twisted_p2p.core.queries import is_catching_up
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.nodes.archive.damage import DamageLog
 from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_sqlite
@@ -114,14 +113,10 @@ class Feed:
 
 
 class LaggingArchive:
-    """A real archive whose writes can be held up while it serves readers. Its database survives a restart.
+    """A real archive whose writes can be held up while it serves readers. Its database survives a restart."""
 
-    Args:
-        is_released: whether it responds like release 1.10.0, without the field `passed`.
-    """
-
-    def __init__(self, network: MemoryNetwork, node: Node, is_released: bool = False) -> None:
-        self._network, self.is_released = network, is_released
+    def __init__(self, network: MemoryNetwork, node: Node) -> None:
+        self._network = network
         self.database = open_sqlite(":memory:", "p2p")
         self.fault = ""
         """What is wrong with the readers' connection to the database: "refused" or "hanging"."""
@@ -134,7 +129,7 @@ class LaggingArchive:
     def _start(self, node: Node) -> None:
         self.node, self._held = node, None
         self.writer = ArchiveWriter(node, self.database, self._network.world, self._call, print)
-        progress_of = None if self.is_released else self.writer.progress_of
+        progress_of = self.writer.progress_of
         server = PageServer(self.database, self._read, lambda: self.writer.is_filling, progress_of=progress_of)
         server.on_suspect = DamageLog(node).check
         node.directs.set_internal_handler(TOPIC, server.answer)
@@ -186,10 +181,6 @@ class LaggingArchive:
     def close(self) -> None:
         self.writer.stop()
         self.database.close()
-
-    def hides_catch_up(self, stream: tuple[str, int]) -> bool:
-        """Return whether it is requesting bundles of a stream from its neighbours, and cannot tell its readers."""
-        return self.is_released and is_catching_up(self.node.shell.core, stream)
 
     def positions(self) -> set[tuple[str, int, int]]:
         """Return the origin, epoch and seq of each stored bundle."""

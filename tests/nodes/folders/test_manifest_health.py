@@ -5,11 +5,15 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 from tests.nodes.files.peers import files_of, intercept
-from tests.nodes.folders.test_manifest_download import CURRENT, EARLIER
 from tests.nodes.folders.test_sharing import FolderCase
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.core.folders.differences import SUMS
 from twisted_p2p.nodes.folders.manifest_download import download_manifest
 from twisted_p2p.nodes.pull.jobs import FAILURES_REPORTED
+
+EARLIER = b"".join(b"%05d %s\n" % (number, b"x" * 1000) for number in range(MIN_PIECE_SIZE // 1000))
+CURRENT = EARLIER.replace(b"00001 ", b"edited")
+"""Two pieces, of which the first has changed."""
 
 
 class ManifestHealthTests(FolderCase):

@@ -1,11 +1,9 @@
 """A sender keeps what no other peer has, and delivers it however late."""
 
-from pathlib import Path
-
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import BEFORE_1_4, version_of
+from tests.released import PREVIOUS
 from tests.released.peers import add_released
 from tests.scale import sized
 from twisted_p2p.core.actions import BacklogDropped
@@ -249,7 +247,7 @@ class OutageTests(BacklogCase):
 
     def test_log_of_an_earlier_release_is_not_sent_again_after_a_rejoin(self) -> None:
         self.world = World(1, LAN)
-        self.hub = add_released(self.world, BEFORE_1_4[-1])
+        self.hub = add_released(self.world, PREVIOUS)
         self.hub.start()
         self.hub.join([], genesis=True)
         self.sensor = self.world.newcomer(self.hub)
@@ -311,30 +309,6 @@ class OutageTests(BacklogCase):
         self.measure(2, DAY)
         self.assertEqual(self.sensor.log.floor(self.sensor.stream), len(self.sensor.sent))
         self.assertEqual([event for event in events if isinstance(event, BacklogDropped)], [])
-
-
-class ReleasedReceiverTests(BacklogCase):
-    def outage(self, release: Path, days: float) -> None:
-        self.world = World(1, LAN)
-        self.hub = add_released(self.world, release)
-        self.hub.start()
-        self.hub.join([], genesis=True)
-        self.sensor = self.world.newcomer(self.hub)
-        self.world.run(10)
-        broadcast_from([self.sensor], 3)
-        self.world.run(15)
-        self.unplug()
-        self.measure(round(4 * days), 6 * HOUR)
-        self.world.plug(self.sensor)
-
-    def test_release_receives_the_whole_backlog_after_forgetting_the_stream(self) -> None:
-        """A release without tombstones also reports a gap for the bundles that it had delivered before."""
-        for release in sized(BEFORE_1_4[-1:], BEFORE_1_4):
-            self.outage(release, 4)
-            self.world.run(120)
-            self.assertEqual(self.received(self.hub), [message for _, message in self.sensor.sent])
-            gaps = [(1, 3)] if version_of(release) <= (1, 1, 0) else []
-            self.assertEqual([(gap.first, gap.last) for gap in self.hub.gaps], gaps)
 
 
 class RejoinTests(BacklogCase):

@@ -3,7 +3,7 @@
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import RELEASES
+from tests.released import SUPPORTED
 from tests.released.peers import add_released
 from twisted_p2p import LAN
 from twisted_p2p.core.status_snapshot import state_of
@@ -61,8 +61,8 @@ class LimitedLineTests(SynchronousTestCase):
         settle(world)
         self.assertGreater(min(private.traffic.bytes_in, private.traffic.bytes_out), len(BLOCK))
 
-    def test_every_release_exchanges_messages_through_a_compressing_peer(self):
-        for release in RELEASES:
+    def test_every_supported_release_exchanges_messages_through_a_compressing_peer(self):
+        for release in SUPPORTED:
             world = limited_network(2)
             far, hub = world.peers
             old = add_released(world, release)

@@ -4,6 +4,7 @@ from unittest import mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.released import PREVIOUS, SUPPORTED
 from tests.scale import sized
 from tests.sim.broadcast.test_elders import ALL, GrownCase
 from tests.sim.conditions.versions import CHECKOUT, VersionedWorld
@@ -57,7 +58,7 @@ class FoundTests(GrownCase):
         self.assert_complete(self.join())
 
     def test_oldest_members_of_older_releases(self):
-        for version in "1.6.0", "1.11.1":
+        for version in SUPPORTED[0].name, PREVIOUS.name:
             self.setUp()
             self.start(version=version)
             self.send(self.start(version=version))

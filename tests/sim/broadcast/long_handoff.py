@@ -1,12 +1,11 @@
 """Peers without a data directory leave with their last messages unsent. `tests.sim.leave_fuzz` runs more plans."""
 
-import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import HERE
+from tests.released import PREVIOUS
+from tests.released.peers import old_core_class
 from tests.scale import sized
 from tests.sim.leave_fuzz import departed_validity, generate_plan, leave_together, on_one_line, play, reported, restart
-from tests.sim.release_fuzz import old_core_class
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.peer import SimPeer
@@ -172,19 +171,10 @@ class LeaversTests(SynchronousTestCase):
 
 class ReleasedPeer(SimPeer):
     def _make_core(self):
-        return super()._make_core(old_core_class(HERE / "1.5.0"))
-
-
-class ReleasedWorld(World):
-    peer_class = ReleasedPeer
+        return super()._make_core(old_core_class(PREVIOUS))
 
 
 class PlanTests(SynchronousTestCase):
     def test_plans_lose_nothing_silently(self):
         for seed in range(sized(12, 60)):
             self.assertEqual(play(generate_plan(seed)).violations, [], seed)
-
-    @pytest.mark.nightly
-    def test_checker_notices_leavers_that_rely_on_each_other(self):
-        found = (each for seed in range(40) for each in play(generate_plan(seed), ReleasedWorld).violations)
-        self.assertTrue(any(each.startswith("silent loss") for each in found))

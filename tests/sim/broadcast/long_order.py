@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from tests.released import RELEASES
+from tests.released import SUPPORTED
 from tests.released.peers import add_released
 from tests.sim.broadcast.test_order import OrderCase
 
 
 class ReleasedPeerTests(OrderCase):
-    def test_every_release_delivers_exactly_the_messages_of_a_bundle_that_names_predecessors(self) -> None:
-        old = [add_released(self.world, release) for release in RELEASES]
+    def test_every_supported_release_delivers_exactly_the_messages_of_a_bundle_that_names_predecessors(self) -> None:
+        old = [add_released(self.world, release) for release in SUPPORTED]
         for peer in old:
             peer.start()
             peer.join([self.holder.address])
@@ -19,4 +19,4 @@ class ReleasedPeerTests(OrderCase):
         self.world.run(5)
         self.send(2)
         self.world.run(5)
-        self.assertEqual([self.numbers(peer) for peer in old], [[0, 1, 2, 3]] * len(RELEASES))
+        self.assertEqual([self.numbers(peer) for peer in old], [[0, 1, 2, 3]] * len(SUPPORTED))

@@ -10,13 +10,10 @@ from itertools import count
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import HERE
 from tests.scale import sized
-from tests.sim.release_fuzz import old_core_class
 from twisted_p2p.core.actions import PollUpdate, RequestReceived
 from twisted_p2p.core.broadcast.scatter_gather import FORWARDED_POLL_BURST, FORWARDED_POLL_RATE, Polls
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell_interface import ApplicationEvent
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import settle
@@ -44,10 +41,8 @@ class RateCase(SynchronousTestCase):
         settle(self.world)
         return found
 
-    def add(self, release: str = "") -> SimPeer:
-        """Start a peer with the current core, or with that of a release."""
+    def add(self) -> SimPeer:
         peer = self.world.add()
-        peer.core = peer._make_core(old_core_class(HERE / release) if release else PeerCore)
         peer.start()
         peer.join(
             [other.address for other in self.world.peers[:1] if other is not peer], genesis=len(self.world.peers) == 1
@@ -170,38 +165,3 @@ class UnlimitedPolls(Polls):
 
     def _take_token(self, now: float) -> bool:
         return True
-
-
-class OlderPeerTests(RateCase):
-    """Releases up to 1.5.0 drop the polls of a requester that exceeds one per second."""
-
-    def test_older_peer_that_joins_drops_no_poll_and_slows_the_caller_until_it_leaves(self) -> None:
-        self.latency = (0.01, 0.03)
-        for seed in SEEDS:
-            for release in ("1.5.0", "1.4.0", "1.3.0")[: sized(1, 3)]:
-                for config, peers in (LAN, 4), (SAMPLED, 12):
-                    caller, *_ = self.begin(seed, peers, config)
-                    self.run_calls({caller: FLAT_OUT}, 2 + seed / 16)
-                    old = self.add(release)
-                    self.run_calls({caller: FLAT_OUT}, 5)
-                    self.assertEqual(round(self.run_calls({caller: 1}, 20)[0]), 1)
-                    self.assert_nothing_dropped(peers)
-                    old.kill()
-                    self.world.run(20)
-                    self.assertGreater(self.run_calls({caller: FLAT_OUT}, 3)[0], 20)
-
-    def test_older_peer_outside_the_sample_of_the_caller_drops_no_poll(self) -> None:
-        for seed in SEEDS:
-            peers = self.begin(seed, 24, SAMPLED)
-            old = self.add("1.5.0")
-            self.world.run(10)
-            caller = next(peer for peer in peers if old.peer not in peer.core.membership.entries)
-            self.run_calls({caller: FLAT_OUT}, 15)
-            self.assert_nothing_dropped(24)
-
-    def test_older_and_newer_callers_get_all_responses(self) -> None:
-        for seed in SEEDS:
-            peers = [*self.begin(seed, 3), self.add("1.4.0"), self.add("1.5.0")]
-            self.world.run(5)
-            self.run_calls(dict.fromkeys(peers, 1.0) | {peers[0]: FLAT_OUT, peers[-1]: FLAT_OUT}, 30)
-            self.assert_nothing_dropped(4)

@@ -7,12 +7,12 @@ from collections.abc import Sequence
 
 import attrs
 
-from tests.released import HERE, RELEASES
-from tests.released.peers import add_released, released
+from tests.released import PREVIOUS
+from tests.released.peers import add_released
 from tests.scale import sized
 from tests.sim.broadcast.test_receipts import ReceiptCase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim import message_index, result_checks
+from twisted_p2p.sim import result_checks
 from twisted_p2p.sim.paper.network_model import PAPER
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
@@ -129,7 +129,7 @@ class RateTests(ReceiptCase):
         return Counter(str(receipt) for peer in senders for receipt in peer.seen.values())
 
     def add_old(self, contact: SimPeer) -> SimPeer:
-        old = add_released(self.world, HERE / "1.4.0")
+        old = add_released(self.world, PREVIOUS)
         old.start()
         old.join([contact.address])
         self.world.run(5)
@@ -201,14 +201,14 @@ class RateTests(ReceiptCase):
             sender.ask_who_has(message, 10.0)
         self.assertEqual(self.outcomes(sender), {"2 of 2 have it": 600, "1 of 2 has it, 1 lost it": 600})
 
-    def test_peer_of_release_1_4_confirms_a_burst_bundle_by_bundle(self) -> None:
+    def test_peer_of_the_previous_release_confirms_a_burst(self) -> None:
         sender, _ = build(self.world, 2)
         self.add_old(sender)
         broadcast_from([sender], 500)
         self.ask_all_sent(sender)
         self.assertEqual(self.outcomes(sender), {"2 of 2 have it": 500})
 
-    def test_peer_of_release_1_4_is_never_listed_for_bundles_in_its_gap(self) -> None:
+    def test_peer_of_the_previous_release_is_never_listed_for_bundles_in_its_gap(self) -> None:
         sender, other = build(self.world, 2)
         old = self.add_old(sender)
         old.core.validation.check = is_valid
@@ -221,31 +221,3 @@ class RateTests(ReceiptCase):
         both = {other.peer, old.peer}
         holders = [receipt and {*receipt.has} for receipt in sender.seen.values()]
         self.assertEqual(holders, [*[both] * 260, *[{other.peer}] * 40, both])
-
-
-class ReleasedTests(ReceiptCase):
-    """Half of the peers run an earlier release."""
-
-    def test_peers_without_wave_support_are_sent_none_and_listed_as_silent(self) -> None:
-        for release in RELEASES:
-            self.world = World(5)
-            peers, old = [self.world.genesis()], list[SimPeer]()
-            for number in range(1, 16):
-                if number % 2:
-                    old.append(add_released(self.world, release))
-                    old[-1].start()
-                    old[-1].join([peers[0].address])
-                else:
-                    peers.append(self.world.newcomer())
-            self.world.run(10)
-            self.talk(*peers[:2], *old[:2])
-            broadcast_from(peers[:1])
-            receipt = self.receipt(peers[0])
-            is_first = not hasattr(released(release, "core.wire"), "Wave")
-            silent = old if is_first else []
-            self.assertEqual({*receipt.has}, {peer.peer for peer in [*peers[1:], *old] if peer not in silent})
-            self.assertEqual({*receipt.silent}, {peer.peer for peer in silent})
-            self.assertEqual(str(receipt), "7 of 15 have it, 8 silent" if is_first else "15 of 15 have it")
-            for peer in old:
-                self.assertEqual(peer.core.turn.counts["unknown_title"], 0)
-                self.assertIn(peers[0].sent[-1][1], message_index.delivered(peer)[peers[0].stream])

@@ -26,7 +26,7 @@ SEEDS = range(sized(3, 20))
 class ManyNetworksTests(RoutesCase):
     def test_mixed_networks_have_no_duplicates_grafts_prunes_or_waits(self) -> None:
         for seed in SEEDS:
-            self.start_mixed(1 + seed % 6, seed * 3 % 8, seed, release=("1.2.0", "1.3.0")[seed % 2])
+            self.start_mixed(1 + seed % 6, seed * 3 % 8, seed)
             waste = self.counts(*WASTE)
             self.assertLessEqual(max(self.talk(3)), 7, seed)
             self.assertEqual(self.counts(*WASTE), waste, seed)
@@ -290,15 +290,6 @@ class FallbackTests(RoutesCase):
             self.talk()
             self.assertEqual(set(self.talk(1)), {1})
             self.assert_tree_is_intact()
-
-    def test_older_releases_get_one_copy_without_a_wait(self) -> None:
-        """An old peer is a leaf of the tree or its hub, depending on the first sender."""
-        for old, first in ((1, 0), (1, 7), (4, 0), (4, 7)):
-            self.start_mixed(old, first)
-            waste = self.counts(*WASTE)
-            self.assertLessEqual(max(self.talk()), 4)
-            self.assertEqual(self.counts(*WASTE, "unknown_title"), [*waste, 0])
-            self.assertEqual(self.counts("fanned_out"), [0])
 
 
 class MeshTests(RoutesCase):

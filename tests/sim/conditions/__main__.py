@@ -16,7 +16,7 @@ from typing import Any
 
 import attrs
 
-from tests.released import RELEASES, version_of
+from tests.released import SUPPORTED
 from tests.sim.conditions import broadcasts, transfers
 from tests.sim.conditions.comparison import compare
 from tests.sim.conditions.environments import describe
@@ -25,7 +25,7 @@ from tests.sim.conditions.versions import CHECKOUT
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
 
 PROGRAM = "python -m tests.sim.conditions"
-REFERENCES = [release.name for release in RELEASES if version_of(release) >= (1, 5)]
+REFERENCES = [release.name for release in SUPPORTED]
 
 
 @attrs.frozen

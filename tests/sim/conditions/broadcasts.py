@@ -8,7 +8,7 @@ A seed draws these conditions:
 - Compression: The broadcasts of the kind `compressed`, and three catch-up cases in five, compress their messages. Their
   lines have up to 10 Mbit/s, and a delay of 25 or 75 ms.
 - Groups: One in five of the cases without a restart sends in a group.
-- Mixed releases: In one broadcast case in five, every third peer runs 1.4.0, 1.5.0 or 1.6.0, also in the reference's
+- Mixed releases: In one broadcast case in five, every third peer runs a recent release, also in the reference's
   network.
 """
 
@@ -21,6 +21,7 @@ from statistics import median
 
 import attrs
 
+from tests.released import SUPPORTED
 from tests.sim.conditions.environments import Environment
 from tests.sim.conditions.verdicts import CaseFailed
 from tests.sim.conditions.versions import GROUP, VersionedWorld
@@ -30,7 +31,7 @@ from twisted_p2p.sim.peer import SimPeer
 
 LIVE_WORK = ("stream", "stream", "chatter", "block", "burst")
 BACKLOG_WORK = ("catch-up", "outbox")
-OLDER_RELEASES = ("1.4.0", "1.5.0", "1.6.0")
+OLDER_RELEASES = [release.name for release in SUPPORTED[-3:]]
 """The releases in mixed networks. A change to this list, or to any other choice, changes the cases of the seeds."""
 STREAM_SECONDS, MAX_RATE = 10, 10
 """The duration of a stream, and the most messages per second."""

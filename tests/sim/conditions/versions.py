@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-from functools import partial
 from importlib import import_module
 from typing import Any
 
 import attrs
 
 from tests.released import HERE
-from tests.released.peers import released
+from tests.released.peers import old_core_class, released
 from tests.sim.piece_hosts import PieceHost, PieceWorld
-from tests.sim.release_fuzz import old_core_class
-from twisted_p2p.sim.groups import GroupWorld, attach_trunk
+from twisted_p2p.sim.groups import GroupWorld
 from twisted_p2p.sim.node_shell import SimProcess
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
 CHECKOUT = "checkout"
 GROUP = "room"
-LATER_METHODS = ("count_raw", "set_main_rules")
-"""The methods that the shell calls, and that the cores of some releases lack. They do nothing there."""
 
 
 def module_of(version: str, module: str) -> Any:
@@ -43,20 +39,7 @@ class VersionedPeer(SimPeer):
     def _make_core(self) -> Any:
         if self.version == CHECKOUT:
             return super()._make_core()
-        core: Any = super()._make_core(old_core_class(HERE / self.version))
-        for name in LATER_METHODS:
-            if not hasattr(core, name):
-                setattr(core, name, lambda *_: None)
-        if hasattr(core, "paths"):
-            core.paths.is_separated = partial(self.world.separates, self.peer)
-        return core
-
-    def _perform(self, actions: Any) -> None:
-        if self.version != CHECKOUT:
-            for trunk in self.trunks.values():
-                if not hasattr(trunk, "on_hangup"):  # Releases before 1.10.0 do not resume a trunk's links.
-                    type(trunk).on_hangup = lambda *_: None  # type: ignore[attr-defined]  # a class of a release
-        super()._perform(actions)
+        return super()._make_core(old_core_class(HERE / self.version))
 
 
 class VersionedGroup(GroupWorld):
@@ -68,12 +51,6 @@ class VersionedGroup(GroupWorld):
         super().__init__(main, GROUP)
         self.versions = main.versions
         self.config_of = main.config_of
-
-    def open_member(self, host: SimPeer, port: Any, *args: Any) -> SimPeer:
-        if not hasattr(port, "main_policy"):  # the argument of `set_main_rules`
-            port.main_policy = getattr(port, "main_admits", None)
-        host.on_trunk = partial(attach_trunk, port.pool, host)  # Nodes up to 1.8.0 leave this to the shell.
-        return super().open_member(host, port, *args)
 
 
 class VersionedWorld(World):

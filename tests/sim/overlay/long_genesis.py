@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import RELEASES
+from tests.released import SUPPORTED
 from tests.released.peers import add_released
 from tests.sim.overlay.test_genesis import SEEDS, begin, missing
 from twisted_p2p.sim.invariants import settles
@@ -21,7 +21,7 @@ class FirstMessageTests(SynchronousTestCase):
 
         A released peer skips unseen messages only when it adopts positions from another released peer.
         """
-        for release in RELEASES:
+        for release in SUPPORTED:
             for seed in range(SEEDS):
                 world, count = World(seed), (1, 3)[seed % 2]
                 old, new = [add_released(world, release) for _ in range(count)], [world.add() for _ in range(3)]

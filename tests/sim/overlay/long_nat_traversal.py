@@ -7,12 +7,10 @@ import random
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import BEFORE_1
 from tests.sim.overlay.test_nat_traversal import (
     FileLinkCase,
     PunchRewriter,
     RelayCase,
-    ReleasedCase,
     ScheduledPunchCase,
 )
 from twisted_p2p.core import wire
@@ -162,22 +160,6 @@ class ScheduledPunchTests(ScheduledPunchCase):
             c.peer for peer in self.nat_peers[1:] for c in peer.changes if c.kind is Kind.FAILED and c.peer in others
         ]
         self.assertEqual(accused, [])
-
-
-class ReleasedTests(ReleasedCase):
-    """Relays and NATed peers of earlier releases, which do not support hole punching."""
-
-    def test_old_nat_peer_is_sent_no_punch_while_new_peers_link_directly(self) -> None:
-        for release in BEFORE_1:
-            world, relay, nat_peers = self.begin(release, is_relay_old=False)
-            new = {nat_peer.peer for nat_peer in nat_peers[:2]}
-            self.assertEqual(
-                [{*nat_peer.core.overlay.active} for nat_peer in nat_peers[:2]],
-                [{relay.peer, *new - {nat_peer.peer}} for nat_peer in nat_peers[:2]],
-            )
-            self.assertEqual([*nat_peers[2].core.overlay.active], [relay.peer])
-            broadcast_and_check(world, 20)
-            self.assertNotIn(b"#PUNCH", self.titles)
 
 
 class LongDirectLinkTests(RelayCase):

@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
-from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import BEFORE_1
-from tests.released.peers import add_released
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Kind
 from twisted_p2p.core.overlay.relay_server import PUNCH_TIMEOUT
 from twisted_p2p.core.overlay.scheduled_punch import SLOT_SECONDS
 from twisted_p2p.core.wire import Frame, Punch
 from twisted_p2p.sim.nat_routers import NatPortPolicy
-from twisted_p2p.sim.nat_scenarios import broadcast_and_check, build
+from twisted_p2p.sim.nat_scenarios import build
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
@@ -135,53 +130,6 @@ class ScheduledPunchTests(ScheduledPunchCase):
         self.begin(NatPortPolicy.KEEPS)
         self.world.run(SLOT_SECONDS)
         self.assertEqual([peer.core.scheduled_punches._timer for peer in self.world.peers], [None] * 5)
-
-
-class ReleasedCase(SynchronousTestCase):
-    """The set-up and helpers of the quick and the long `ReleasedTests`."""
-
-    def setUp(self) -> None:
-        self.titles = Counter[bytes]()
-
-    def begin(self, release: Path, is_relay_old: bool) -> tuple[World, SimPeer, list[SimPeer]]:
-        """Build a relay and three NATed peers. Either the relay or the last peer runs `release`."""
-        world = World(1)
-
-        def add(is_old: bool, **options: Any) -> SimPeer:
-            return add_released(world, release, **options) if is_old else world.add(**options)
-
-        relay = add(is_relay_old, address=("30.0.0.1", 5050))
-        nat_peers = [add(number == 2 and not is_relay_old, home=f"20.0.{number}.1") for number in range(3)]
-        relay.start()
-        relay.join([], genesis=True)
-        for nat_peer in nat_peers:
-            nat_peer.start()
-            nat_peer.join([relay.address])
-        old = relay if is_relay_old else nat_peers[2]
-        receive = old.receive
-
-        def note(link: int, lines: list[bytes]) -> None:
-            self.titles.update(line.split(b'"')[3] for line in lines if line.startswith(b'{"title":'))
-            receive(link, lines)
-
-        old.receive = note  # type: ignore[method-assign]
-        world.run(20)
-        return world, relay, nat_peers
-
-
-class ReleasedTests(ReleasedCase):
-    """Relays and NATed peers of earlier releases, which do not support hole punching."""
-
-    def test_old_relay_is_sent_no_punch_and_remains_the_only_neighbour(self) -> None:
-        for release in BEFORE_1:
-            world, relay, nat_peers = self.begin(release, is_relay_old=True)
-            self.assertEqual([[*nat_peer.core.overlay.active] for nat_peer in nat_peers], [[relay.peer]] * 3)
-            other = nat_peers[1].peer
-            nat_peers[0].do(lambda now, nat_peer=nat_peers[0], other=other: nat_peer.core.carry(other, False, now))
-            broadcast_and_check(world, 20)
-            self.assertEqual([each.link for each in nat_peers[0].handed], [0])
-            self.assertGreater(self.titles[b"#PING"], 0)
-            self.assertNotIn(b"#PUNCH", self.titles)
 
 
 class FileLinkCase(RelayCase):

@@ -98,5 +98,5 @@ def _is_same_group(core: PeerCore, invitation: Invitation) -> bool:
     enforcing = {peer for peer, each in entries.items() if enforces_list_of(each.record.more, invitation.founder)}
     if invitation.ticket is not None and entries.keys() - enforcing - {core.peer}:
         return False
-    # In a public group, release 1.3.0 also lists the peers that have refused it. Only a neighbour has admitted it.
+    # A public group's stored directory may list peers that have refused it. Only a neighbour has admitted it.
     return bool(enforcing if queries.has_had_member_list(core) else enforcing & queries.recent_neighbours(core))
