@@ -37,7 +37,8 @@ def verify(peer, sig, *parts):
 def record(incarnation, state):
     host, port = listener.getsockname()[:2]
     sig = sign("p2p record", NETWORK, ME, incarnation, state, host, port, MORE)
-    return dict(peer=ME, incarnation=incarnation, state=state, ip_addr=host, port=port, more=MORE, sig=sig)
+    address = {"ip_addr": host, "port": port}
+    return {"peer": ME, "incarnation": incarnation, "state": state, **address, "more": MORE, "sig": sig}
 
 
 def send(link, title, **fields):

@@ -302,8 +302,7 @@ class LanDiscovery:
         """Send a query on each interface, from both sockets.
 
         Replies go to the query's source port. The discovery port is the one that users open in a firewall. The
-        client's own port is the only one at which replies of version 1.1.0 surely reach this peer, if several peers
-        share the machine.
+        client's own port is the only one if the discovery port cannot be opened.
         """
         query = json.dumps([nonce, discovery_mac(self._keys()[0], "who", nonce)]).encode()
         for port in (self._client_port, self._responder_port):

@@ -44,8 +44,6 @@ def follower_text(follower: Mapping[str, Any]) -> str:
 
 
 def _publication_text(follower: Mapping[str, Any]) -> str:
-    if "published_ago" not in follower:  # Older peers omit this field.
-        return f"version {follower['version']}"
     return f"published {span_text(follower['published_ago'])} ago"
 
 
