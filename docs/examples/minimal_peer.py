@@ -112,7 +112,7 @@ def show(bundle, line):
 
 
 def pull(link, offers):
-    """Request the large bundles that a neighbour has offered, because it does not push them."""
+    """Request the bundles that a neighbour has only announced, such as large ones."""
     for origin, epoch, end in offers:
         first = positions.get((origin, epoch), 1)
         positions[origin, epoch] = max(first, end)
@@ -137,7 +137,7 @@ try:
         elif title == "#POSITIONS":
             send(link, **frame)  # adopt the neighbour's positions, to receive only later bundles
             positions.update({(origin, epoch): seq for origin, epoch, seq in frame["streams"]})
-        elif title == "#FRONTIER" and frame.get("pulled"):
+        elif title == "#FRONTIER":
             pull(link, frame["streams"])
         elif title == "#BROADCAST":
             show(frame, line)

@@ -32,7 +32,7 @@ class MessageMaxTests(SynchronousTestCase):
 
         self.assertEqual(self.network.result(sizes()), [1, LARGEST_MESSAGE - 200, 1])
 
-    def test_small_items_are_not_packed_into_a_page_that_older_peers_would_refuse(self) -> None:
+    def test_small_items_are_not_packed_into_an_oversized_page(self) -> None:
         buffer = ReplyBuffer(bytes, LARGEST_MESSAGE, bool)
         for _ in range(5):
             buffer.put(b"1" * (PAGE_BYTES // 3))
