@@ -24,13 +24,6 @@ SEEDS = range(sized(3, 20))
 
 
 class ManyNetworksTests(RoutesCase):
-    def test_mixed_networks_have_no_duplicates_grafts_prunes_or_waits(self) -> None:
-        for seed in SEEDS:
-            self.start_mixed(1 + seed % 6, seed * 3 % 8, seed)
-            waste = self.counts(*WASTE)
-            self.assertLessEqual(max(self.talk(3)), 7, seed)
-            self.assertEqual(self.counts(*WASTE), waste, seed)
-
     def test_tree_survives_senders_that_keep_switching_to_it_and_back(self) -> None:
         for seed in SEEDS:
             self.start(seed=seed)

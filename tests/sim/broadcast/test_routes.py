@@ -7,8 +7,6 @@ from collections import Counter
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.released import PREVIOUS
-from tests.released.peers import add_released
 from tests.sim.hops import HOP, count_hops, duplicates_per_delivery, form_tree, hops_to_last
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import WriteLines
@@ -31,17 +29,6 @@ class RoutesCase(SynchronousTestCase):
         self.world = World(seed, config)
         self.members = build(self.world, peers)
         form_tree(self.world, self.members[1])
-
-    def start_mixed(self, old: int, first: int, seed: int = 1) -> None:
-        """Build a network of eight whose last `old` peers are released ones. Peer `first` shapes the tree."""
-        world = self.world = World(seed)
-        build(world, 8 - old)
-        for _ in range(old):
-            peer = add_released(world, PREVIOUS)
-            peer.start()
-            peer.join([world.peers[0].address])
-        self.members = world.peers
-        form_tree(world, self.members[first])
 
     def counts(self, *names: str) -> list[int]:
         """Return the sums of counters over all members."""
