@@ -26,7 +26,7 @@ from twisted_p2p.testing import MemoryNetwork
 PEER = "a" * 64
 PARTS = ",".join(map(str, range(1024)))
 WRITES = ('["k",5,{"a":[1.5,null]}]', '["k",6]', '["ann",9007199254740991,"x","later"]')
-REQUESTS = ('"who"', '["sums","00"]', f'["give",[{PARTS}],""]', '["give",[0,7,1023],"k"]')
+REQUESTS = ('"who"', '["sums","00"]', f'["give",[{PARTS}],"",65536]', '["give",[0,7,1023],"k",65536]')
 PAGES = (f'[["{PEER}"],[["k",7,0,3],["l",8,0]]]', "[[],[]]", f'[["{PEER}","{PEER}"],[["",1,1,"x"]]]')
 EDGE_VALUES = (
     "0",

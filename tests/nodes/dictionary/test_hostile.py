@@ -70,8 +70,9 @@ class HostileTests(HostileCase):
             5,
             "eJwDAAAAAAE=",
         ]
-        asked = [1, [], ["sums"], ["give", [5_000], ""], ["give", [-1], ""], ["give", [1, 1], ""], ["give", [2, 1], ""]]
-        for request in [*asked, ["give", [*range(PARTS), 3], ""], *(["take", each] for each in pages)]:
+        asked = [1, [], ["sums"], ["give", [1], ""]]
+        asked += [["give", parts, "", 2**20] for parts in ([5_000], [-1], [1, 1], [2, 1], [*range(PARTS), 3])]
+        for request in [*asked, *(["take", each] for each in pages)]:
             with self.assertRaisesRegex(AskError, "^Invalid dictionary (request|page)[.]$"):
                 self.ask(request)
         self.assertEqual(len(self.play.entries(0)), 1)
