@@ -19,6 +19,9 @@ HERE = Path(__file__).parent
 RELEASES = sorted((file.parent for file in HERE.glob("*/surface.json")), key=version_of)
 MINOR_RELEASES = [*{version_of(release)[:2]: release for release in RELEASES}.values()]
 """The newest release of each minor version."""
+PREVIOUS = RELEASES[-1]
+SUPPORTED = [release for release in RELEASES if version_of(release) >= (1, 11)]
+"""The releases whose peers have `MIN_LEVEL` or higher, and therefore share a network with ours."""
 BEFORE_1 = [release for release in RELEASES if version_of(release) < (1,)]
 """The releases without dictionaries, and without direct connections between NATed peers."""
 BEFORE_1_2 = [release for release in RELEASES if version_of(release) < (1, 2)]
