@@ -11,7 +11,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, UnsentAtLeave
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.metadata import DICTIONARY_TOPIC_PREFIX
-from twisted_p2p.core.handoff import GiveUp, Outlook, give_up_reason
+from twisted_p2p.core.leaving.handoff import GiveUp, Outlook, give_up_reason
 from twisted_p2p.core.links.link_state import LinkPurpose
 
 ALONE, STALLED, ENDED = "no other peer is connected", "its neighbours have stopped accepting them", "the wait was ended"

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.successors import SuccessorSearch
+from twisted_p2p.core.leaving.successors import SuccessorSearch
 
 FORMER = "abcdef"
 

@@ -21,7 +21,7 @@ from tests.released import PREVIOUS
 from tests.released.peers import old_core_class
 from tests.sim.seed_runner import run_seeds
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.handoff import SLOWEST_UPLINK
+from twisted_p2p.core.leaving.handoff import SLOWEST_UPLINK
 from twisted_p2p.sim.core_checks import positions_equal
 from twisted_p2p.sim.delivery_checks import _missing, agreement, validity
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep

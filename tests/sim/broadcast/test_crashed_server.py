@@ -3,8 +3,8 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.leave_fuzz import leave_together, reported
-from twisted_p2p.core import copies as neighbour_copies
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.leaving import copies as neighbour_copies
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World
 

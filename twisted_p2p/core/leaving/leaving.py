@@ -50,7 +50,7 @@ from twisted_p2p.core.direct.channel import RequestChannel
 from twisted_p2p.core.direct.send_queues import SendQueues
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.peer_entry import LEFT
-from twisted_p2p.core.handoff import SLOWEST_UPLINK, GiveUp, Handoff, HandoffState
+from twisted_p2p.core.leaving.handoff import SLOWEST_UPLINK, GiveUp, Handoff, HandoffState
 from twisted_p2p.core.links.link_manager import LinkManager
 from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.overlay.active_view import Overlay

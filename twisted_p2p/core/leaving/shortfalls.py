@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 
 import attrs
 
-from twisted_p2p.core.copies import Holder, NeighbourCopies
 from twisted_p2p.core.interfaces import IMessageLog
+from twisted_p2p.core.leaving.copies import Holder, NeighbourCopies
 from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.protected_bundles import Stream
 from twisted_p2p.core.turn_context import TurnContext

@@ -28,13 +28,13 @@ from twisted_p2p.core.broadcast.backlog import Backlog, count_messages
 from twisted_p2p.core.broadcast.forwarding import EagerPush
 from twisted_p2p.core.broadcast.send_state import LinkFlow
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.copies import Holder, NeighbourCopies, first_missing
+from twisted_p2p.core.leaving.copies import Holder, NeighbourCopies, first_missing
+from twisted_p2p.core.leaving.shortfalls import Shortfalls
+from twisted_p2p.core.leaving.successors import SearchState, SuccessorSearch
 from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.overlay.active_view import Overlay
 from twisted_p2p.core.overlay.redial import Redialler
 from twisted_p2p.core.protected_bundles import Stream
-from twisted_p2p.core.shortfalls import Shortfalls
-from twisted_p2p.core.successors import SearchState, SuccessorSearch
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn_context import TurnContext
 from twisted_p2p.core.wire import Frontier

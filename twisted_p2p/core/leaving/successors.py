@@ -16,7 +16,7 @@ from operator import attrgetter
 
 import attrs
 
-from twisted_p2p.core.copies import NeighbourCopies
+from twisted_p2p.core.leaving.copies import NeighbourCopies
 from twisted_p2p.core.links.link_state import Link
 from twisted_p2p.core.overlay.active_view import Overlay
 from twisted_p2p.core.turn_context import TurnContext
