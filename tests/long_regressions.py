@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.restart_state import HOUSEKEEPING_INTERVAL
+from twisted_p2p.core.joining.restart_state import HOUSEKEEPING_INTERVAL
 from twisted_p2p.sim.invariants import settles
 from twisted_p2p.sim.scenario_helpers import broadcast_from, build
 from twisted_p2p.sim.world import World

@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import BEGINNING, Puppet, Stage
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.downtime import DowntimeEstimator
+from twisted_p2p.core.joining.downtime import DowntimeEstimator
 from twisted_p2p.core.turn_context import TurnContext
 from twisted_p2p.store.log.memory_log import MemoryLog
 

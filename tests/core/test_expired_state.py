@@ -7,8 +7,8 @@ from tests.core.puppet import FIRST, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.reachability_format import LEVEL
+from twisted_p2p.core.joining.restart_state import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.protected_bundles import ProtectedBundles
-from twisted_p2p.core.restart_state import HOUSEKEEPING_INTERVAL
 
 
 def tables_with(key, component):

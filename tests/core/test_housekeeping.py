@@ -9,7 +9,7 @@ from tests.core.puppet import Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.hash_tree import bucket_of
-from twisted_p2p.core.restart_state import HOUSEKEEPING_INTERVAL
+from twisted_p2p.core.joining.restart_state import HOUSEKEEPING_INTERVAL
 from twisted_p2p.store.log.memory_log import MemoryLog
 
 

@@ -21,7 +21,7 @@ from tests.soak.disk import run, unsynced_seconds
 from tests.soak.history import History, select
 from tests.soak.options import FOUNDER, HOSTS, NAMESAKE, PRIVATE_GROUP, RETENTION, Round, choose_round, groups_of
 from tests.soak.recovery import RecoveryMonitor
-from twisted_p2p.core import downtime
+from twisted_p2p.core.joining import downtime
 from twisted_p2p.store.log.index import read_values, write_values
 
 Heal = Callable[[], None]

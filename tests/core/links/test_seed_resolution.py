@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import OWN, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Dial, Kind, Reason
+from twisted_p2p.core.joining.restart_state import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.queries import seed_failure
-from twisted_p2p.core.restart_state import HOUSEKEEPING_INTERVAL
 
 GENESIS = Puppet(0x10)
 

@@ -11,7 +11,7 @@ from tests.sim.conditions.versions import CHECKOUT, VersionedWorld
 from tests.sim.history_load import measure
 from twisted_p2p import History
 from twisted_p2p.core.actions import HistoryUnreachable
-from twisted_p2p.core.elders import MAX_ELDERS
+from twisted_p2p.core.joining.elders import MAX_ELDERS
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.testing import MemoryNetwork
 

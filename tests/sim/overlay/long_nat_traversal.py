@@ -15,9 +15,9 @@ from tests.sim.overlay.test_nat_traversal import (
 )
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Kind, WriteLines
+from twisted_p2p.core.joining.restart_state import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.overlay.punched_links import DIRECT_LINKS_TARGET, MAX_DIRECT_LINKS
 from twisted_p2p.core.overlay.scheduled_punch import SLOT_SECONDS
-from twisted_p2p.core.restart_state import HOUSEKEEPING_INTERVAL
 from twisted_p2p.core.wire import Punch
 from twisted_p2p.sim.nat_routers import NatPortPolicy
 from twisted_p2p.sim.nat_scenarios import broadcast_and_check
