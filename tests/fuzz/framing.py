@@ -6,8 +6,8 @@ import base64
 
 from tests.fuzz.choices import Choices
 from twisted_p2p.core.wire import INSERTION_MARK, SMALL_LINE_BYTES
+from twisted_p2p.net.files.raw_chunks import MIN_TEXT, RAW_MARK, ChunkReader, pack
 from twisted_p2p.net.link import LineSplitter
-from twisted_p2p.net.raw_chunks import MIN_TEXT, RAW_MARK, ChunkReader, pack
 
 _REPEAT, _MARK = 7, INSERTION_MARK[:1]
 

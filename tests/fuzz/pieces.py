@@ -8,9 +8,9 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from tests.fuzz.choices import Choices
-from twisted_p2p.net.download_link import DownloadLink
-from twisted_p2p.net.piece_protocol import LINE_MAX, MAX_IGNORED_LINES, MAX_QUEUED_REQUESTS, READY, ServedPart
-from twisted_p2p.net.upload_link import UploadLink
+from twisted_p2p.net.files.download_link import DownloadLink
+from twisted_p2p.net.files.piece_protocol import LINE_MAX, MAX_IGNORED_LINES, MAX_QUEUED_REQUESTS, READY, ServedPart
+from twisted_p2p.net.files.upload_link import UploadLink
 
 FILE = "f" * 64
 SIZES = (0, 1, 5, 300, 2_000)

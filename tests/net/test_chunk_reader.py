@@ -4,7 +4,7 @@ import base64
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.net.raw_chunks import MIN_TEXT, RAW_MARK, ChunkReader, pack
+from twisted_p2p.net.files.raw_chunks import MIN_TEXT, RAW_MARK, ChunkReader, pack
 
 
 class ReadBoundaryTests(SynchronousTestCase):

@@ -12,8 +12,8 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, JoinCircuit, Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.files.compression import CHUNK_SIZE
+from twisted_p2p.net.files.piece_protocol import ServedPart
 from twisted_p2p.net.link import CLOSE_TIMEOUT, LinkFactory
-from twisted_p2p.net.piece_protocol import ServedPart
 
 
 class ConnectionLifecycleTests(ServiceCase):

@@ -5,7 +5,7 @@ from twisted.internet.testing import StringTransport
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import HandOver
-from twisted_p2p.net.piece_links import PieceLinks
+from twisted_p2p.net.files.piece_links import PieceLinks
 
 
 class CrowdTests(SynchronousTestCase):

@@ -21,10 +21,10 @@ from twisted_p2p.core.files.ledger import UploadLedger
 from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT
 from twisted_p2p.core.files.upload_queue import CROWD_SIZE, UploadQueue
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
-from twisted_p2p.net.download_link import BUSY_TIMEOUT, MAX_UNQUEUED_SIZE, DownloadLink
-from twisted_p2p.net.file_traffic import UploadLimit
-from twisted_p2p.net.piece_links import OPEN_TIMEOUT, PieceLinks
-from twisted_p2p.net.piece_protocol import (
+from twisted_p2p.net.files.download_link import BUSY_TIMEOUT, MAX_UNQUEUED_SIZE, DownloadLink
+from twisted_p2p.net.files.file_traffic import UploadLimit
+from twisted_p2p.net.files.piece_links import OPEN_TIMEOUT, PieceLinks
+from twisted_p2p.net.files.piece_protocol import (
     BYTES_PER_ACK,
     IDLE_TIMEOUT,
     LINE_MAX,
@@ -37,7 +37,7 @@ from twisted_p2p.net.piece_protocol import (
     ServedPart,
     UploaderBusy,
 )
-from twisted_p2p.net.upload_link import DISK_TIMEOUT, TURN_TIMEOUT, UNUSED_TIMEOUT, UploadLink
+from twisted_p2p.net.files.upload_link import DISK_TIMEOUT, TURN_TIMEOUT, UNUSED_TIMEOUT, UploadLink
 
 FILE = "f" * 64
 

@@ -21,7 +21,7 @@ from twisted_p2p.core.directory.reachability_format import behind_nat
 from twisted_p2p.core.overlay.reachability_check import ReachabilityMonitor
 from twisted_p2p.core.shell_interface import ShellCounters
 from twisted_p2p.net.adaptive_buffers import AdaptiveBuffer
-from twisted_p2p.net.piece_protocol import ServedPart
+from twisted_p2p.net.files.piece_protocol import ServedPart
 from twisted_p2p.net.relay_circuits import (
     CIRCUIT_IDLE_TIMEOUT,
     CircuitRateLimiter,

@@ -16,8 +16,8 @@ import attrs
 from twisted_p2p import Node
 from twisted_p2p.core.actions import HandOver, WriteLines
 from twisted_p2p.net.clocks import MonotonicReactor
-from twisted_p2p.net.piece_links import PieceLinks
-from twisted_p2p.net.piece_protocol import PieceLink
+from twisted_p2p.net.files.piece_links import PieceLinks
+from twisted_p2p.net.files.piece_protocol import PieceLink
 from twisted_p2p.nodes.files.disk_threads import STUCK_TIMEOUT
 from twisted_p2p.nodes.waiters import pause
 from twisted_p2p.sim.access_lines import SEGMENT, AccessLine, LineTransfer, SharedLine

@@ -50,7 +50,7 @@ from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.files import piece_selector, upload_queue
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES
-from twisted_p2p.net.raw_chunks import pack
+from twisted_p2p.net.files.raw_chunks import pack
 from twisted_p2p.nodes.files import piece_requests
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep
 from twisted_p2p.sim.fuzz import FuzzResult

@@ -16,7 +16,7 @@ from twisted_p2p.core.files.piece_selector import MAX_BAD_PIECES, PieceSelector
 from twisted_p2p.core.files.pipeline import SILENCE_TIMEOUT, Pipeline
 from twisted_p2p.core.files.upload_queue import CROWD_SIZE
 from twisted_p2p.errors import AskError, PeerLost
-from twisted_p2p.net.piece_protocol import Declined, UploaderBusy
+from twisted_p2p.net.files.piece_protocol import Declined, UploaderBusy
 from twisted_p2p.nodes.files.fetching import _HolderPieces
 from twisted_p2p.nodes.files.part_readers import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.piece_requests import (

@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, Node
-from twisted_p2p.net.file_traffic import DEBT_MAX, REPLY_WAIT_MAX, UploadLimit
+from twisted_p2p.net.files.file_traffic import DEBT_MAX, REPLY_WAIT_MAX, UploadLimit
 from twisted_p2p.nodes.argument_checks import read_rate
 from twisted_p2p.nodes.files.serving import BLOCK_SIZE
 from twisted_p2p.nodes.node import internals_of

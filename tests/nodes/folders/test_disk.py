@@ -15,7 +15,7 @@ from twisted_p2p.core.folders import manifest
 from twisted_p2p.core.folders.batches import MAX_BATCH_BYTES, batch_name, parse_batch, split_into_batches
 from twisted_p2p.core.folders.manifest import HEADER, MAX_DEPTH, FolderEntry, FolderManifest
 from twisted_p2p.errors import FileError
-from twisted_p2p.net.piece_protocol import LINE_MAX
+from twisted_p2p.net.files.piece_protocol import LINE_MAX
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.folders import scanning
 from twisted_p2p.store.folders.file_hashing import hash_path, read_small_file

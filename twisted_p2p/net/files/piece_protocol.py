@@ -12,7 +12,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted_p2p.core.files.manifest import MAX_PIECE_COUNT
 from twisted_p2p.core.files.piece_link_frame import Pieces
 from twisted_p2p.core.wire import encode
-from twisted_p2p.net.file_traffic import TrafficMeter
+from twisted_p2p.net.files.file_traffic import TrafficMeter
 from twisted_p2p.net.tls import enable_bulk_mode
 
 T = TypeVar("T")

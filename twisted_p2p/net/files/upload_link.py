@@ -14,8 +14,8 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted_p2p.core.files.compression import CHUNK_SIZE, with_length
 from twisted_p2p.core.files.ledger import FirstCopy, UploadLedger
 from twisted_p2p.core.files.upload_queue import UploadQueue
-from twisted_p2p.net.file_traffic import BITMAP_PARTS, TrafficMeter, UploadLimit
-from twisted_p2p.net.piece_protocol import (
+from twisted_p2p.net.files.file_traffic import BITMAP_PARTS, TrafficMeter, UploadLimit
+from twisted_p2p.net.files.piece_protocol import (
     BYTES_PER_ACK,
     IDLE_TIMEOUT,
     MAX_QUEUED_REQUESTS,

@@ -16,15 +16,15 @@ from twisted_p2p.core.files.ledger import UploadLedger
 from twisted_p2p.core.files.upload_queue import UploadQueue
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.errors import LogError, PeerAway
-from twisted_p2p.net.download_link import DownloadLink
-from twisted_p2p.net.file_traffic import METERED_PEERS_MAX, TrafficMeter, UploadLimit
-from twisted_p2p.net.piece_protocol import (
+from twisted_p2p.net.files.download_link import DownloadLink
+from twisted_p2p.net.files.file_traffic import METERED_PEERS_MAX, TrafficMeter, UploadLimit
+from twisted_p2p.net.files.piece_protocol import (
     READY,
     CompressFunction,
     FindPartFunction,
     PieceLink,
 )
-from twisted_p2p.net.upload_link import (
+from twisted_p2p.net.files.upload_link import (
     UploadLink,
 )
 

@@ -13,8 +13,8 @@ from twisted.internet.defer import Deferred
 from twisted_p2p.core.files.compression import MIN_COMPRESSED_SIZE, ChunkDecoder, LineGauge
 from twisted_p2p.core.files.pipeline import Pipeline
 from twisted_p2p.errors import AskError, PeerLost
-from twisted_p2p.net.file_traffic import BITMAP_PARTS, TrafficMeter
-from twisted_p2p.net.piece_protocol import (
+from twisted_p2p.net.files.file_traffic import BITMAP_PARTS, TrafficMeter
+from twisted_p2p.net.files.piece_protocol import (
     ACK_INTERVAL,
     BYTES_PER_ACK,
     IDLE_TIMEOUT,

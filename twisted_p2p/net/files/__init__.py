@@ -1,0 +1,1 @@
+"""The connections that carry the pieces of files, with their encoding and their upload limit."""
