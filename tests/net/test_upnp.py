@@ -12,10 +12,10 @@ from unittest import mock, skipIf
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import NONCE, OWN, ROUTER, Wire, pcp, pmp
-from twisted_p2p.net import upnp_worker
-from twisted_p2p.net.portmap import LIFETIME, MAX_RENEWAL_INTERVAL, PortMapper, PortMapping, PortMappingError
-from twisted_p2p.net.upnp import REMOVAL_WAIT, UpnpClient, start_worker
-from twisted_p2p.net.upnp_worker import DESCRIPTION, TIMEOUT, handle, main
+from twisted_p2p.net.nat import upnp_worker
+from twisted_p2p.net.nat.portmap import LIFETIME, MAX_RENEWAL_INTERVAL, PortMapper, PortMapping, PortMappingError
+from twisted_p2p.net.nat.upnp import REMOVAL_WAIT, UpnpClient, start_worker
+from twisted_p2p.net.nat.upnp_worker import DESCRIPTION, TIMEOUT, handle, main
 
 PUBLIC, URL = "11.0.0.101", f"http://{ROUTER[0]}:5000/igd"
 OTHER_PROGRAM = OWN, 80, "web server", True, 0

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import OWN, PUBLIC, ROUTER, Wire, pcp, pmp
 from tests.run.test_nat_status import FakeNatNode
-from twisted_p2p.net.portmap import LIFETIME, MAX_RECLAIM_INTERVAL, PMP_ADDRESS
+from twisted_p2p.net.nat.portmap import LIFETIME, MAX_RECLAIM_INTERVAL, PMP_ADDRESS
 from twisted_p2p.nodes.port_mapping import MappingKeeper
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.network_state import FILE_NAME, NetworkStateFile

@@ -268,7 +268,7 @@ def test_network_survives_a_reboot_with_a_new_address(lans: MappingLab, remedy: 
 
 SHORT_LEASES = """
 import runpy
-from twisted_p2p.net import portmap
+from twisted_p2p.net.nat import portmap
 portmap.LIFETIME, portmap.MIN_RENEWAL_INTERVAL, portmap.MAX_RENEWAL_INTERVAL = 60, 5, 5
 runpy.run_module("twisted_p2p", run_name="__main__")
 """

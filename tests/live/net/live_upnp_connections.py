@@ -6,7 +6,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from twisted_p2p.net.upnp_worker import handle
+from twisted_p2p.net.nat.upnp_worker import handle
 
 PUBLIC, URN = "11.0.0.101", "urn:schemas-upnp-org:service:"
 

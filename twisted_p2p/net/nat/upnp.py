@@ -19,8 +19,8 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import DatagramProtocol
 from twisted.internet.task import deferLater
 
-from twisted_p2p.net import upnp_worker
-from twisted_p2p.net.portmap import (
+from twisted_p2p.net.nat import upnp_worker
+from twisted_p2p.net.nat.portmap import (
     LIFETIME,
     Address,
     NoPublicAddress,

@@ -1,0 +1,1 @@
+"""Port mapping on a NAT router, with PCP, NAT-PMP or UPnP."""
