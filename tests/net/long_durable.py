@@ -10,7 +10,7 @@ from tests.net.memory import encoded
 from tests.net.test_durable import DiskFailureCase, PersistentBanCase
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import LogError
-from twisted_p2p.net.failure_log import UNTHROTTLED_FAILURES
+from twisted_p2p.net.logs.failure_log import UNTHROTTLED_FAILURES
 from twisted_p2p.net.storage import MAX_RETRY_DELAY
 from twisted_p2p.store.log.segments import list_segments
 

@@ -9,8 +9,8 @@ from twisted.logger import Logger, LogLevel, LogPublisher, formatEvent
 
 from tests.logs import logged
 from tests.net.memory import ServiceCase, encoded
-from twisted_p2p.net.log_limits import LOGGER_NAME, MAX_DEBUG_LINES
-from twisted_p2p.net.stdlib_logging import set_log_level
+from twisted_p2p.net.logs.log_limits import LOGGER_NAME, MAX_DEBUG_LINES
+from twisted_p2p.net.logs.stdlib_logging import set_log_level
 
 
 class DebugLogTests(ServiceCase):

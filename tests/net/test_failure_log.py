@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
-from twisted_p2p.net.failure_log import REPEAT_INTERVAL, UNTHROTTLED_FAILURES, RetryLog
+from twisted_p2p.net.logs.failure_log import REPEAT_INTERVAL, UNTHROTTLED_FAILURES, RetryLog
 
 GONE, OTHER = "Nobody answers at old.example.org:5050.", "That peer is of another network."
 

@@ -6,7 +6,7 @@ import threading
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakenode import THREAD_TIMEOUT
-from twisted_p2p.net.nonblocking_log import MAX_QUEUED, MAX_QUEUED_CHARACTERS, LogQueue
+from twisted_p2p.net.logs.nonblocking_log import MAX_QUEUED, MAX_QUEUED_CHARACTERS, LogQueue
 
 
 class LogQueueTests(SynchronousTestCase):

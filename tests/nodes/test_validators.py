@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import AskError, Gap, InvalidMessage, Message, Node, NotJSON, P2PError, verify
 from twisted_p2p.cli.formatting import TerminalColours, status_lines
-from twisted_p2p.net.log_limits import MAX_LINES
+from twisted_p2p.net.logs.log_limits import MAX_LINES
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.metrics import render_metrics
 from twisted_p2p.web.monitor.overview import NodeOverview

@@ -9,7 +9,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Banned, BannedBy
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.net.log_limits import BoundedLog
+from twisted_p2p.net.logs.log_limits import BoundedLog
 from twisted_p2p.store.bans import BansFile, format_ban, with_ban
 
 _log = Logger(namespace="p2p")

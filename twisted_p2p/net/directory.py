@@ -9,7 +9,7 @@ from twisted.application.service import Service
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.net.logs.log_limits import RateLimitedLog
 
 
 class NodeInfo(TypedDict):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from twisted_p2p.net.log_limits import BoundedLog
+from twisted_p2p.net.logs.log_limits import BoundedLog
 
 REPEAT_INTERVAL = 3_600.0
 """Seconds until the same address is logged again for the same protocol."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from twisted.logger import Logger
 
 from twisted_p2p.errors import TypeMismatch
-from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.codec.typed import restore
 

@@ -26,7 +26,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Gap, Kind
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.net.clocks import wall_clock_of
-from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.direct_messaging import Direct
 from twisted_p2p.nodes.event_json import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
 from twisted_p2p.nodes.listener_queue import CursorCheckpoint, EventBacklog

@@ -31,7 +31,7 @@ from twisted_p2p.errors import (
     PeerLost,
     UnknownMember,
 )
-from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.event_json import escaped
 from twisted_p2p.nodes.peer_names import PeerLookupError
 

@@ -21,7 +21,7 @@ from tests.live.processes import TIMEOUT
 from tests.live.siege import MIB, Attacker, Siege
 from twisted_p2p import LAN
 from twisted_p2p.net.listen_address import BACKLOG
-from twisted_p2p.net.log_limits import MAX_LINES
+from twisted_p2p.net.logs.log_limits import MAX_LINES
 from twisted_p2p.net.tls import MAX_BUFFER_SIZE
 
 pytestmark = [

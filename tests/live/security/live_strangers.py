@@ -22,7 +22,7 @@ from tests.live.network import RawPeer
 from tests.live.processes import TIMEOUT, Peers, TwistdPeer
 from twisted_p2p import LAN, Network
 from twisted_p2p.core import wire
-from twisted_p2p.net.log_limits import MAX_LINES
+from twisted_p2p.net.logs.log_limits import MAX_LINES
 
 MEGABYTE = 1_000_000
 

@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
-from twisted_p2p.net.log_limits import MAX_LINES, MAX_RECENT_LINES, PERIOD, RepeatFilter
-from twisted_p2p.net.refusal_log import REPEAT_INTERVAL, RefusalLog
+from twisted_p2p.net.logs.log_limits import MAX_LINES, MAX_RECENT_LINES, PERIOD, RepeatFilter
+from twisted_p2p.net.logs.refusal_log import REPEAT_INTERVAL, RefusalLog
 
 
 class RefusalLogTests(SynchronousTestCase):

@@ -12,7 +12,7 @@ from tests.net.memory import Net, Transport
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.net.link import LinkFactory
-from twisted_p2p.net.log_limits import MAX_LINES, PERIOD
+from twisted_p2p.net.logs.log_limits import MAX_LINES, PERIOD
 from twisted_p2p.net.wrong_protocol import detect_protocol
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import verifier_of
 from twisted_p2p.core.wire import BadFrame, Broadcast, bundle_bytes, decode_bundle
-from twisted_p2p.net.log_limits import RepeatFilter
+from twisted_p2p.net.logs.log_limits import RepeatFilter
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.archive.database import StoredRow

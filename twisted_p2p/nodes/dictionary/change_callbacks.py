@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 from twisted.logger import Logger
 
-from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.callbacks import call
 
 CHANGES_PER_TURN = 100

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.trunks.trunk import Reset
 from twisted_p2p.core.trunks.tunnel_channel import TunnelChannel
 from twisted_p2p.errors import CannotListen, P2PError, PeerAway
-from twisted_p2p.net.log_limits import BoundedLog
+from twisted_p2p.net.logs.log_limits import BoundedLog
 from twisted_p2p.nodes.tunnels.arguments import Allow, read_allow, read_local_address, read_name
 from twisted_p2p.nodes.tunnels.manager import RESET_TEXTS, TunnelManager
 from twisted_p2p.nodes.tunnels.sockets import TargetUnreachable

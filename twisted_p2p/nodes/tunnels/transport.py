@@ -20,7 +20,7 @@ from zope.interface import implementer
 
 from twisted_p2p.core.trunks.trunk import Reset
 from twisted_p2p.core.trunks.tunnel_channel import MAX_WINDOW, TunnelChannel
-from twisted_p2p.net.log_limits import RateLimitedLog
+from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.tunnels.manager import RESET_TEXTS
 
 

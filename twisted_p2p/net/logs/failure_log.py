@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.net.log_limits import RepeatFilter
+from twisted_p2p.net.logs.log_limits import RepeatFilter
 
 UNTHROTTLED_FAILURES = 5
 """The number of failures that are logged individually. By then the retry backoff has nearly reached its maximum."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
 from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.core.invitation import GROUP_NETWORK_PREFIX
-from twisted_p2p.net.log_limits import BoundedLog
+from twisted_p2p.net.logs.log_limits import BoundedLog
 
 REPEAT_INTERVAL = 600.0
 """Seconds until the same peer or address is logged again for the same reason."""

@@ -20,9 +20,9 @@ from twisted.logger import (
 )
 from zope.interface import implementer
 
-from twisted_p2p.net import log_limits
-from twisted_p2p.net.log_limits import LOGGER_NAME
-from twisted_p2p.net.nonblocking_log import LogQueue, Write
+from twisted_p2p.net.logs import log_limits
+from twisted_p2p.net.logs.log_limits import LOGGER_NAME
+from twisted_p2p.net.logs.nonblocking_log import LogQueue, Write
 from twisted_p2p.system.threads import is_reactor_thread
 
 _OWN_NAMESPACES = LOGGER_NAME, "p2p"
