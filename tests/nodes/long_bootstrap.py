@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.nodes.test_bootstrap import SearchCase
 from tests.test_testing import received_by
-from twisted_p2p.nodes.bootstrap import DISCOVERY_INTERVAL, GRACE_PERIOD
+from twisted_p2p.nodes.joining.bootstrap import DISCOVERY_INTERVAL, GRACE_PERIOD
 
 
 class PeerFoundTests(SearchCase):

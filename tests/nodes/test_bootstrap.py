@@ -13,7 +13,7 @@ from twisted_p2p import Node
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.access import AccessRules, derive_key
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.nodes.bootstrap import DEFAULT_ADDRESS, DISCOVERY_INTERVAL, GRACE_PERIOD
+from twisted_p2p.nodes.joining.bootstrap import DEFAULT_ADDRESS, DISCOVERY_INTERVAL, GRACE_PERIOD
 from twisted_p2p.sim.peer import SimPeer
 
 

@@ -15,7 +15,7 @@ from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.nat.portmap import MAX_RENEWAL_DELAY
-from twisted_p2p.nodes.bootstrap import Contacts
+from twisted_p2p.nodes.joining.bootstrap import Contacts
 from twisted_p2p.nodes.port_mapping import CHECK_INTERVAL, OPEN_NETWORK_WARNING, ROUTER_LOOKUP_INTERVAL, MappingKeeper
 from twisted_p2p.settings import Settings
 

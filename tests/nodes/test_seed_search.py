@@ -13,8 +13,8 @@ from twisted_p2p import LAN, WORKERS, History, JoinError, Message, Node, NotRunn
 from twisted_p2p.core.address_parsing import read_contacts
 from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.queries import neighbour_ids
-from twisted_p2p.nodes import seed_search
-from twisted_p2p.nodes.bootstrap import GRACE_PERIOD
+from twisted_p2p.nodes.joining import seed_search
+from twisted_p2p.nodes.joining.bootstrap import GRACE_PERIOD
 from twisted_p2p.threaded.joining import JoinTracker
 
 HOSTS = "10.1.0.1", "10.2.0.1"

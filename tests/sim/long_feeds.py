@@ -10,7 +10,7 @@ from tests.scale import sized
 from tests.sim import dictionary_fuzz, feed_fuzz, join_fuzz
 from twisted_p2p.core.broadcast.wants import WantedStream
 from twisted_p2p.nodes.archive.selection import ArchiveSelection
-from twisted_p2p.nodes.caught_up import Completion
+from twisted_p2p.nodes.joining.caught_up import Completion
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.feeds import select_runs
 from twisted_p2p.sim.peer import SimPeer

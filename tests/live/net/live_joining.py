@@ -17,7 +17,7 @@ import pytest
 from tests.live.natlab import PORT, NatLab, available
 from tests.live.netlab import ip
 from tests.live.processes import ROOT, Host, Peers, Process
-from twisted_p2p.nodes.caught_up import FIRST_LINK_TIMEOUT
+from twisted_p2p.nodes.joining.caught_up import FIRST_LINK_TIMEOUT
 
 
 @pytest.fixture

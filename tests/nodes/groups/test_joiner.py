@@ -12,7 +12,6 @@ from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.trunks.naming import peer_at, with_groups
 from twisted_p2p.core.trunks.pool import GroupPort
 from twisted_p2p.errors import DataDirError, JoinError, LogError, NotRunning
-from twisted_p2p.nodes.bootstrap import store_role
 from twisted_p2p.nodes.groups.joining import (
     CLAIM_DELAY,
     FIRST_BACKOFF,
@@ -21,6 +20,7 @@ from twisted_p2p.nodes.groups.joining import (
     SEEDS_AT_ONCE,
 )
 from twisted_p2p.nodes.groups.namesakes import PrivateMarker
+from twisted_p2p.nodes.joining.bootstrap import store_role
 from twisted_p2p.store.log.memory_log import MemoryLog
 
 UNREACHABLE = "cannot be reached, either directly or through a relay"

@@ -10,8 +10,8 @@ from twisted.internet.defer import CancelledError
 from tests.nodes.test_node import NodeCase
 from tests.test_testing import received_by
 from twisted_p2p import LAN, History, LogError, Node, NotCaughtUp, NotRunning
-from twisted_p2p.nodes.bootstrap import GRACE_PERIOD
-from twisted_p2p.nodes.caught_up import FIRST_LINK_TIMEOUT
+from twisted_p2p.nodes.joining.bootstrap import GRACE_PERIOD
+from twisted_p2p.nodes.joining.caught_up import FIRST_LINK_TIMEOUT
 from twisted_p2p.sim.peer import SimPeer
 
 MANY = 3_000

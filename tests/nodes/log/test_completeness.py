@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, NotCaughtUp
-from twisted_p2p.nodes import neighbour_sync
-from twisted_p2p.nodes.caught_up import AWAITED
+from twisted_p2p.nodes.joining import neighbour_sync
+from twisted_p2p.nodes.joining.caught_up import AWAITED
 from twisted_p2p.testing import MemoryNetwork
 
 

@@ -16,7 +16,7 @@ from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import DictionaryRounds
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
-from twisted_p2p.nodes.neighbour_sync import NeighbourWait
+from twisted_p2p.nodes.joining.neighbour_sync import NeighbourWait
 from twisted_p2p.nodes.waiters import pause
 
 T = TypeVar("T")

@@ -22,7 +22,7 @@ from twisted_p2p.core.queries import (
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.core.status_snapshot import is_synchronised
 from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
-from twisted_p2p.nodes.reconnection import Reconnection
+from twisted_p2p.nodes.joining.reconnection import Reconnection
 
 CHECK_INTERVAL = 0.05
 """Seconds between checks of the peer's state while a call is waiting."""

@@ -39,15 +39,15 @@ from twisted_p2p.core.queries import (
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import JoinError, LogError, NotRunning
 from twisted_p2p.net.logs.failure_log import RetryLog
-from twisted_p2p.nodes.join_deadline import limit_history_search
-from twisted_p2p.nodes.members import explain_unconfirmed_list
-from twisted_p2p.nodes.seed_search import (
+from twisted_p2p.nodes.joining.join_deadline import limit_history_search
+from twisted_p2p.nodes.joining.seed_search import (
     POLL_INTERVAL,
     SeedSearch,
     explain_failures,
     explain_seeds,
     wait_for_slow_peer,
 )
+from twisted_p2p.nodes.members import explain_unconfirmed_list
 from twisted_p2p.nodes.user_text import explain_alone, explain_join_failure
 
 Address = tuple[str, int]

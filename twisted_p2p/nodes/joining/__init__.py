@@ -1,0 +1,1 @@
+"""How a node finds its first peers, and how calls wait until it has joined and caught up."""
