@@ -10,7 +10,7 @@ from twisted.python.usage import UsageError
 from tests.fuzz.choices import Choices
 from twisted_p2p.core.address_parsing import read_address
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.options import Options
 
 WORDS = (
     "--join",

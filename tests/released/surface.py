@@ -141,7 +141,7 @@ def _events() -> dict[str, list[str]]:
 
 def _options() -> list[str]:
     """Return the options in getopt notation. Short options start with "-", and long ones with a value end with "="."""
-    from twisted_p2p.run.options import Options
+    from twisted_p2p.run.options.options import Options
 
     options = Options()
     short = options.shortOpt.replace(":", "=")

@@ -15,9 +15,9 @@ from tests.run.test_options import parsed
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN, WAN
 from twisted_p2p.core.invitation import Invitation
-from twisted_p2p.run import config_file
 from twisted_p2p.run.app_loader import EntryPoint
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options import config_file
+from twisted_p2p.run.options.options import Options
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference" / "config-file.md"
 

@@ -16,7 +16,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.run.test_options import parsed
 from tests.systems import posix_only
 from twisted_p2p.core.invitation import Invitation, Ticket, TicketKind, read_invitation
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.options import Options
 from twisted_p2p.run.startup_messages import banner, greeting
 from twisted_p2p.store import datadir
 from twisted_p2p.store.datadir import DataDir

@@ -3,7 +3,7 @@
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.run.option_hints import KnownOptions, check_arguments
+from twisted_p2p.run.options.option_hints import KnownOptions, check_arguments
 
 KNOWN = KnownOptions.of(["genesis", "port=", "events=", "deny=", "data-dir=", "network=", "network-key-file="], "gp:")
 

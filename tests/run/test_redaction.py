@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.cli.entrypoint import main
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.run.archive_command import ArchiveOptions
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.options import Options
 from twisted_p2p.run.redaction import redact
 
 LINE = Invitation([("192.0.2.7", 5050)], key=bytes(range(100, 132))).line()

@@ -6,7 +6,7 @@ from twisted.plugins.p2p_plugin import p2p
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.options import Options
 from twisted_p2p.run.signals import SignalHandlers
 from twisted_p2p.system import machine
 

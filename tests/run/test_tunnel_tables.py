@@ -8,8 +8,8 @@ from tests.run.test_config_file import ConfigFileCase
 from twisted_p2p import AccessError, CannotListen
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.run.declared_tunnels import LIST_DELAY, open_declared_tunnels
+from twisted_p2p.run.options.tunnel_tables import ForwardEntry, ServeEntry
 from twisted_p2p.run.reload_check import check_unchanged
-from twisted_p2p.run.tunnel_tables import ForwardEntry, ServeEntry
 from twisted_p2p.testing import MemoryNetwork
 
 SERVE = '[serve.ssh]\nport = 22\nallow = ["laptop"]\n'

@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.folders.trees import finish
 from tests.systems import posix_only
-from twisted_p2p.run.config_file import _read_text
+from twisted_p2p.run.options.config_file import _read_text
 from twisted_p2p.store.access_files import AccessError, _read_lines
 from twisted_p2p.store.folders.file_hashing import hash_path
 from twisted_p2p.store.shared_files import hash_file

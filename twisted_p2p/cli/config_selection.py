@@ -11,10 +11,10 @@ from twisted_p2p.cli.stdio import CommandLineError
 from twisted_p2p.core.address_parsing import PORT, read_ports
 from twisted_p2p.core.invitation import NETWORK, TicketKind, is_invitation, read_invitation
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.run.config_file import read_config_file
 from twisted_p2p.run.datadir_choice import DATA_DIR_VARIABLE
 from twisted_p2p.run.member_directories import member_label, members_started_with
-from twisted_p2p.run.options import PATH_OPTIONS, Options
+from twisted_p2p.run.options.config_file import read_config_file
+from twisted_p2p.run.options.options import PATH_OPTIONS, Options
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.path_validation import full_path, shown_path
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from twisted_p2p.nodes.folders.following import FolderFollower
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.run.follow_tables import follow_label
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.follow_tables import follow_label
+from twisted_p2p.run.options.options import Options
 
 
 def make_followers(node: Node, options: Options, date: Callable[[], float]) -> list[FolderFollower]:

@@ -13,8 +13,8 @@ from twisted_p2p.nodes.node import Node, internals_of
 from twisted_p2p.nodes.tunnels import access
 from twisted_p2p.nodes.tunnels.arguments import read_local_address
 from twisted_p2p.nodes.tunnels.forwarding import ForwardedPort, ServedTunnel
-from twisted_p2p.run.options import Options
-from twisted_p2p.run.tunnel_tables import ForwardEntry, ServeEntry
+from twisted_p2p.run.options.options import Options
+from twisted_p2p.run.options.tunnel_tables import ForwardEntry, ServeEntry
 from twisted_p2p.settings import is_local
 
 LIST_DELAY = 5.0

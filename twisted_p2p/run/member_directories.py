@@ -24,7 +24,7 @@ from twisted.python.usage import UsageError
 
 from twisted_p2p.core.invitation import NETWORK, Invitation, Ticket
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.run.saved_options import SavedOptions
+from twisted_p2p.run.options.saved_options import SavedOptions
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.dir_lock import lock_holder_pid
 from twisted_p2p.store.invitation_store import InvitationStore

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 
 from twisted_p2p.errors import AccessError
-from twisted_p2p.run.config_file import read_config_file
-from twisted_p2p.run.options import PATH_OPTIONS, Options
+from twisted_p2p.run.options.config_file import read_config_file
+from twisted_p2p.run.options.options import PATH_OPTIONS, Options
 
 _RELOADED = "The keys and lists were reloaded"
 

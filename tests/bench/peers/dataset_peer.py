@@ -19,7 +19,7 @@ import attrs
 
 from tests.bench.peers.workers import respond
 from twisted_p2p import LAN, Message, Network
-from twisted_p2p.run.option_values import parse_compression
+from twisted_p2p.run.options.option_values import parse_compression
 
 PORT, TIMEOUT = 5050, 120.0
 

@@ -17,7 +17,7 @@ import pytest
 
 from tests.live.processes import ROOT, TIMEOUT, Peers, Process, python_environment, wait_until
 from twisted_p2p.cli.client import ControlClient, PeerUnavailable, find_peer
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.options import Options
 from twisted_p2p.run.startup_messages import greeting
 from twisted_p2p.store.datadir import DataDir, folder_name
 from twisted_p2p.web.running_peers import socket_address

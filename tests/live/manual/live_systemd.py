@@ -17,7 +17,7 @@ from tests.live.processes import ROOT, Host, Peers, twisted_command
 from twisted_p2p.cli.entrypoint import make_parser
 from twisted_p2p.nodes.tunnels.drain import STALL_TIMEOUT
 from twisted_p2p.run.archive_command import ArchiveOptions
-from twisted_p2p.run.options import Options
+from twisted_p2p.run.options.options import Options
 
 UNIT = ROOT / "docs" / "twisted-p2p.service"
 ARCHIVE = UNIT.with_name("twisted-p2p-archive.service")

@@ -14,8 +14,8 @@ from twisted_p2p.nodes.folders.following import FollowEntry
 from twisted_p2p.nodes.folders.references import check_folder_name
 from twisted_p2p.nodes.folders.status_text import PUBLISHER_DIGITS
 from twisted_p2p.nodes.members import read_member_name
+from twisted_p2p.run.options.table_checks import check_keys, located, read_bool
 from twisted_p2p.run.redaction import has_secret
-from twisted_p2p.run.table_checks import check_keys, located, read_bool
 from twisted_p2p.store.path_validation import full_path
 
 MAX_TIMEOUT = 86_400

@@ -11,7 +11,7 @@ import msgspec
 
 from twisted_p2p.core.proxy_url import hide_credentials
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.run.option_hints import negation_of
+from twisted_p2p.run.options.option_hints import negation_of
 from twisted_p2p.store.datadir import data_dir_errors, write_file
 from twisted_p2p.system import disk, machine
 

@@ -11,7 +11,7 @@ from twisted_p2p.core.invitation import is_invitation
 from twisted_p2p.nodes.members import read_member_name
 from twisted_p2p.nodes.tunnels.access import whole_id
 from twisted_p2p.nodes.tunnels.arguments import read_local_address, read_name
-from twisted_p2p.run.table_checks import check_keys, located, read_bool, shown
+from twisted_p2p.run.options.table_checks import check_keys, located, read_bool, shown
 
 
 @attrs.frozen

@@ -29,14 +29,14 @@ from twisted_p2p.errors import BadAddress, DataDirError
 from twisted_p2p.nodes.argument_checks import read_rate
 from twisted_p2p.nodes.package_version import installed_version
 from twisted_p2p.nodes.user_text import sanitise_text
-from twisted_p2p.run.config_file import REPEATABLE_OPTIONS, SETTING_OPTIONS, ConfigFile, read_config_file
 from twisted_p2p.run.datadir_choice import DATA_DIR_VARIABLE, choose_data_dir
 from twisted_p2p.run.events_writer import STDOUT
 from twisted_p2p.run.invitation_input import read_join
 from twisted_p2p.run.log_stream import redirect_parent_log
 from twisted_p2p.run.member_directories import find_stopped_member, is_member_directory, member_label
-from twisted_p2p.run.option_hints import KnownOptions, check_arguments, negation_of
-from twisted_p2p.run.option_values import (
+from twisted_p2p.run.options.config_file import REPEATABLE_OPTIONS, SETTING_OPTIONS, ConfigFile, read_config_file
+from twisted_p2p.run.options.option_hints import KnownOptions, check_arguments, negation_of
+from twisted_p2p.run.options.option_values import (
     AMBIGUOUS_UNIT,
     as_usage_error,
     parse_application,
@@ -50,8 +50,8 @@ from twisted_p2p.run.option_values import (
     parse_web,
     reject_secret,
 )
+from twisted_p2p.run.options.saved_options import OPTIONS_FILE, SavedOptions
 from twisted_p2p.run.redaction import redact
-from twisted_p2p.run.saved_options import OPTIONS_FILE, SavedOptions
 from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_interface, read_synchronous
 from twisted_p2p.store.dir_lock import lock_holder_pid
 from twisted_p2p.store.path_validation import shown_path
@@ -60,7 +60,7 @@ from twisted_p2p.web.access_control import read_origin
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.folders.following import FollowEntry
-    from twisted_p2p.run.tunnel_tables import TunnelEntry
+    from twisted_p2p.run.options.tunnel_tables import TunnelEntry
 
 GENESIS = ("127.0.0.1", PORT)
 NETWORK = "p2p"

@@ -1,0 +1,1 @@
+"""Parses the options of a standalone peer, from the command line and from the configuration file."""
