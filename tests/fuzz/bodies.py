@@ -12,7 +12,7 @@ from tests.fuzz.sizes import memory
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.nodes.codec.messages import decode
 from twisted_p2p.nodes.event_json import encode_lines, events_of
-from twisted_p2p.run.console import ConsoleStyle
+from twisted_p2p.run.console.console import ConsoleStyle
 
 FACTOR, CONSTANT = 64, 4096
 """The memory limit for decoded messages: bytes per byte of the bundle, plus a constant."""

@@ -18,7 +18,7 @@ LEFT, SHIFT_LEFT, CTRL_SPACE, CTRL_W = "\x1b[D", "\x1b[1;2D", "\x00", "\x17"
 class KeyTests(SynchronousTestCase):
     def entered(self, *inputs):
         """Type each input, a list of reads, into one editor. Return the lines that each has entered."""
-        from twisted_p2p.run.line_editor import LineEditor
+        from twisted_p2p.run.console.line_editor import LineEditor
 
         master, slave = os.openpty()
         self.addCleanup(os.close, master)

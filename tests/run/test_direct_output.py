@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import fail_writes
 from tests.threaded.test_thread_callbacks import Reactor
 from twisted_p2p.nodes.direct_messaging import Direct
-from twisted_p2p.run.console import Console, ConsoleStyle
+from twisted_p2p.run.console.console import Console, ConsoleStyle
 from twisted_p2p.run.events_writer import EventsWriter, LineWriter
 from twisted_p2p.testing import MemoryNetwork
 

@@ -9,7 +9,7 @@ from unittest import skipIf
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
-from twisted_p2p.run.stdin import StdinReader
+from twisted_p2p.run.console.stdin import StdinReader
 
 THREAD_TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 

@@ -21,8 +21,8 @@ from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, CannotListen, NotRunning
+from twisted_p2p.run.console.stdin import StdinReader
 from twisted_p2p.run.startup_messages import banner, greeting
-from twisted_p2p.run.stdin import StdinReader
 from twisted_p2p.run.twistd_service import CannotStart, PeerProcess, make_input, makeService, notify_supervisor
 from twisted_p2p.system import machine
 

@@ -23,9 +23,9 @@ from twisted_p2p.nodes.event_json import events_of
 from twisted_p2p.nodes.event_text import TerminalColours, event_line, notice_line
 from twisted_p2p.nodes.listener_queue import EventBacklog
 from twisted_p2p.nodes.user_text import MAX_SHOWN_CHARACTERS, sanitise_text, shortened
+from twisted_p2p.run.console.stdin import CHUNK_SIZE, InputSource
 from twisted_p2p.run.events_writer import LineWriter
 from twisted_p2p.run.resumed_output import ResumedOutput, resume_output
-from twisted_p2p.run.stdin import CHUNK_SIZE, InputSource
 from twisted_p2p.store.text_decoding import InputLineDecoder, describe_faults
 from twisted_p2p.system import machine
 

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Iterator
 from typing import Any
 
-from twisted_p2p.run.stdin import is_in_background
+from twisted_p2p.run.console.stdin import is_in_background
 
 assert sys.platform != "win32"  # makes the type checker skip this file on Windows
 

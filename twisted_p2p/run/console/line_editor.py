@@ -40,9 +40,9 @@ from prompt_toolkit.renderer import Renderer
 from twisted.logger import Logger
 
 from twisted_p2p.nodes.user_text import MAX_SHOWN_CHARACTERS, sanitise_text, shortened
-from twisted_p2p.run import terminal_mode
+from twisted_p2p.run.console import terminal_mode
+from twisted_p2p.run.console.stdin import CHUNK_SIZE, is_in_background
 from twisted_p2p.run.events_writer import LineWriter
-from twisted_p2p.run.stdin import CHUNK_SIZE, is_in_background
 from twisted_p2p.system import machine
 
 assert sys.platform != "win32"  # makes the type checker skip this file on Windows
