@@ -102,7 +102,8 @@ class VersionedPieceHost(VersionedPeer, PieceHost):
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self.links_class = module_of(self.version, "net.piece_links").PieceLinks
+        links = "net.piece_links" if self.version.startswith("1.") else "net.files.piece_links"
+        self.links_class = module_of(self.version, links).PieceLinks
         self.offers = module_of(self.version, "store.shared_files_db").SharedFilesDatabase(None)
 
     def _make_node(self, clock: Any, **settings: Any) -> Any:
