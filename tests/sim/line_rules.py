@@ -106,7 +106,7 @@ RULES = {
     "bypass-line": Rule("slow-holder-block", LinkQueues, "is_slow_frame", _no),
     "queue-delay": Rule("burst-4k", LinkQueues, "delay", _no, (CatchUp, "_is_overdue")),
     "detour": Rule("export-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_ask")),
-    "omit-level": Rule("burst-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_notify_level")),
+    "omit-level": Rule("burst-12k", LinkQueues, "is_any_queued", _no, (CatchUp, "_notify_in_sync")),
     "no-early-request": Rule("burst-12k", LinkQueues, "is_queued", _no, (CatchUp, "request_now")),
     "credit": Rule("burst-4k", RouteTable, "_spend_credit", _no),
     "uplink-full": Rule("readings", RouteTable, "_is_uplink_full", _no),

@@ -32,7 +32,7 @@ class ProtectedBundles:
     Attributes:
         origin: The local peer id.
         unconfirmed: For each stream, the seq from which no neighbour has confirmed any bundle.
-        stranded: For each stream, the end of the unconfirmed bundles that have had to wait for a neighbour. The count
+        delayed: For each stream, the end of the unconfirmed bundles that have had to wait for a neighbour. The count
             and size limits take these last.
         ranges: For each stream, further ranges in ascending order, each with `COVERED` or the time until which it is
             kept.
@@ -40,12 +40,12 @@ class ProtectedBundles:
 
     origin: str = ""
     unconfirmed: dict[Stream, int] = attrs.field(factory=dict)
-    stranded: dict[Stream, int] = attrs.field(factory=dict)
+    delayed: dict[Stream, int] = attrs.field(factory=dict)
     ranges: dict[Stream, list[tuple[range, int]]] = attrs.field(factory=dict)
 
     @classmethod
     def from_values(cls, values: Mapping[str, int]) -> ProtectedBundles:
-        """Read the state from a log's values. A peer starts without neighbours, so all that is unconfirmed is stranded.
+        """Read the state from a log's values. A peer starts without neighbours, so all that is unconfirmed is delayed.
 
         Raises:
             ValueError: A key is malformed.
@@ -59,7 +59,7 @@ class ProtectedBundles:
                     first, end = bounds
                     found.add_range(stream, range(int(first), int(end)), value)
                 else:
-                    found.unconfirmed[stream], found.stranded[stream] = value, OPEN_END
+                    found.unconfirmed[stream], found.delayed[stream] = value, OPEN_END
         return found
 
     def __contains__(self, stream: object) -> bool:
@@ -78,9 +78,9 @@ class ProtectedBundles:
         """Return whether a bundle is exempt from the age limit."""
         return seq >= self.unconfirmed.get(stream, OPEN_END) or self.range_at(stream, seq) is not None
 
-    def is_stranded(self, stream: Stream, seq: int) -> bool:
+    def is_delayed(self, stream: Stream, seq: int) -> bool:
         """Return whether the count and size limits must take other bundles first."""
-        return stream in self.stranded and self.unconfirmed[stream] <= seq < self.stranded[stream]
+        return stream in self.delayed and self.unconfirmed[stream] <= seq < self.delayed[stream]
 
     def only_copies(self, stream: Stream, end: int) -> list[range]:
         """Return the ranges that no other peer has confirmed, in a stream whose position is `end`."""
@@ -95,11 +95,11 @@ class ProtectedBundles:
             first = seqs.stop
         return [seqs for seqs in (*found, range(first, self.unconfirmed.get(stream, OPEN_END))) if seqs]
 
-    def not_stranded(self, stream: Stream) -> list[range]:
+    def not_delayed(self, stream: Stream) -> list[range]:
         """Return the ranges to which the count and size limits apply as usual, in ascending order."""
-        if stream not in self.stranded:
+        if stream not in self.delayed:
             return [range(1, OPEN_END)]
-        return [range(1, self.unconfirmed[stream]), range(self.stranded[stream], OPEN_END)]
+        return [range(1, self.unconfirmed[stream]), range(self.delayed[stream], OPEN_END)]
 
     def range_at(self, stream: Stream, seq: int) -> tuple[range, int] | None:
         """Return the entry of `ranges` that contains a bundle, or None."""

@@ -282,7 +282,7 @@ class LossTests(BacklogCase):
     def setUp(self):
         self.begin(retention_count=3)
 
-    def test_each_stranded_bundle_that_the_log_drops_is_reported_once(self):
+    def test_each_delayed_bundle_that_the_log_drops_is_reported_once(self):
         self.publish(5)
         self.retained_after(0)
         self.assertEqual((self.review(), self.review(), self.unconfirmed()), ([2], [2], [3, 4, 5]))

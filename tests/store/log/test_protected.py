@@ -18,7 +18,7 @@ from twisted_p2p.store.log.sqlite_log import SqliteLog
 LATER = 10 * LAN.retention_age
 
 
-def stranded_from(seq: int) -> ProtectedBundles:
+def delayed_from(seq: int) -> ProtectedBundles:
     return ProtectedBundles(A[0], {A: seq}, {A: OPEN_END})
 
 
@@ -39,7 +39,7 @@ class ProtectionSuite:
 
     def test_age_limit_spares_unconfirmed_bundles_until_they_are_released(self) -> None:
         log = filled(filled(self.make(), A, 1, 6), B, 1, 3)
-        log.protected = stranded_from(3)
+        log.protected = delayed_from(3)
         expired(log)
         self.assertEqual((seqs(log, A, 3), log.floor(A), log.floor(B), len(log)), ([3, 4, 5, 6], 3, 3, 5))
         filled(log, A, 7, 8, LATER)
@@ -54,17 +54,17 @@ class ProtectionSuite:
         self.assertEqual((held(expired(log), A), seqs(log, A, 3), seqs(log, A, 5)), ([3, 4, 9], [3, 4], []))
         self.assertEqual(held(filled(log, A, 10, 10, LATER), A), [3, 4, 10])
 
-    def test_full_log_drops_newer_bundles_of_other_origins_before_stranded_ones(self) -> None:
+    def test_full_log_drops_newer_bundles_of_other_origins_before_delayed_ones(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=10))
-        log.protected = stranded_from(2)
+        log.protected = delayed_from(2)
         filled(filled(filled(log, A, 1, 6), B, 1, 4), A, 7, 10)
         self.assertEqual((held(log, A), held(log, B)), ([*range(2, 11)], [4]))
         filled(log, A, 11, 12)
         self.assertEqual((held(log, A), held(log, B)), ([*range(4, 13)], [4]))
 
-    def test_full_log_drops_the_oldest_stranded_bundle_and_readers_still_get_the_newest(self) -> None:
+    def test_full_log_drops_the_oldest_delayed_bundle_and_readers_still_get_the_newest(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=5))
-        log.protected = stranded_from(1)
+        log.protected = delayed_from(1)
         filled(expired(filled(log, A, 1, 4)), A, 5, 7, LATER)
         self.assertEqual((held(log, A), numbers_and_seqs(log)), ([3, 4, 5, 6, 7], [(5, 5), (6, 6), (7, 7)]))
 
@@ -94,7 +94,7 @@ class SqliteLogTests(ProtectionSuite, SynchronousTestCase):
     def test_repair_keeps_only_the_expired_bundles_that_are_recorded_as_protected(self) -> None:
         log = self.make()
         log.keep(backlog_key(A), 5)
-        log.protected = stranded_from(3)
+        log.protected = delayed_from(3)
         filled(expired(filled(log, A, 1, 6)), A, 7, 7, LATER).close()
         with closing(sqlite3.connect(self.path)) as database:
             drop_orphan_entries(database)
@@ -103,7 +103,7 @@ class SqliteLogTests(ProtectionSuite, SynchronousTestCase):
     def test_old_backlog_survives_a_restart_and_the_loss_of_the_index(self) -> None:
         log = self.make()
         log.keep(backlog_key(A), 3)
-        log.protected = stranded_from(3)
+        log.protected = delayed_from(3)
         filled(expired(filled(log, A, 1, 6)), A, 7, 7, LATER).close()
         log = expired(self.make())
         self.assertEqual(held(log, A), [3, 4, 5, 6, 7])

@@ -5,7 +5,7 @@ import random
 import attrs
 
 from tests.store.log.entries import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
-from tests.store.log.test_protected import LATER, expired, held, stranded_from
+from tests.store.log.test_protected import LATER, expired, held, delayed_from
 from tests.store.log.test_sqlite_log import SqliteLogCase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.protected_bundles import COVERED, OPEN_END, ProtectedBundles
@@ -38,9 +38,9 @@ class SameResultTests(RetentionCase):
         for step in range(70):
             if step % 10 == 0:
                 first, stream = rng.randint(3, positions[A] + 3), rng.choice(STREAMS[:2])
-                stranded = rng.choice([{}, {stream: OPEN_END}])
+                delayed = rng.choice([{}, {stream: OPEN_END}])
                 for log in logs:
-                    log.protected = ProtectedBundles(A[0], {stream: first}, stranded, {A: [(range(2, 3), COVERED)]})
+                    log.protected = ProtectedBundles(A[0], {stream: first}, delayed, {A: [(range(2, 3), COVERED)]})
                     expired(log, now)
             stream, size, is_gap = rng.choice([A, A, *STREAMS]), rng.randint(3, 30), rng.random() < 0.08
             now += rng.choice([0, 0, 1, 5, 5, 60])
@@ -76,7 +76,7 @@ class BoundedStepTests(RetentionCase):
 
     def test_released_backlog_is_dropped_in_steps(self):
         log = filled(self.make(), A, 1, 8)
-        log.protected = stranded_from(1)
+        log.protected = delayed_from(1)
         expired(log).protected = ProtectedBundles(A[0])
         self.patch(expiry, "MAX_DROP_BYTES_PER_TURN", 30)
         self.assertEqual(self.steps(log), [5, 2, 1])

@@ -6,7 +6,7 @@ import sqlite3
 from tests.logs import logged, texts
 from tests.store.log.entries import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
 from tests.store.log.test_lost_writes import HoleCase
-from tests.store.log.test_protected import LATER, expired, held, stranded_from
+from tests.store.log.test_protected import LATER, expired, held, delayed_from
 from twisted_p2p.core.protected_bundles import backlog_key
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.store.log import index_rebuild, numbering
@@ -117,7 +117,7 @@ class SalvageTests(SalvageCase):
             log = self.reopen()[0]
             if is_protected:
                 log.keep(backlog_key(A), 4)
-                log.protected = stranded_from(4)
+                log.protected = delayed_from(4)
             filled(expired(filled(filled(log, A, 1, 6), B, 1, 5)), C, 1, 2, LATER).close()
             self.execute("DELETE FROM entries")
             self.assertEqual(salvage(self.path), 0)

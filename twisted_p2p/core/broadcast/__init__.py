@@ -6,8 +6,7 @@ local peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/
 
 Positions:
 
-- A neighbour is *ahead*, *level* or *behind* in a stream if its position is above, equal to or below ours. A *protocol
-  level* (`level_of`) is unrelated: it shows which frames a peer's release supports.
+- A neighbour is *ahead*, *in sync* or *behind* in a stream if its position is above, equal to or below ours.
 - To *announce* a stream is to send our position in it, without the bundles.
 - A *digest* has one hash for each *bucket*, a group of peer ids. Its *root* is a hash of the whole. Two peers compare
   digests to find the positions that differ.
@@ -53,7 +52,8 @@ Sending (`broadcast.sender`):
 - A stream's *backlog* on a link is the stored bundles that the neighbour lacks. The class `Backlog` instead tracks our
   own unconfirmed bundles. `broadcast.uplink`, `broadcast.poll_pacing` and `broadcast.validation` each define their own.
 - The *send window* pauses the application's broadcasts while too many of our bundles have been sent to no neighbour.
-- The *marker* is the one bundle at a time whose first arrival decides which links stay eager (`broadcast.tree`).
+- The *reference bundle* is the one bundle at a time whose first arrival decides which links stay eager
+  (`broadcast.tree`).
 - A link is *queued* if its data waits for more than half of the setting `graft_timeout` (`broadcast.queues`).
 - A *line* is one encoded frame. A slow, fast or full line is a peer's *access line*, its connection to the Internet.
 
