@@ -7,8 +7,13 @@ from tests.nodes.dictionary.test_keeping import KeepingCase
 from twisted_p2p import LAN, DataDirError
 from twisted_p2p.nodes.dictionary import keeper, log_follower
 from twisted_p2p.nodes.dictionary.log_follower import LogFollower
+from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.lww_map import part_of
 from twisted_p2p.store.dictionary_db import DictionaryDatabase
+
+
+def ignore(*_):
+    """Do nothing."""
 
 
 class OpeningCase(KeepingCase):
@@ -86,6 +91,58 @@ class StoredTests(OpeningCase):
         self.fail_to_store("keeping")
         self.write(bob=2)
         self.assertEqual(self.open()[0], {"ann": 1, "bob": 2})
+
+    def check_opening_on_a_full_disk(self):
+        """The keeper stores its position as soon as there is room, but the replica retries only after seconds."""
+        full = self.fail_to_store("store")
+        self.server.dictionary("d")["own"] = 4
+        self.write(bob=2)
+        self.write("other", eve=3)
+        self.network.advance(1)
+        self.network.kill(self.server)
+        full.restore()
+        self.server = self.network.restart(self.server)
+        self.assertEqual(self.open()[0], {"ann": 1, "bob": 2, "own": 4})
+
+    def test_closed_dictionary_that_is_opened_on_a_full_disk_loses_no_write_in_a_crash(self):
+        self.write(ann=1)
+        self.server.dictionary("d").close()
+        self.check_opening_on_a_full_disk()
+
+    def test_dictionary_that_is_first_opened_on_a_full_disk_loses_no_write_in_a_crash(self):
+        self.write(ann=1)
+        self.check_opening_on_a_full_disk()
+
+    def restore_before_own_writes(self):
+        """Let the server write to a closed and to a new dictionary, return to a backup, and fetch the writes back."""
+        self.write(ann=1)
+        self.server.dictionary("d").close()
+        other = self.join()
+        self.network.result(self.server.stopService())
+        peer = self.network._peers[self.server]
+        backup = peer.snapshot()
+        # The snapshot lacks the store, which is therefore frozen.
+        frozen = [self.patch(DictionaryDatabase, "store", ignore), self.patch(LogIndexer, "_save_checkpoint", ignore)]
+        self.server = self.network.restart(self.server)
+        for name in "de":
+            self.server.dictionary(name)["own"] = 2
+        self.network.advance(5)
+        self.network.result(self.server.stopService())
+        peer.restore(backup)
+        for patch in frozen:
+            patch.restore()
+        self.server = self.network.restart(self.server)
+        self.network.advance(2)
+        self.network.kill(other)
+
+    def test_own_writes_that_are_fetched_back_after_a_restore_are_replayed(self):
+        self.restore_before_own_writes()
+        self.assertEqual([self.open(name)[0] for name in "de"], [{"ann": 1, "own": 2}, {"own": 2}])
+
+    def test_own_writes_that_are_fetched_back_survive_a_further_restart(self):
+        self.restore_before_own_writes()
+        self.restart()
+        self.assertEqual([self.open(name)[0] for name in "de"], [{"ann": 1, "own": 2}, {"own": 2}])
 
     def test_unreadable_store_is_replaced_by_the_log(self):
         self.write(ann=1)

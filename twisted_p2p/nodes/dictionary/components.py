@@ -68,7 +68,18 @@ class LoadedDictionary:
         if not self.replica.is_ended():
             if self.replica.is_handed_over:
                 self.replica.save()  # from now on, the stored cursor alone tells what the store has
+                self._hold_index()
             self._keeper.followed.add(self.replica.name)
+
+    def _hold_index(self) -> None:
+        """Make a start after a crash replay the log from here, unless the store shows that the dictionary is open."""
+        replica = self.replica
+
+        def is_released() -> bool:
+            return (replica.is_stored and not replica.is_handed_over) or (replica.is_over and replica.is_in_step)
+
+        if replica.node.shell.dictionaries is not None:
+            self._indexer.hold_position(replica.name, is_released)
 
     def _indexed_until(self) -> int:
         with contextlib.suppress(DataDirError):  # the replica reports the store's errors
@@ -106,6 +117,7 @@ class LoadedDictionary:
         if not self.is_pinned:
             self.is_pinned = True
             self.replica.register()
+            self._hold_index()
             self._keeper.on_opened(self.replica.name)
             self.server.repairs = None
             self.rounds.complete_in_background()
