@@ -5,7 +5,7 @@ import random
 import attrs
 
 from tests.store.log.entries import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
-from tests.store.log.test_protected import LATER, expired, held, delayed_from
+from tests.store.log.test_protected import LATER, delayed_from, expired, held
 from tests.store.log.test_sqlite_log import SqliteLogCase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.protected_bundles import COVERED, OPEN_END, ProtectedBundles

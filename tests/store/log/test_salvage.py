@@ -6,7 +6,7 @@ import sqlite3
 from tests.logs import logged, texts
 from tests.store.log.entries import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
 from tests.store.log.test_lost_writes import HoleCase
-from tests.store.log.test_protected import LATER, expired, held, delayed_from
+from tests.store.log.test_protected import LATER, delayed_from, expired, held
 from twisted_p2p.core.protected_bundles import backlog_key
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.store.log import index_rebuild, numbering
