@@ -144,6 +144,17 @@ class StoredTests(OpeningCase):
         self.restart()
         self.assertEqual([self.open(name)[0] for name in "de"], [{"ann": 1, "own": 2}, {"own": 2}])
 
+    def test_dropped_copy_is_replayed_even_if_all_its_sampled_keys_are_written_again(self):
+        self.patch(keeper, "KEPT_MAX", 4)
+        self.patch(keeper, "STORED_MARKS", 4)
+        for number in range(10):
+            self.write(**{f"k{number}": 1})
+        for name in "wxyz":
+            self.write(name, ann=1)
+        self.restart()
+        self.write(k0=2, k1=2, k8=2, k9=2)
+        self.assertEqual(len(self.open()[0]), 10)
+
     def test_unreadable_store_is_replaced_by_the_log(self):
         self.write(ann=1)
         self.fail_to_store("read")
