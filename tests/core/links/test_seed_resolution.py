@@ -8,7 +8,7 @@ from tests.core.puppet import OWN, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Dial, Kind, Reason
 from twisted_p2p.core.joining.restart_state import HOUSEKEEPING_INTERVAL
-from twisted_p2p.core.queries import seed_failure
+from twisted_p2p.core.joining.view import seed_failure
 
 GENESIS = Puppet(0x10)
 

@@ -4,8 +4,9 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Puppet, Stage
-from twisted_p2p.core import queries, wire
+from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.joining import view as join_view
 from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.core.overlay.redial import MAX_EARLIER_PEERS
 
@@ -119,7 +120,7 @@ class LastNeighbourTests(RedialCase):
     def test_silent_address_is_awaited_for_twice_its_connect_time_and_a_margin(self):
         self.leave(self.choose(SERVER, connect_time=0.05))
         self.redial()
-        self.assertEqual([queries.is_redialling(self.stage.core, waited) for waited in (0.34, 0.36)], [True, False])
+        self.assertEqual([join_view.is_redialling(self.stage.core, waited) for waited in (0.34, 0.36)], [True, False])
 
     def test_second_dial_begins_only_once_the_first_counts_as_silent(self):
         self.leave(self.choose(SERVER))
@@ -131,9 +132,9 @@ class LastNeighbourTests(RedialCase):
         self.leave(self.choose(SERVER))
         line = self.stage.connect(SERVER, *self.redial())
         self.stage.pass_time(3)
-        self.assertEqual((self.redial(), queries.is_redialling(self.stage.core, 3)), ([], True))
+        self.assertEqual((self.redial(), join_view.is_redialling(self.stage.core, 3)), ([], True))
         line.close()
-        self.assertFalse(queries.is_redialling(self.stage.core, 0))
+        self.assertFalse(join_view.is_redialling(self.stage.core, 0))
 
 
 class EarlierPeerTests(RedialCase):

@@ -8,6 +8,7 @@ from twisted.internet.defer import CancelledError
 from tests.logs import logged, texts
 from tests.nodes.groups.test_namesakes import NamesakeCase
 from twisted_p2p.core import queries
+from twisted_p2p.core.joining import view as join_view
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.trunks.naming import peer_at, with_groups
 from twisted_p2p.core.trunks.pool import GroupPort
@@ -78,7 +79,7 @@ class SeedTests(JoinerCase):
 
     def test_only_the_creator_is_the_founder_and_the_seeds_are_withdrawn_after_the_join(self):
         core = self.join(self.ann).shell.core
-        self.assertEqual((queries.is_founder(core), queries.has_shared_baseline(core)), (True, True))
+        self.assertEqual((queries.is_founder(core), join_view.has_shared_baseline(core)), (True, True))
         group = self.open(self.bob)
         store_role(group.shell, True)  # as after an interrupted creation
         self.network.advance(0.1)

@@ -19,6 +19,7 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.directory.reachability_format import enforces_list_of
 from twisted_p2p.core.interfaces import has_had_entries
 from twisted_p2p.core.invitation import Invitation, group_of
+from twisted_p2p.core.joining import view as join_view
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import JoinError
@@ -54,7 +55,7 @@ class PrivateMarker:
 
 
 def _has_been_member(core: PeerCore) -> bool:
-    return queries.is_founder(core) or queries.has_met_peers(core)
+    return queries.is_founder(core) or join_view.has_met_peers(core)
 
 
 def has_private_files(core: PeerCore) -> bool:

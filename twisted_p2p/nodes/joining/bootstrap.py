@@ -19,23 +19,19 @@ from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.address_parsing import DEFAULT_ADDRESS, address_text, in_port_ranges
 from twisted_p2p.core.directory.peer_entry import FAILED, LEFT, PeerEntry
 from twisted_p2p.core.directory.reachability_format import NO_ADDRESS
-from twisted_p2p.core.links.network_check import is_ambiguous
-from twisted_p2p.core.queries import (
+from twisted_p2p.core.joining.view import (
     check_may_create,
-    directory_of,
     has_links_or_dials,
     has_member_at,
     has_met_peers,
     has_seed_contact,
-    is_expelled,
-    is_founder,
     is_join_hurried,
     is_returning,
-    is_unreachable,
     may_find_peers,
-    neighbour_ids,
     seed_failure,
 )
+from twisted_p2p.core.links.network_check import is_ambiguous
+from twisted_p2p.core.queries import directory_of, is_expelled, is_founder, is_unreachable, neighbour_ids
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import JoinError, LogError, NotRunning
 from twisted_p2p.net.logs.failure_log import RetryLog

@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.core.queries import is_returning
+from twisted_p2p.core.joining.view import is_returning
 from twisted_p2p.core.shell_interface import IPeerShell
 
 MARGIN = 0.5

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Protocol
 import attrs
 
 from twisted_p2p.core import queries
+from twisted_p2p.core.joining import view as join_view
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import LogError
 
@@ -65,7 +66,7 @@ class Reconnection:
     def on_started(self) -> None:
         """Record that the node has loaded its data, which may take seconds in which no link can open."""
         self._started_at = self._shell.clock.seconds()
-        if queries.has_shared_baseline(self._shell.core):
+        if join_view.has_shared_baseline(self._shell.core):
             self.restarted_at = self._started_at
 
     @property
@@ -82,7 +83,7 @@ class Reconnection:
                 because a silent address must not cause a timeout.
         """
         core = self._shell.core
-        if not queries.is_returning(core):
+        if not join_view.is_returning(core):
             return False
         is_listed = core.member_since is not None and queries.directory_of(core).living > 0
         if is_listed and core.has_company and not queries.has_joining_neighbour(core):
@@ -109,15 +110,15 @@ class NetworkSearch:
         return queries.has_links(self._shell.core)
 
     def may_succeed(self, elapsed: float) -> bool:
-        return elapsed < RECONNECT_SECONDS and queries.may_find_peers(self._shell.core)
+        return elapsed < RECONNECT_SECONDS and join_view.may_find_peers(self._shell.core)
 
     def redial(self) -> None:
-        if not queries.has_uplink(self._shell.core):
+        if not join_view.has_uplink(self._shell.core):
             with suppress(LogError):  # reported by the shell
                 self._shell.run(lambda core, now: core.redial_last_peers(now))
 
     def is_redialling(self, waited: float) -> bool:
-        return queries.is_redialling(self._shell.core, waited)
+        return join_view.is_redialling(self._shell.core, waited)
 
 
 class MainNetwork(Protocol):
@@ -148,7 +149,9 @@ class GroupSearch:
         if elapsed >= GROUP_REJOIN_SECONDS or not self._may_meet_members:
             return False
         awaits_main = self._main.is_joining or self._main.reconnection.should_wait()
-        is_dialling = elapsed < RECONNECT_SECONDS and (queries.may_find_peers(main) or queries.is_join_dialling(main))
+        is_dialling = elapsed < RECONNECT_SECONDS and (
+            join_view.may_find_peers(main) or join_view.is_join_dialling(main)
+        )
         if awaits_main and (is_dialling or self.has_response):
             return True
         return self._joiner.expects_link(main, awaits_retry=True)

@@ -13,17 +13,10 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.address_parsing import address_text, in_port_ranges, summarise_ranges
 from twisted_p2p.core.broadcast.state_transfer import EarlierMessages, SeedJoin
+from twisted_p2p.core.joining.view import has_seed_contact, is_dialling_seeds, lists_itself, seed_failure
 from twisted_p2p.core.links.link_state import Address
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import (
-    directory_of,
-    has_seed_contact,
-    is_dialling_seeds,
-    is_expelled,
-    is_leave_hurried,
-    lists_itself,
-    seed_failure,
-)
+from twisted_p2p.core.queries import directory_of, is_expelled, is_leave_hurried
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.user_text import explain_join_failure
