@@ -1,6 +1,6 @@
 """The error texts that peers compare, and their translation to and from the wire.
 
-An ANSWER frame has no error code, so released peers recognise some conditions by the exact text of the error. Those
+An ANSWER frame has no error code, so peers recognise some conditions by the exact text of the error. Those
 bytes can never change. Our code and our users see the clearer texts that are defined here instead.
 """
 

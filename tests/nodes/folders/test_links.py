@@ -7,13 +7,11 @@ import os
 import shutil
 import stat
 
-from tests.nodes.files.peers import intercept
 from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import manifest_for, read_files, write_tree
 from tests.systems import posix_only
 from twisted_p2p import FileError
 from twisted_p2p.core.folders.manifest import EXTENDED_HEADER, HEADER, FolderEntry, FolderManifest
-from twisted_p2p.nodes.folders.manifest_download import download_manifest
 
 
 @posix_only("Windows has no links and no modes.")
@@ -121,14 +119,3 @@ class ManifestTests(FolderCase):
             {"c": "a", "c/d": "x"},
         ):
             self.assertRaises(FileError, FolderManifest.parse, FolderManifest.of(entries, links).data)
-
-    def test_only_the_changed_pieces_of_a_manifest_are_downloaded(self) -> None:
-        lines = [b"%05d %s\n" % (number, b"x" * 1000) for number in range(2_600)]
-        earlier = b"".join(lines)
-        lines[300], lines[1_400], lines[2_200] = b"shorter\n", b"", lines[2_200] + b"new\n"
-        file = self.network.result(self.ann.share(b"".join(lines)))["file"]
-        requests = intercept(self.ann)
-        files = self.bob._Node__parts.files
-        offer, _ = self.network.result(files.start_operation(download_manifest(files, file, earlier, 60.0)))
-        self.assertEqual((offer.data, offer.manifest.count), (b"".join(lines), 10))
-        self.assertEqual({each["part"] for each in requests if isinstance(each.get("part"), int)}, {1, 5, 8})

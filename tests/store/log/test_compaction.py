@@ -21,7 +21,7 @@ class CompactionCase(SqliteLogCase):
     def setUp(self) -> None:
         """Start a new segment every 20 kB."""
         super().setUp()
-        for name, value in (("segments.MAX_SEGMENT_BYTES", SEGMENT), ("unindexed.BATCH_BYTES", 5_000)):
+        for name, value in (("segments.MAX_SEGMENT_BYTES", SEGMENT), ("pending.BATCH_BYTES", 5_000)):
             patched = patch(f"twisted_p2p.store.log.{name}", value)
             patched.start()
             self.addCleanup(patched.stop)

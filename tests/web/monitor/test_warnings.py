@@ -160,8 +160,10 @@ class WarningTests(FindingsCase):
         self.assertIn("None of the 2 other known peers is responding. They have stopped, or ", warning["text"])
 
     def test_web_page_handles_every_warning_code(self) -> None:
-        page = (Path(warnings.__file__).parents[1] / "static" / "reasons.js").read_text(encoding="utf-8")
-        told = page.partition("CAUSES = {")[2].partition("const describePeers")[0]
+        static = Path(warnings.__file__).parents[1] / "static"
+        reasons, network = ((static / name).read_text(encoding="utf-8") for name in ("reasons.js", "network.js"))
+        told = reasons.partition("CAUSES = {")[2].partition("const describePeers")[0]
+        told += network.partition("IGNORED_CODES = ")[2].partition(";")[0]
         self.assertEqual(
             {code for code in WARNING_DELAYS if f"  {code}: [" not in told and f'"{code}"' not in told}, set()
         )
