@@ -1,12 +1,15 @@
-"""Incomplete long lines take a bounded amount of memory."""
+"""Incomplete long lines take a bounded amount of memory, and a refused line lowers the limit for its peer."""
 
 from __future__ import annotations
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
-from twisted_p2p.core.links.long_lines import MAX_INCOMPLETE_BYTES
+from twisted_p2p.core.actions import Reason
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.links.long_lines import MAX_INCOMPLETE_BYTES, REFUSAL_KEEP
 
 ROOM = MAX_INCOMPLETE_BYTES // wire.LONG_LINE_MAX
 
@@ -39,3 +42,18 @@ class IncompleteLineTests(SynchronousTestCase):
         self.lines[2].close()
         self.fill(self.lines[-1])
         self.assertEqual(self.closed(), [self.lines[2]])
+
+
+class RefusedLineTests(SynchronousTestCase):
+    def test_peer_that_has_refused_a_line_gets_the_default_limit_for_a_while(self) -> None:
+        stage, bob = Stage(attrs.evolve(LAN, line_max=2**25)), Puppet(0x10)
+
+        def limit_of(line: Line) -> int:
+            return stage.core.links.by_id[line.number].line_limit
+
+        first = stage.meet(bob)
+        self.assertEqual(limit_of(first), 2**25)
+        first.send(wire.Bye(Reason.LINE_TOO_LONG.value))
+        self.assertEqual([limit_of(stage.meet(each)) for each in (bob, Puppet(0x20))], [wire.LONG_LINE_MAX, 2**25])
+        stage.stall(REFUSAL_KEEP)
+        self.assertEqual(limit_of(stage.meet(bob)), 2**25)
