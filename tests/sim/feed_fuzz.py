@@ -6,7 +6,7 @@ return, a join with or without history, a suspension, a partition, a slow line, 
 The steps before it are optional conditions: a group, NAT, unequal logs, limited bandwidth, replies, validators that
 reject messages of a sender, and peers of the last two minor versions. Those peers are not checked.
 
-    stall       Within the bound of "Sizing the log" (docs/reference/guarantees.md), each peer follows each sender.
+    stall       Within the bound of "Catching up beside full logs" (delivery.md), each peer follows each sender.
     pause       A peer that returns or joins holds up a sender that has other neighbours at most for its download.
     order       Each bundle is delivered once and in order, or is inside a gap.
     needless    A gap covers little that a neighbour, or a peer that can be dialled, still holds.
@@ -203,12 +203,12 @@ class Host:
             self.run.violations.append(f"order: {self} has delivered an invalid message")
 
     def _can_ask(self, other: Host) -> bool:
-        """guarantees.md: "The search cannot dial a peer behind NAT, so it finds that one only as a neighbour"."""
+        """delivery.md: "The search cannot dial a peer behind NAT, so it finds that one only as a neighbour"."""
         is_hidden = other.peer in self.run.world.routers.public_ips
         return not is_hidden or other.peer.peer in self.member.core.overlay.active
 
     def _has_just_passed(self, stream: tuple[str, int]) -> bool:
-        """guarantees.md: "Another peer passes a gap in the same stream up to a second earlier"."""
+        """delivery.md: "Another peer passes a gap in the same stream up to a second earlier"."""
         return stream in self.gap_at and self.gap_at[stream] >= self.run.world.now - 1
 
     def _on_gap(self, gap: Any) -> None:

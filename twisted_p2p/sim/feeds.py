@@ -18,7 +18,7 @@ from twisted_p2p.sim.world import World
 FEED_SHARE = 0.25
 """The share of a fuzzer's seeds that have a second plan, with a feed."""
 CATCH_UP_FACTOR = 3
-"""The gap timeouts within which a peer must be live. See "Sizing the log" in docs/reference/guarantees.md."""
+"""The gap timeouts within which a peer must be live. See "Catching up beside full logs" in delivery.md."""
 MAX_LAG, STEADY_TIME = 4.0, 10.0
 """A peer is *live* once the newest message that it has is at most `MAX_LAG` seconds old, for `STEADY_TIME` seconds."""
 FEEDS_HELP = "run only the plans with full logs and a steady feed, which a quarter of the seeds have"
@@ -87,7 +87,7 @@ def catch_up_limit(config: Config) -> float:
 def count_hops(world: World, newest: Mapping[str, float]) -> int:
     """Return how many peers are behind, or 1. A peer fetches what each of them holds, and searches again after that.
 
-    guarantees.md: "Each other peer that is behind too, as after a partition, can add another 60 s."
+    delivery.md: "Each other peer that is behind too, for example after a partition, can add another 60 s."
     """
     return max(1, sum(at < world.now - MAX_LAG for at in newest.values()))
 

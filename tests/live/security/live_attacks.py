@@ -1,9 +1,9 @@
 """Measures what socket-level attacks cost a peer in CPU, memory, descriptors and log lines, under normal traffic.
 
 Each attack runs for several rounds against one peer of a small network. With -s, each round prints the attacker's work,
-the CPU time of both sides, the victim's memory growth, and the latency of honest messages. The results are in
-docs/development/security-tests.md. The limits on latency, CPU time and memory apply only with --full, and are several
-times the measured values. CPU limits are relative to the cost of a small message, measured at the same time.
+the CPU time of both sides, the victim's memory growth, and the latency of honest messages. The attacks are listed
+in docs/development/security-tests.md. The limits on latency, CPU time and memory apply only with --full, and are
+several times the usual values. CPU limits are relative to the cost of a small message, measured at the same time.
 """
 
 from __future__ import annotations
