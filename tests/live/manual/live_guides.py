@@ -152,9 +152,8 @@ def test_handler_of_a_node_under_asyncio_run_awaits_asyncio_in_a_task(machine: M
 @pytest.mark.parametrize("reads_log", [False, True])
 def test_late_subscription_misses_the_order_unless_it_reads_the_log(machine: Machine, reads_log: bool) -> None:
     guide = Guide("python")
-    shop, buyer, late = guide.step("subscribe"), guide.step("broadcast"), guide.step("input(")
-    if reads_log:
-        late = late.replace('*")', f'*", {guide.inline("after=")})')
+    shop, buyer = guide.step("subscribe"), guide.step("broadcast")
+    late = f'input()\norders = peer.subscribe("orders.*", after={0 if reads_log else None})\n'
     process = started(machine.start_program(inserted(shop, late + 'print("ready")\n', "for order")), "is open")
     run_program(machine, buyer)
     process.say("")
