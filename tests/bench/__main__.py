@@ -34,8 +34,7 @@ from typing import Any
 
 from tests.bench.meters import commit, enter_network_namespace, machine
 from tests.bench.network import Network
-from tests.bench.results.report import Row, comparison, plot, tables, write
-from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
+from tests.bench.results.report import Row, comparison, plot, tables
 from tests.bench.scenarios import SCENARIOS, Load
 from tests.bench.systems import System
 
@@ -114,10 +113,9 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--folder", help="directory for the logs, on the disk to be measured")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write all measurements to FILE")
-    parser.add_argument("--write", metavar="PATH:MARK", help="write the tables between the markers in a page or folder")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write a chart to FILE")
     parser.add_argument("--compare", nargs=2, metavar="COMMIT|FILE", help="report the second relative to the first")
-    return parse_with_spread_limit(parser, arguments)
+    return parser.parse_args(arguments)
 
 
 def main(arguments: list[str] | None = None) -> int:
@@ -130,17 +128,13 @@ def main(arguments: list[str] | None = None) -> int:
     else:
         systems = [System(name) for name in PARTS] if options.parts else options.systems
         rows = measure(options, systems)
-        text = f"{tables(rows, BARE)}\n\n{options.peers} peers, commit {commit(ROOT)}, {machine()}."
-        print(text)
+        print(f"{tables(rows, BARE)}\n\n{options.peers} peers, commit {commit(ROOT)}, {machine()}.")
     if options.json:
         found: dict[str, Any] = {"machine": machine(), "commit": commit(ROOT), "rows": rows}
         found["options"] = {name: value for name, value in vars(options).items() if isinstance(value, int | float)}
         options.json.write_text(json.dumps(found), encoding="utf-8")
     if options.plot:
         plot(rows, options.plot)
-    if options.write and not options.compare:
-        require_steady(options, samples_of(rows, ("system", "scenario"), ("a_second", "cpu_us", "p50_ms")))
-        write(options.write, text)
     return 1 if any(row.get("lost") or row.get("wrong") for row in rows) else 0
 
 

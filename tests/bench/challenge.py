@@ -16,6 +16,7 @@ from statistics import mean, median
 
 import attrs
 
+from tests.bench.meters import revision
 from tests.bench.results.report import write
 from tests.sim.hops import Delays
 from twisted_p2p.core.config import LAN, WAN, Config
@@ -79,10 +80,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
         row(name, [measure(config, seed, options.seconds) for seed in range(options.networks)])
         for name, config in (("the default profile", LAN), ("the WAN profile", WAN))
     ]
-    text = "\n".join([HEAD, LIMITS, *rows, "", f"Simulated networks for each profile: {options.networks}."])
-    print(text)
+    text = "\n".join([HEAD, LIMITS, *rows])
+    run = f"{options.networks} simulated networks for each profile, {revision()}."
+    print(f"{text}\n\n{run}")
     if options.write:
-        write(options.write, text)
+        write(options.write, text, run)
 
 
 if __name__ == "__main__":

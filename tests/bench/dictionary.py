@@ -20,7 +20,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.bench.meters import cpu_seconds, machine
+from tests.bench.meters import cpu_seconds, machine, revision
 from tests.bench.peers.workers import Worker, respond
 from tests.bench.results.report import write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady, samples_of
@@ -131,12 +131,13 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for _ in range(options.rounds):
         for kind, found in rounds.items():
             found.append(play(kind, options.keys))
-    text = f"{table(rounds)}\n{options.keys:,} keys with values of 25 bytes, {options.rounds} rounds, {machine()}."
-    print(text)
+    text = table(rounds)
+    run = f"{options.keys:,} keys with values of 25 bytes, {options.rounds} rounds, {revision()}, {machine()}."
+    print(f"{text}\n{run}")
     rows = [{"kind": kind, **measured} for kind, found in rounds.items() for measured in found]
     require_steady(options, samples_of(rows, ("kind",), ("write", "newcomer", "open")))
     if options.write:
-        write(options.write, text)
+        write(options.write, text, run)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from pathlib import Path
 from statistics import median
 
 from tests.bench.broker import NOT_INSTALLED, Broker, is_nats_installed
-from tests.bench.meters import enter_network_namespace, machine, memory, thread_seconds
+from tests.bench.meters import enter_network_namespace, machine, memory, revision, thread_seconds
 from tests.bench.peers.workers import Worker
 from tests.bench.results.report import figure, ratio_with_range, write
 from tests.bench.results.steadiness import parse_with_spread_limit, require_steady
@@ -154,9 +154,9 @@ def main() -> None:
                 for called, found in commands.items():
                     calls[called].append(found)
     head = [column.format(count=options.messages) for column in COLUMNS]
-    text = f"{table(head, rows, BARE)}\n\n{table(['s', 's of CPU'], calls, next(iter(COMMANDS)))}\n\n"
-    text += f"{options.peers} peers, {options.rounds} rounds, {machine()}."
-    print(text)
+    text = f"{table(head, rows, BARE)}\n\n{table(['s', 's of CPU'], calls, next(iter(COMMANDS)))}"
+    run = f"{options.peers} peers, {options.rounds} rounds, {revision()}, {machine()}."
+    print(f"{text}\n\n{run}")
     # The idle CPU time is too close to zero for a relative limit.
     samples = {
         f"{name}: {title}": [figures[index] for figures in found]
@@ -166,7 +166,7 @@ def main() -> None:
     }
     require_steady(options, samples | {name: [seconds for seconds, _ in found] for name, found in calls.items()})
     if options.write:
-        write(options.write, text)
+        write(options.write, text, run)
 
 
 if __name__ == "__main__":

@@ -260,7 +260,7 @@ def main() -> None:
             lines.append(str(result))
             print(result, flush=True)
     if options.write:
-        write(options.write, "\n".join([*lines, "", f"{meters.machine()}."]))
+        write(options.write, "\n".join(lines), f"{options.rounds} rounds, {meters.revision()}, {meters.machine()}.")
 
 
 if __name__ == "__main__":

@@ -23,6 +23,7 @@ from typing import Any
 
 import attrs
 
+from tests.bench.meters import revision
 from tests.bench.results.report import figure, write
 from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
@@ -179,7 +180,7 @@ def main() -> None:
             )
     print(table(rows))
     if options.write:
-        write(options.write, table(rows))
+        write(options.write, table(rows), f"Seed {options.seed}, {revision()}.")
     if options.json:
         options.json.write_text(json.dumps(rows), encoding="utf-8")
     if options.plot:

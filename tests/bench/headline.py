@@ -8,7 +8,7 @@ its rounds differ too much.
 
 Requires `nats-server` (Debian) and `nats-py` (in the dev extra). The table `delay` puts each peer on an emulated host,
 and is skipped without root. Zenoh gets a column if `eclipse-zenoh` (PyPI) is installed; its results vary too much on
-a shared machine to be published. Linux only.
+a shared machine to be published. The table `relay` is only printed. Linux only.
 """
 
 from __future__ import annotations
@@ -55,11 +55,13 @@ class Table:
         others: The other systems, each of which gets a column of figures and a column of ratios.
         lines: The scenario and the measurement for each line's title.
         has_delay: Whether the peers run on emulated hosts, `DELAY` apart.
+        is_published: Whether the manual has the table. Any other table is only printed.
     """
 
     others: tuple[str, ...]
     lines: dict[str, tuple[str, str]]
     has_delay: bool = False
+    is_published: bool = True
 
     def samples(self, rows: Sequence[Row]) -> dict[str, list[float]]:
         """Return the rounds' values of each figure in the table."""
@@ -105,7 +107,7 @@ RELAY_LINES = {
     "64 KiB: CPU per delivery, µs": ("big", "cpu_us"),
 }
 TABLES = {
-    "relay": Table((BARE,), RELAY_LINES),
+    "relay": Table((BARE,), RELAY_LINES, is_published=False),
     "nats": Table((JETSTREAM, CORE_NATS, ZENOH), NATS_LINES),
     "delay": Table((JETSTREAM,), {"median latency, ms": ("turns", "p50_ms")}, has_delay=True),
 }
@@ -192,6 +194,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         versions += f" eclipse-zenoh {version('eclipse-zenoh')}." if ZENOH in table.others else ""
         runs[name] = f"{options.peers} peers, {rounds}, {measured}, {machine()}.{versions}"
         print(f"**{name}**\n\n{table.format(rows)}\n\n{runs[name]}\n")
+    tables = {name: table for name, table in tables.items() if table.is_published}
     require_steady(options, {title: each for table in tables.values() for title, each in table.samples(rows).items()})
     if options.write:
         for name, table in tables.items():

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Sequence
 from statistics import mean
 
+from tests.bench.meters import revision
 from tests.bench.results.report import write
 from tests.sim.hops import count_hops, form_tree
 from twisted_p2p.sim.scenario_helpers import build
@@ -52,10 +53,11 @@ def main(arguments: Sequence[str] | None = None) -> None:
     for peers in options.peers:
         rows.append(measure(peers, options.networks))
         print(rows[-1], file=sys.stderr, flush=True)
-    text = "\n".join([HEAD, *rows, "", f"Simulated networks of each size: {options.networks}."])
-    print(text)
+    text = "\n".join([HEAD, *rows])
+    run = f"{options.networks} simulated networks of each size, {revision()}."
+    print(f"{text}\n\n{run}")
     if options.write:
-        write(options.write, text)
+        write(options.write, text, run)
 
 
 if __name__ == "__main__":

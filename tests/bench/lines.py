@@ -315,7 +315,7 @@ PARTS = ("load", "burst", "backlog")
 
 
 def reports(part: str, rows: Sequence[Row]) -> dict[str, str]:
-    """Return a part's tables, by the name of their markers in the documents."""
+    """Return a part's tables, by name. The manual has only the table `lines`."""
     if part == "load":
         return dict(zip(("lines", "lines-load"), load_tables(rows), strict=True))
     return {f"lines-{part}": {"burst": format_burst, "backlog": format_backlog}[part](rows)}
@@ -371,15 +371,15 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--rounds", type=int, default=1, help="figures are medians of the rounds [default: 1]")
     parser.add_argument("--jobs", type=int, default=3, help="networks that run side by side [default: 3]")
-    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
+    parser.add_argument("--write", metavar="PATH", help="write the summary of `load` into a page or folder")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="plot the delivered against the offered load")
     options = parse_with_spread_limit(parser, arguments)
     if min(options.rounds, options.jobs, options.scale, *options.loads) <= 0:
         parser.error("The rounds, jobs, scale and loads must be positive.")
     if options.peers is not None and options.peers < 2:
         parser.error("The benchmark needs at least two peers.")
-    if options.plot and "load" not in options.parts:
-        parser.error("--plot needs the part `load`.")
+    if (options.plot or options.write) and "load" not in options.parts:
+        parser.error("--plot and --write need the part `load`.")
     if "load" in options.parts and set(options.systems) != {OURS} and not is_nats_installed():
         parser.error(NOT_INSTALLED)
     if obstacle := netlab.available():
@@ -415,7 +415,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         footer += f" {nats_versions()}." if any(row["system"] != OURS for row in mine) else ""
         for mark, text in reports(part, mine).items():
             print(f"**{mark}**\n\n{text}\n\n{footer}\n")
-            if options.write:
+            if options.write and mark == "lines":
                 write(f"{options.write}:{mark}", text, footer)
         if options.plot and part == "load":
             plot(mine, options.plot)

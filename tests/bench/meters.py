@@ -10,6 +10,7 @@ import sys
 import time
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[2]
 _INSIDE = "BENCH_ALONE"
 
 
@@ -77,14 +78,19 @@ def commit(folder: Path) -> str:
     return found.stdout.strip() or "unknown"
 
 
-def revision(folder: Path) -> str:
-    """Return "release VERSION" for a checkout without news fragments, and otherwise "commit ID"."""
+def revision(folder: Path = ROOT) -> str:
+    """Return "release VERSION" for the checkout of a release, and otherwise "commit ID".
+
+    A release has no news fragments, and its version is the latest in the changelog.
+    """
     news = folder / "docs/newsfragments"
-    if not news.is_dir() or any(news.rglob("*.*.md")):
-        return f"commit {commit(folder)}"
-    settings = configparser.ConfigParser()
-    settings.read(folder / "setup.cfg", encoding="utf-8")
-    return f"release {settings['metadata']['version']}"
+    if news.is_dir() and not any(news.rglob("*.*.md")):
+        settings = configparser.ConfigParser()
+        settings.read(folder / "setup.cfg", encoding="utf-8")
+        version = settings["metadata"]["version"]
+        if re.findall(r"(?m)^## (\S+)", (folder / "docs/changelog.md").read_text(encoding="utf-8"))[:1] == [version]:
+            return f"release {version}"
+    return f"commit {commit(folder)}"
 
 
 def enter_network_namespace() -> bool:

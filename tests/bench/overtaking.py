@@ -113,7 +113,9 @@ def main() -> None:
         lines.append(line)
         print(line, flush=True)
     if options.write:
-        write(options.write, "\n".join([*lines, "", f"{meters.machine()}."]))
+        write(
+            options.write, "\n".join(lines), f"{options.seconds:g} s per case, {meters.revision()}, {meters.machine()}."
+        )
 
 
 if __name__ == "__main__":

@@ -99,7 +99,7 @@ def lines(systems: Sequence[System], options: argparse.Namespace) -> Iterator[st
 
 
 def main() -> None:
-    """Print the lines. `--write` puts the rates and the costs into separate tables."""
+    """Print the lines. `--write` publishes only the rates."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--versions", nargs="+", default=["."], help="releases, checkouts or commits")
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=DEFAULT_LOADS, help="default: all but the first")
@@ -107,7 +107,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--peers", type=int, default=8)
     parser.add_argument("--messages", type=int, default=200, help="messages per round")
-    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
+    parser.add_argument("--write", metavar="PATH", help="write the table between its markers in a page or folder")
     options = parse_with_spread_limit(parser, None)
     if not is_nats_installed():
         parser.error(NOT_INSTALLED)
@@ -117,18 +117,17 @@ def main() -> None:
     names = ["twisted_p2p" if version == "." else version for version in options.versions]
     head = ["measurement", "NATS", *(title for name in names for title in (name, "ratio (range)"))]
     heading = [f"| {' | '.join(head)} |", "|---" * len(head) + "|"]
-    tables = {"payloads": [*heading], "payloads-cost": [*heading]}
+    rates = [*heading]
     print(*heading, sep="\n")
     with tempfile.TemporaryDirectory() as folder:
         trees = [checkout(version, Path(folder, str(number))) for number, version in enumerate(options.versions)]
         for row in lines([System("nats"), *(System("ours", tree) for tree in trees)], options):
-            tables["payloads" if FIGURES["a_second"] in row else "payloads-cost"].append(row)
+            if FIGURES["a_second"] in row:
+                rates.append(row)
             print(row, flush=True)
     if options.write:
-        measured = revision(Path(__file__).resolve().parents[2])
-        run = f"{options.peers} peers, {options.rounds} rounds, {measured}, {machine()}. {nats_versions()}."
-        for mark, table in tables.items():
-            write(f"{options.write}:{mark}", "\n".join(table), run)
+        run = f"{options.peers} peers, {options.rounds} rounds, {revision()}, {machine()}. {nats_versions()}."
+        write(f"{options.write}:payloads", "\n".join(rates), run)
 
 
 if __name__ == "__main__":

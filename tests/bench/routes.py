@@ -1,6 +1,6 @@
 """Measure what routes cost in duplicates, and how quickly they recover from silent failures, in the simulator.
 
-    python -m tests.bench.routes [--tables duplicates unplugging] [--networks 2] [--write docs]
+    python -m tests.bench.routes [--tables duplicates unplugging] [--networks 2]
 
 All links have a delay of 10 ms. The results depend only on the code, not on the machine or its load.
 """
@@ -13,7 +13,6 @@ import sys
 from collections.abc import Callable, Sequence
 from statistics import mean
 
-from tests.bench.results.report import write
 from tests.sim.hops import HOP, Delays, duplicates_per_delivery, form_tree
 from twisted_p2p.sim.scenario_helpers import build
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
@@ -84,7 +83,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--tables", nargs="+", choices=TABLES, default=[*TABLES], help="the tables to measure")
     parser.add_argument("--peers", type=int, nargs="+", help="network sizes [default: 8 32, and 100 for unplugging]")
     parser.add_argument("--networks", type=int, default=2, help="networks of each size")
-    parser.add_argument("--write", metavar="PATH", help="write the tables between their markers in a page or folder")
     options = parser.parse_args(arguments)
     if options.networks < 1 or min(options.peers or [8]) < 8:
         parser.error("The benchmark needs at least one network and eight peers.")
@@ -98,8 +96,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
         table = "\n".join(f"| {' | '.join(row)} |" for row in rows)
         text = f"{table}\n\nSimulated networks of each size: {options.networks}."
         print(f"**{name}**\n\n{text}\n")
-        if options.write:
-            write(f"{options.write}:{name}", text)
 
 
 if __name__ == "__main__":

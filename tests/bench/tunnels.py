@@ -264,7 +264,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             lines.append(row)
             print(row, flush=True)
     if options.write:
-        write(options.write, "\n".join([*lines, "", f"{options.rounds} rounds, {meters.machine()}."]))
+        write(options.write, "\n".join(lines), f"{options.rounds} rounds, {meters.revision()}, {meters.machine()}.")
 
 
 if __name__ == "__main__":

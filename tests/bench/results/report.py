@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 import os
-import re
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
@@ -144,18 +143,17 @@ def _pairs(rows: Sequence[Row], scenario: str, first: str, second: str) -> list[
     return [(by[first, n], by[second, n]) for n in rounds if (first, n) in by and (second, n) in by]
 
 
-def write(place: str, text: str, run: str = "") -> None:
+def write(place: str, text: str, run: str) -> None:
     """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document.
 
     Args:
         place: PATH:NAME. The path is the document, or a folder in which exactly one page has these markers.
-        run: The rounds, versions and machine. They go into the table cell that begins with <!-- NAME: run -->, if a
-            page in that folder has one, and otherwise below the text.
+        run: The rounds, the release and the machine, which go below the text.
     """
     name, _, mark = place.rpartition(":")
     path, begin, end = Path(name), f"<!-- {mark}: begin -->\n", f"<!-- {mark}: end -->\n"
     if path.is_dir():
-        pages = _pages_with(begin, path)
+        pages = [page for page in path.rglob("*.md") if begin in page.read_text(encoding="utf-8")]
         if len(pages) != 1:
             raise ValueError(f"{len(pages)} pages in {path} have markers for {mark}; exactly one must have them")
         [path] = pages
@@ -163,17 +161,8 @@ def write(place: str, text: str, run: str = "") -> None:
     _, found, after = rest.partition(end)
     if not found:
         raise ValueError(f"{path} has no markers for {mark}")
-    cell = f"<!-- {mark}: run -->"
-    listings = _pages_with(cell, Path(name)) if run else []
-    text = wrapped(text if listings else f"{text}\n\n{run}").strip()
+    text = wrapped(f"{text.strip()}\n\n{run}").strip()
     path.write_text(f"{before}{begin}\n{text}\n\n{end}{after}", encoding="utf-8")
-    for page in listings:
-        listing = re.sub(f"{re.escape(cell)}.*", lambda _: f"{cell} {run} |", page.read_text(encoding="utf-8"))
-        page.write_text(listing, encoding="utf-8")
-
-
-def _pages_with(marker: str, folder: Path) -> list[Path]:
-    return [page for page in folder.rglob("*.md") if marker in page.read_text(encoding="utf-8")]
 
 
 def plot(rows: Sequence[Row], path: str | os.PathLike[str]) -> None:

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.bench import footprint, headline, swarm
+from tests.bench import footprint, headline, meters, swarm
 from tests.bench.network import percentile
 from tests.bench.results.ledger import Ledger, text
 from tests.bench.results.report import comparison, format_ratio, medians_of, ratio_with_range, spread, tables, write
@@ -99,22 +99,12 @@ class ReportTests(SynchronousTestCase):
             page = Path(folder) / "page.md"
             page.write_text("before\n<!-- this: begin -->\nold\n<!-- this: end -->\nafter\n", encoding="utf-8")
             for _ in range(2):
-                write(f"{page}:this", "new\n")
+                write(f"{page}:this", "new\n", "3 rounds.")
             self.assertEqual(
-                page.read_text(encoding="utf-8"), "before\n<!-- this: begin -->\n\nnew\n\n<!-- this: end -->\nafter\n"
+                page.read_text(encoding="utf-8"),
+                "before\n<!-- this: begin -->\n\nnew\n\n3 rounds.\n\n<!-- this: end -->\nafter\n",
             )
-            self.assertRaises(ValueError, write, f"{page}:that", "new\n")
-
-    def test_run_is_described_in_its_marked_cell_or_else_below_the_table(self) -> None:
-        with TemporaryDirectory() as folder:
-            page, runs = Path(folder, "page.md"), Path(folder, "runs.md")
-            page.write_text("<!-- a: begin -->\n<!-- a: end -->\n", encoding="utf-8")
-            write(f"{folder}:a", "table", "3 rounds.")
-            self.assertIn("table\n\n3 rounds.\n", page.read_text(encoding="utf-8"))
-            runs.write_text("| A | <!-- a: run --> old |\n| B | old |\n", encoding="utf-8")
-            write(f"{folder}:a", "table", "5 rounds.")
-            self.assertNotIn("rounds", page.read_text(encoding="utf-8"))
-            self.assertEqual(runs.read_text(encoding="utf-8"), "| A | <!-- a: run --> 5 rounds. |\n| B | old |\n")
+            self.assertRaises(ValueError, write, f"{page}:that", "new\n", "3 rounds.")
 
     def test_write_to_a_folder_needs_exactly_one_page_with_the_markers(self) -> None:
         with TemporaryDirectory() as folder:
@@ -122,10 +112,10 @@ class ReportTests(SynchronousTestCase):
                 Path(folder, f"{name}.md").write_text(
                     f"<!-- {mark}: begin -->\n<!-- {mark}: end -->\n", encoding="utf-8"
                 )
-            write(f"{folder}:this", "new")
+            write(f"{folder}:this", "new", "3 rounds.")
             self.assertIn("new", Path(folder, "a.md").read_text(encoding="utf-8"))
             for mark in "twice", "missing":
-                self.assertRaises(ValueError, write, f"{folder}:{mark}", "new")
+                self.assertRaises(ValueError, write, f"{folder}:{mark}", "new", "3 rounds.")
 
 
 class SteadinessTests(SynchronousTestCase):
@@ -196,3 +186,26 @@ class FootprintTests(SynchronousTestCase):
         rounds = {"ours": [[28.0, 0.5], [32.0, 0.5]], "bare": [[20.0, 0.0], [20.0, 0.0]]}
         made = footprint.table(["MiB", "%"], rounds, "bare")
         self.assertIn("| ours | 30 | 0.5 |\n| *ratio* | 1.5 (1.4–1.6) | – |\n| bare | 20 | 0 |", made)
+
+
+class RevisionTests(SynchronousTestCase):
+    """A table names a release only if that release was measured."""
+
+    def setUp(self) -> None:
+        self.patch(meters, "commit", lambda folder: "abc")
+        self.checkout = Path(self.mktemp())
+        (self.checkout / "docs/newsfragments").mkdir(parents=True)
+        self.create("setup.cfg", "[metadata]\nversion = 1.0.0\n")
+        self.create("docs/changelog.md", "# Changelog\n\n## 1.0.0 (2027-01-01)\n")
+
+    def create(self, name: str, content: str) -> None:
+        (self.checkout / name).write_text(content, encoding="utf-8")
+
+    def test_checkout_is_a_release_until_it_has_a_news_fragment(self) -> None:
+        self.assertEqual(meters.revision(self.checkout), "release 1.0.0")
+        self.create("docs/newsfragments/+new.feature.md", "New.")
+        self.assertEqual(meters.revision(self.checkout), "commit abc")
+
+    def test_checkout_is_no_release_if_the_changelog_has_a_later_version(self) -> None:
+        self.create("docs/changelog.md", "# Changelog\n\n## 2.0.0 (unreleased)\n\n## 1.0.0 (2027-01-01)\n")
+        self.assertEqual(meters.revision(self.checkout), "commit abc")

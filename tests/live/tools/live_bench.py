@@ -20,12 +20,10 @@ SMALL = ["--peers", "3", "--rounds", "1", "--messages", "600", "--steady", "1"]
 ANY_SPREAD = ["--max-spread", "inf"]
 
 
-def copy_pages(tmp_path: Path) -> Path:
-    """Return a new folder with copies of the pages that the benchmarks write to."""
+def copy_page(tmp_path: Path) -> Path:
+    """Return a copy of the page that the benchmarks write to, in a new folder."""
     (tmp_path / "docs").mkdir()
-    for page in "reference/performance.md", "internals/benchmarks.md":
-        shutil.copy(ROOT / "docs" / page, tmp_path / "docs")
-    return tmp_path / "docs"
+    return Path(shutil.copy(ROOT / "docs/reference/performance.md", tmp_path / "docs"))
 
 
 def marked(page: Path, mark: str) -> str:
@@ -37,24 +35,24 @@ def marked(page: Path, mark: str) -> str:
 def test_tunnel_benchmark_writes_a_row_for_each_figure(tmp_path: Path) -> None:
     if why_not := netlab.available() or ("" if shutil.which("ssh") else "ssh is not installed"):
         pytest.skip(why_not)
-    docs = copy_pages(tmp_path)
+    page = copy_page(tmp_path)
     command = [sys.executable, "-m", "tests.bench.tunnels", "--rounds", "1", "--seconds", "0.2", *ANY_SPREAD]
     done = subprocess.run(
-        [*command, "--outage", "1", "--write", f"{docs}:tunnels"], cwd=ROOT, capture_output=True, text=True, timeout=600
+        [*command, "--outage", "1", "--write", f"{page}:tunnels"], cwd=ROOT, capture_output=True, text=True, timeout=600
     )
     assert done.returncode == 0, done.stderr
-    assert done.stdout.count("\n") == 13 and marked(docs / "benchmarks.md", "tunnels").lstrip().startswith(done.stdout)
+    assert done.stdout.count("\n") == 13 and marked(page, "tunnels").lstrip().startswith(done.stdout)
 
 
 def test_benchmark_of_full_logs_writes_a_row_for_each_burst_size(tmp_path: Path) -> None:
-    docs = copy_pages(tmp_path)
+    page = copy_page(tmp_path)
     command = [sys.executable, "-m", "tests.bench.full_logs", "--peers", "3", "--rounds", "1", "--seconds", "1"]
-    command += ["--retention", "4000000", "--folder", str(tmp_path), "--write", f"{docs}:full-logs", *ANY_SPREAD]
+    command += ["--retention", "4000000", "--folder", str(tmp_path), "--write", f"{page}:full-logs", *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    rows = [line.split(" | ") for line in marked(docs / "performance.md", "full-logs").strip().splitlines()[2:]]
-    assert [row[0] for row in rows] == ["| 100", "| 1"]
-    assert "3 peers, logs of 4,000,000 bytes" in (docs / "benchmarks.md").read_text(encoding="utf-8")
+    rows = [line.split(" | ") for line in marked(page, "full-logs").splitlines() if line.startswith("|")]
+    assert [row[0] for row in rows[2:]] == ["| 100", "| 1"]
+    assert "3 peers, logs of 4,000,000 bytes" in marked(page, "full-logs")
 
 
 def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> None:
@@ -77,7 +75,7 @@ def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> N
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="redis-server is not installed")
 @pytest.mark.parametrize(("table", "case"), [("layers", "--megabytes=10"), ("layer-cpu", "--workers=2")])
 def test_channel_layer_benchmark_writes_its_table(tmp_path: Path, table: str, case: str) -> None:
-    page = Path(shutil.copy(ROOT / "docs/reference/performance.md", tmp_path))
+    page = copy_page(tmp_path)
     command = [sys.executable, "-m", "tests.bench.channel_layers", "--rounds", "1", "--messages", "20"]
     command += [case, "--write", f"{page}:{table}", *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
@@ -86,15 +84,15 @@ def test_channel_layer_benchmark_writes_its_table(tmp_path: Path, table: str, ca
 
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
-def test_headline_benchmark_rewrites_its_tables_in_both_pages(tmp_path: Path) -> None:
-    docs = copy_pages(tmp_path)
-    command = [sys.executable, "-m", "tests.bench.headline", *SMALL, "--folder", str(tmp_path), "--write", str(docs)]
+def test_headline_benchmark_rewrites_its_published_tables_and_prints_the_other(tmp_path: Path) -> None:
+    page = copy_page(tmp_path)
+    command = [sys.executable, "-m", "tests.bench.headline", *SMALL, "--folder", str(tmp_path), "--write", str(page)]
     command += ANY_SPREAD
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
     has_delay = not netlab.available()
-    pages = [(docs / name).read_text(encoding="utf-8") for name in ("performance.md", "benchmarks.md")]
-    assert [page.count("3 peers, 1 round,") for page in pages] == [0, 2 + has_delay]
+    assert page.read_text(encoding="utf-8").count("3 peers, 1 round,") == 1 + has_delay
+    assert "| bare relay |" in done.stdout
     rows = [json.loads(line) for line in done.stderr.splitlines() if line.startswith("{")]
     optional = ["zenoh"] if find_spec("zenoh") else []
     assert {row["system"] for row in rows} == {"ours", "bare", "nats", "nats:plaintext,memory", *optional}
@@ -106,21 +104,20 @@ def test_headline_benchmark_rewrites_its_tables_in_both_pages(tmp_path: Path) ->
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
 def test_payload_benchmark_shows_that_bytes_take_their_own_size(tmp_path: Path) -> None:
-    docs = copy_pages(tmp_path)
+    page = copy_page(tmp_path)
     command = [sys.executable, "-m", "tests.bench.payloads", "--peers", "2", "--rounds", "1", "--messages", "40"]
-    command += ["--loads", "bytes, pipelining", "--write", str(docs), *ANY_SPREAD]
+    command += ["--loads", "bytes, pipelining", "--write", str(page), *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr
-    assert marked(docs / "benchmarks.md", "payloads").count("pipelining: ") == 1
-    costs = marked(docs / "benchmarks.md", "payloads-cost")
-    [wire] = [line.split(" | ")[2] for line in costs.splitlines() if "wire bytes" in line]
+    assert marked(page, "payloads").count("pipelining: ") == 1
+    [wire] = [line.split(" | ")[2] for line in done.stdout.splitlines() if "wire bytes" in line]
     # Without a network namespace, the figure includes the traffic of other tests.
     assert 65_536 < int(wire.replace(",", "")) < (math.inf if "Cannot create" in done.stderr else 80_000)
 
 
 @pytest.mark.skipif(not is_nats_installed(), reason=NOT_INSTALLED)
 def test_request_benchmark_writes_the_selected_rows_of_each_api(tmp_path: Path) -> None:
-    page = copy_pages(tmp_path) / "performance.md"
+    page = copy_page(tmp_path)
     command = [sys.executable, "-m", "tests.bench.rpc", "--rounds", "1", "--scale", "0.01"]
     command += ["--rows", "Node.ask:*", "Network.ask_any:50", "sustained", "--write", f"{page}:requests", *ANY_SPREAD]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
