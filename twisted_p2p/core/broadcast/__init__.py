@@ -11,7 +11,7 @@ Positions:
 - A *digest* has one hash for each *bucket*, a group of peer ids. Its *root* is a hash of the whole. Two peers compare
   digests to find the positions that differ.
 - A stream is *idle* once its origin has left the directory. It is later *retired*, which removes it from the digest,
-  and finally *forgotten*, which leaves a tombstone (`broadcast.idle_streams`).
+  and finally *forgotten*, which leaves only its last position, the *tombstone* (`broadcast.idle_streams`).
 - A neighbour link is *live*, and carries bundles, after its first such comparison: the *initial sync*. A live
   bundle or message is one that is new, unlike those from a log.
 
@@ -61,6 +61,7 @@ Joining and polls:
 
 - A peer's *start* is its first start. A *witness* is a neighbour that reports where a new peer's start lies in each
   stream, and a stream is *in doubt* while those reports leave that open (`broadcast.start_points`).
+- A *founder* is here any peer that may create the network, and is therefore ready while it is alone.
 - The *contract* is the guarantee that a ready peer misses no broadcast without a gap.
 - A directory is a *sample* if `--max-known` limits it to some of the members.
 - A *poll* is a request to all peers (`ask_all`). A *repeat* sends the same poll in a new wave.
