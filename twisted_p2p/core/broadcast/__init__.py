@@ -1,8 +1,19 @@
 """Reliable broadcast: Plumtree pushes bundles along a spanning tree, and anti-entropy finds the missing ones.
 
-docs/reference/glossary.md defines bundle, stream, origin, epoch, gap and turn. docs/internals/names.md defines
-position, baseline, eager and lazy links, graft, promise and wave. The terms below belong to this package. "We" are the
-local peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/protocol/core.md.
+"We" are the local peer, and a name in capitals, such as FLOOR, is a frame of docs/internals/protocol/core.md.
+
+Basics, which the glossary and docs/internals/names.md define for the whole project:
+
+- A *bundle* is the messages that a peer, their *origin*, broadcasts under one signature. An origin's bundles form a
+  *stream*, in which they have consecutive numbers, the *seqs*. An origin starts a new stream if its log may be
+  incomplete, and its streams are told apart by their start time, the *epoch*.
+- Our *position* in a stream is the seq that we expect next. A *gap* is a run of bundles that we skip as lost.
+- The *baseline* is the set of positions at which a new peer begins. It fetches them from a neighbour, in *pages*.
+  Earlier bundles are *history*, which it gets only on request.
+- An *eager* link carries new bundles at once, and a *lazy* link only announces them. A *graft* requests bundles and
+  makes a link eager; a *prune* makes it lazy. An announcement is a *promise* to send the bundles on request.
+- A *wave* is a query that spreads from neighbour to neighbour. The replies are combined on their way back, in *echoes*.
+- A *turn* is one step of the event loop, whose writes to the log are committed together.
 
 Positions:
 
