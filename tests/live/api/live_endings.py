@@ -239,4 +239,5 @@ def test_loop_gets_its_backlog_if_the_peer_restarts_during_a_read(tmp_path, alic
         restarts, blocks = [], bob.subscribe(TOPIC, type=int, timeout=0, on_gap=restart)
         bob.join_network(*alice.address)
         alice.who_has(alice.broadcast_all(["mismatched", 0, 1], TOPIC)[-1])
+        bob.when_caught_up()  # Bob's thread sends the receipt just before it passes the messages to the subscription.
         assert [message.value for message in blocks] == [0, 1]

@@ -191,8 +191,7 @@ def test_previous_release_and_current_peers_interoperate_across_nat(
         peer.wait("ready", CONVERGENCE_TIMEOUT)
     wait_until(network.directories_complete, "complete directories", CONVERGENCE_TIMEOUT)
     broadcast_and_check(network, 0.4 * crowd.seconds)
-    ours = [peer for peer in network.alive if peer.find("hidden") or peer is genesis]
-    assert len(ours) == len(began) // 2
+    assert sum(bool(peer.find("hidden")) for peer in network.alive) == len(lab.lans)
     print(f"\n{len(began)} peers, half of them released: {len(link_down_events(network.alive)) / 2:g} links ended")
     assert not [line for peer in network.alive for line in peer.output.splitlines() if "No link with" in line]
 

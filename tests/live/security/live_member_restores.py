@@ -81,8 +81,7 @@ def test_backups_with_an_outdated_list_catch_up_under_both_releases(peers: Peers
     named.stop("carl")
     for name in ("ann", "bob"):
         restore(named, name, tmp_path)
-    named.start("bob", "--join", named["eve"].address, host=old)
-    named.wait_linked("bob", "eve")
+    named.start("bob", "--join", named["eve"].address, host=old).wait_output("cannot confirm that both are members")
     named.start("carl")
     named.wait_for_commands("carl")
     named.run("carl", "send", "secret")
