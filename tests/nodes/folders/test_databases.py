@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import sqlite3
 from contextlib import closing
+from itertools import count
 from pathlib import Path
 
-from tests.nodes.folders.test_switch import SwitchCase, deny
+from tests.nodes.folders.histories import InjectedCrash, crashing
+from tests.nodes.folders.test_switch import SwitchCase, deny, needs_hard_links
 from tests.nodes.folders.trees import read_files, write_tree
 from tests.systems import posix_only
+from twisted_p2p.store.folders.file_updates import TargetEditor
 from twisted_p2p.store.user_files import user_files
 from twisted_p2p.system import disk
 
@@ -128,6 +132,32 @@ class DatabaseTests(SwitchCase):
         self.apply({"a.db": self.database("old")})
         self.commit_and_crash("mine")
         rename = disk.rename_new
+        self.patch(TargetEditor, "add_name", lambda *_: False)
         self.patch(disk, "rename_new", lambda old, new: deny() if old.endswith("a.db") else rename(old, new))
         self.assertEqual([*self.apply({"a.db": self.database("new")}).failed], ["a.db"])
         self.assertEqual(self.names("a.db"), ["old", "mine"])
+
+    @needs_hard_links
+    def test_commit_survives_a_crash_at_any_step(self) -> None:
+        old, new = {"a.db": self.database("old")}, {"a.db": self.database("new")}
+        for step in count():
+            self.apply(old)
+            self.commit_and_crash("mine")
+            result = None
+            with contextlib.suppress(InjectedCrash), crashing(step):
+                result = self.apply(new)
+            self.apply(new)
+            self.assertEqual(self.names("a.db"), ["new"], step)
+            copies = sorted(self.root.glob("a.conflict-*.db"))
+            self.assertIn(["old", "mine"], [self.names(each.name) for each in copies], step)
+            if result is not None:
+                break
+            for each in self.root.glob("a.conflict-*"):
+                each.unlink()
+
+    def test_log_of_a_deleted_database_is_not_applied_to_the_new_copy(self) -> None:
+        self.apply({"a.db": self.database("old")})
+        self.commit_and_crash("mine")
+        (self.root / "a.db").rename(self.root / "a.conflict-1.db")
+        self.assertEqual(self.apply({"a.db": self.database("new")}).conflicts, {"a.db-wal": "a.conflict-2.db-wal"})
+        self.assertEqual(self.names("a.db"), ["new"])

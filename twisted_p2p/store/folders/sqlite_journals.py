@@ -18,12 +18,16 @@ _DATABASE_MAGIC = b"SQLite format 3\0"
 _MIN_PAGE_BYTES = 512
 
 
-def journal_suffixes(path: str, size: int) -> list[str]:
-    """Return the suffixes of the journal files beside a regular file, if it is a database. Raises OSError."""
+def journal_suffixes(path: str, size: int, staged: str | None = None) -> list[str]:
+    """Return the suffixes of the journal files beside a regular file, if it is a database. Raises OSError.
+
+    Args:
+        staged: Where the file is, if it has yet to be renamed to `path`.
+    """
     if size % _MIN_PAGE_BYTES:  # This spares most files the look-ups.
         return []
     found = [suffix for suffix in SUFFIXES if os.path.isfile(path + suffix)]
-    return found if found and _read_start(path, len(_DATABASE_MAGIC)) == _DATABASE_MAGIC else []
+    return found if found and _read_start(staged or path, len(_DATABASE_MAGIC)) == _DATABASE_MAGIC else []
 
 
 def has_changes(path: str, suffixes: list[str]) -> bool:
