@@ -47,6 +47,7 @@ _EXPORTS = {
         "JoinError",
         "MessageTooBig",
         "NotRunning",
+        "NotStarted",
         "P2PError",
         "AskError",
         "NoAnswer",
