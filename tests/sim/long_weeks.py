@@ -111,3 +111,39 @@ class OldStreamTests(SynchronousTestCase):
         self.world.run(600)
         self.assertEqual([gap.epoch for gap in self.receiver.gaps[:22]], self.epochs()[:22])
         self.assertEqual(newcomer.gaps, [])
+
+
+class ShutdownTests(SynchronousTestCase):
+    """A receiver misses three messages, and then all peers are off for longer than the retention."""
+
+    def setUp(self):
+        self.world = World(1, LAN)
+        self.hub, self.sender, self.receiver = self.world.genesis(), self.world.newcomer(), self.world.newcomer()
+        self.world.run(30)
+        self.receiver.kill()
+        for _ in range(3):
+            broadcast_from([self.sender])
+            self.world.run(1)
+        for peer in self.sender, self.hub:
+            peer.leave()
+            self.world.run(30)
+        self.world.run(33 * DAY)
+
+    def restart(self):
+        for peer in self.hub, self.sender, self.receiver:
+            peer.restart()
+            self.world.run(90)
+
+    def gaps(self):
+        return [(gap.origin, gap.first, gap.last) for gap in self.receiver.gaps]
+
+    def test_receiver_gets_a_gap_from_a_silent_sender_that_is_its_neighbour(self):
+        self.restart()
+        self.assertEqual(self.gaps(), [(self.sender.peer, 1, 3)])
+
+    def test_receiver_gets_a_gap_once_a_distant_sender_has_started_a_new_stream(self):
+        self.world.cut(self.sender, self.receiver)
+        self.restart()
+        broadcast_from([self.sender])
+        self.world.run(90)
+        self.assertEqual((self.gaps(), len(self.receiver.received)), ([(self.sender.peer, 1, 3)], 1))

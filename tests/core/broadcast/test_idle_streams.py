@@ -214,6 +214,30 @@ class ForgottenStreamTests(IdleCase):
         line.send(wire.Idle([], forgotten=[(*GONE.stream, 4), (peer_id(0x31), FIRST - 2_000 * DAY, 4)]))
         self.assertEqual((self.sync.pending_gaps(), self.gaps()), ({}, []))
 
+    def test_stream_that_its_live_origin_has_forgotten_gets_a_gap(self):
+        line, _ = self.link()
+        self.stage.core.membership.merge([ALICE.record()])
+        line.send(wire.Idle([], forgotten=[(ALICE.peer, FIRST + 1, 4)]))
+        self.assertEqual(self.gaps(), [(ALICE.peer, 1, 3)])
+
+    def test_gap_in_a_live_origins_stream_waits_until_the_stream_has_ended(self):
+        line, _ = self.link()
+        line.send(wire.JoinedInNetwork(GONE.record()), wire.Idle([], forgotten=[(*GONE.stream, 4)]))
+        self.assertEqual(self.gaps(), [])
+        self.sync.report_ended_streams()
+        self.assertEqual(self.stage.gaps, [])
+        line.send_lines(GONE.bundle(1, epoch=GONE.epoch + 1))
+        self.sync.report_ended_streams()
+        self.assertEqual(self.gaps(), [(GONE.peer, 1, 3)])
+
+    def test_stream_that_its_live_origin_continues_gets_no_gap_when_it_ends(self):
+        line, _ = self.link()
+        line.send(wire.JoinedInNetwork(GONE.record()), wire.Idle([], forgotten=[(*GONE.stream, 4)]))
+        self.assertEqual(self.gaps(), [])
+        line.send_lines(GONE.bundle(1), GONE.bundle(1, epoch=GONE.epoch + 1))
+        self.sync.report_ended_streams()
+        self.assertEqual((self.gaps(), self.stage.seqs(GONE.stream)), ([], [1]))
+
     def test_all_tombstones_are_requested_once_if_a_full_list_has_a_missed_stream(self):
         line, _ = self.link()
         forgotten = [(*each, 2) for each in invented(RECENTLY_FORGOTTEN + 1)]
@@ -243,8 +267,8 @@ class ForgottenStreamTests(IdleCase):
 
     def test_long_list_without_a_gap_causes_no_warning(self):
         line, _ = self.link()
-        line.send(wire.Idle([], forgotten=[(ALICE.peer, FIRST + number, 2) for number in range(150)]))
-        self.stage.core.membership.merge([ALICE.record()])
+        line.send(wire.Idle([], forgotten=[(BOB.peer, FIRST + number, 2) for number in range(150)]))
+        self.stage.core.membership.merge([BOB.record()])
         self.assertEqual((self.gaps(), self.stage.core.turn.limits_reached), ([], {}))
 
     def test_gaps_count_against_the_neighbours_rate(self):
