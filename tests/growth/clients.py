@@ -22,6 +22,7 @@ from twisted.internet.defer import Deferred, DeferredQueue, gatherResults
 
 from tests.growth.visits import read
 from twisted_p2p import Network, Node
+from twisted_p2p.store.log import segments
 
 MAX_RATIO, MAX_BYTES = 1.1, 100
 SAMPLES = 101
@@ -109,6 +110,8 @@ async def compare(server, clients, at_once):
 
 
 async def run(reactor, options):
+    # The log's cache of long lines would look like growth. It fills only if a busy machine makes the bundles long.
+    segments.MAX_CACHE_BYTES = 0
     with tempfile.TemporaryDirectory() as folder:
         node = Node(reactor, genesis=True, data_dir=folder)
         node.startService()
