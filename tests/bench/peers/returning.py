@@ -28,7 +28,7 @@ from tests.bench.results.ledger import sent_at
 from twisted_p2p import Message, Node
 
 LINGER = 1.0
-"""Seconds for which fresh messages are still timed after the last missed one has arrived."""
+"""Seconds for which fresh messages are still timed after the last missed one has arrived, or until the first."""
 TIMEOUT = 300.0
 
 
@@ -56,6 +56,8 @@ async def catch_up(reactor: Any, folder: str, port: int, count: int, size: int) 
     if count:
         await complete.addTimeout(TIMEOUT, reactor)
         await deferLater(reactor, LINGER, lambda: None)
+        while not any(sent > ready for sent, _ in fresh) and time.monotonic() < ready + TIMEOUT:
+            await deferLater(reactor, LINGER, lambda: None)
         respond(
             first_ms=max(0.0, arrivals[0] - ready) * 1e3,
             a_second=count / (arrivals[-1] - ready),
