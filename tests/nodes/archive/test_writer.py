@@ -13,7 +13,7 @@ from twisted.internet.defer import Deferred, execute, fail
 from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p import LAN
+from twisted_p2p import LAN, LogError
 from twisted_p2p.core import wire
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, open_sqlite
 from twisted_p2p.nodes.archive.drivers import sqlite_driver
@@ -146,6 +146,19 @@ class WriterTests(SynchronousTestCase):
         self.writer.call = lambda function: fail(ZeroDivisionError())
         self.send("one")
         self.assertEqual((len(self.flushLoggedErrors(ZeroDivisionError)), len(self.ends)), (1, 1))
+
+    def test_writer_waits_while_a_full_disk_keeps_the_log_from_being_indexed(self) -> None:
+        def history(*_: object) -> None:
+            raise LogError("The disk is full.")
+
+        self.writer.stop()
+        full_disk = self.patch(type(self.bob.shell.core.log), "history", history)
+        self.begin()
+        self.send("one")
+        self.network.advance(10)
+        full_disk.restore()
+        self.network.advance(2)
+        self.assertEqual((self.archived(), self.ends), (["one"], []))
 
     def test_peer_table_follows_nicknames_and_retains_departed_peers(self) -> None:
 
