@@ -228,7 +228,7 @@ class ForgottenStreamTests(IdleCase):
         self.assertEqual(self.stage.gaps, [])
         line.send_lines(GONE.bundle(1, epoch=GONE.epoch + 1))
         self.sync.report_ended_streams()
-        self.assertEqual(self.gaps(), [(GONE.peer, 1, 3)])
+        self.assertEqual((self.gaps(), self.stage.core.turn.limits_reached), ([(GONE.peer, 1, 3)], {}))
 
     def test_stream_that_its_live_origin_continues_gets_no_gap_when_it_ends(self):
         line, _ = self.link()

@@ -1,10 +1,12 @@
 """Opening a dictionary reads only the part of the log that the store may lack, and still has every write."""
 
 import attrs
+from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.dictionary.test_keeping import KeepingCase
 from twisted_p2p import LAN, DataDirError
+from twisted_p2p.core.actions import Bundle
 from twisted_p2p.nodes.dictionary import keeper, log_follower
 from twisted_p2p.nodes.dictionary.log_follower import LogFollower
 from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
@@ -191,3 +193,11 @@ class UnstoredTests(OpeningCase):
             self.write("other", bob=2)
         self.write(ann=1)
         self.assertEqual([self.open(), self.open("new")], [({"ann": 1}, 1), ({}, 0)])
+
+
+class TopicFilterTests(SynchronousTestCase):
+    def test_write_is_found_beside_a_batch_whose_topic_is_unreadable(self):
+        batch = b'{"id":"%064x","time":1,"topic":%b,"values":[7]}'
+        messages = b"[%b,%b]" % (batch % (1, b"5"), batch % (2, b'"p2p.dictionary.d"'))
+        found = log_follower.writes_by_topic([Bundle("a" * 64, 1, 1, messages)], lambda topic: True)
+        self.assertEqual([write.value for write in found["p2p.dictionary.d"]], [7])
