@@ -184,7 +184,7 @@ def test_members_behind_symmetric_nat_meet_through_a_relay_outside_their_group(
     code, lab = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code"), internet(1, [1, 1])
     public = lab.public[0]
     old = Host(public.address, (*public.command, "env", f"PYTHONPATH={code}"), public.options)
-    relay = network.start("--genesis", host=old)
+    relay = network.start("--genesis", "--open", host=old)
     relay.wait("ready")
     members = []
     for home, (host,) in enumerate(lab.lans):

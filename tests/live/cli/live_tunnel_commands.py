@@ -214,7 +214,7 @@ def test_ssh_of_the_guide_crosses_two_nats_with_an_older_relay(peers, path, outa
         if path != "directly":
             lab.make_symmetric(0), lab.make_symmetric(1)
         public = lab.public[0]
-        older = "env", f"PYTHONPATH={code}", *P2P, "run", "--genesis", "--port", "5050", *public.options
+        older = "env", f"PYTHONPATH={code}", *P2P, "run", "--genesis", "--open", "--port", "5050", *public.options
         peers.process(*public.command, *older).wait_output("is up")
         join = "--join", f"{public.address}:5050"
         home, laptop = (

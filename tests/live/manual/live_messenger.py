@@ -30,7 +30,8 @@ def test_message_and_tick_pass_through_an_older_peer_that_cannot_read_them(lab, 
     code = unpack(PREVIOUS / "code.tar.xz", tmp_path / "code")
     host = attrs.evolve(lab.public[0], command=(*lab.public[0].command, "env", f"PYTHONPATH={code}"))
     (tmp_path / "mail.toml").write_text(shown("messenger", "departed_keep"), encoding="utf-8")
-    server = peers.peer("--genesis", "--network", "mail", "--config", "mail.toml", "--data-dir", "server", host=host)
+    options = "--genesis", "--open", "--network", "mail", "--config", "mail.toml", "--data-dir", "server"
+    server = peers.peer(*options, host=host)
 
     def start(nick, host):
         process = peers.process(*host.command, sys.executable, DOCS / "examples/messenger.py", nick, server.address)
