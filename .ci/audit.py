@@ -21,7 +21,7 @@ def judge(report: str) -> tuple[list[str], int]:
     """Return the unaccepted vulnerabilities in pip-audit's report, and the number of audited packages."""
     try:
         packages = json.loads(report)["dependencies"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return [], 0
     audited = [package for package in packages if "vulns" in package and package["name"] not in BUNDLED]
     vulnerabilities = [

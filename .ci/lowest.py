@@ -1,10 +1,6 @@
-"""Prints the oldest dependencies of the package and its tests: `pip install $(python .ci/lowest.py)`.
-
-After Python 3.11, some of those have no wheels, so the requirements are printed unpinned.
-"""
+"""Prints the oldest dependencies of the package and its tests: `pip install $(python .ci/lowest.py)`."""
 
 import configparser
-import sys
 from pathlib import Path
 
 
@@ -18,8 +14,4 @@ def requirements() -> list[str]:
 
 
 if __name__ == "__main__":
-    if sys.version_info < (3, 12):
-        print(*(line.replace(">=", "==", 1) for line in requirements()))
-    else:
-        print("SKIPPED the oldest dependencies: they have no wheels for this Python", file=sys.stderr)
-        print(*requirements())
+    print(*(line.replace(">=", "==", 1) for line in requirements()))

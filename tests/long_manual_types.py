@@ -18,9 +18,7 @@ LENIENT = "# mypy: allow-untyped-defs, allow-incomplete-defs, allow-any-generics
 UNTYPED = '# mypy: allow-untyped-decorators, allow-subclassing-any, disable-error-code="import-untyped,var-annotated"\n'
 """pytest-twisted, PySyncObj and Channels have no type information."""
 DECLARED_TYPES = """
-from typing import Any
-
-from typing_extensions import assert_type
+from typing import Any, assert_type
 
 from twisted_p2p import AsyncNetwork, Direct, Message, Network, Node
 from twisted_p2p.testing import make_message

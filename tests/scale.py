@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 is_full = False
 """Whether --full was given. It is set before any test is collected."""
 
 
-Size = TypeVar("Size")
-
-
-def sized(small: Size, full: Size) -> Size:
+def sized[Size](small: Size, full: Size) -> Size:
     """Choose a number of peers, seeds, rounds or seconds, or a configuration, according to --full."""
     return full if is_full else small

@@ -10,18 +10,16 @@ import sqlite3
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.system import disk, machine
 
-Test = TypeVar("Test", bound=Callable[..., Any])
-
 IS_WINDOWS = sys.platform == "win32"
 
 
-def posix_only(why: str) -> Callable[[Test], Test]:
+def posix_only[Test: Callable[..., Any]](why: str) -> Callable[[Test], Test]:
     """Skip a test or a test class on Windows.
 
     Args:

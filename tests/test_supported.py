@@ -4,20 +4,20 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.supported import UnsupportedPlatform, check, unsupported_reason
+from twisted_p2p.supported import MIN_PYTHON, UnsupportedPlatform, check, unsupported_reason
 
 
 class SupportedTests(SynchronousTestCase):
     def test_current_platform_is_supported(self):
-        self.assertEqual(unsupported_reason("linux", "cpython", (3, 10)), "")
+        self.assertEqual(unsupported_reason("linux", "cpython", MIN_PYTHON), "")
         check()
 
     def test_message_names_unsupported_system_or_python(self):
         for found, words in (
-            (("emscripten", "cpython", (3, 13)), "emscripten is not supported"),
-            (("haiku", "cpython", (3, 13), False), "haiku is not supported"),
-            (("linux", "cpython", (3, 9)), "this is CPython 3.9"),
-            (("darwin", "pypy", (3, 11)), "this is PyPy 3.11"),
+            (("emscripten", "cpython", (3, 15)), "emscripten is not supported"),
+            (("haiku", "cpython", (3, 15), False), "haiku is not supported"),
+            (("linux", "cpython", (3, 13)), "or later, but this is CPython 3.13"),
+            (("darwin", "pypy", (3, 15)), "this is PyPy 3.15"),
         ):
             self.assertIn(words, unsupported_reason(*found))
 

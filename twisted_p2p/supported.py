@@ -3,6 +3,8 @@
 import sys
 from importlib.util import find_spec
 
+MIN_PYTHON = (3, 15)
+
 
 class UnsupportedPlatform(SystemExit, Exception):
     """Unless it is caught, exits the program with a one-line message and no traceback."""
@@ -17,9 +19,10 @@ def unsupported_reason(system: str, implementation: str, version: "tuple[int, in
     """
     if not has_locks or system in ("emscripten", "wasi", "cygwin", "android", "ios"):
         return f"twisted_p2p requires Linux, macOS or Windows; {system} is not supported."
-    if implementation != "cpython" or version < (3, 10):
+    if implementation != "cpython" or version < MIN_PYTHON:
         name = {"cpython": "CPython", "pypy": "PyPy"}.get(implementation, implementation)
-        return f"twisted_p2p requires CPython 3.10 or later, but this is {name} {version[0]}.{version[1]}."
+        required, found = (f"{major}.{minor}" for major, minor in (MIN_PYTHON, version))
+        return f"twisted_p2p requires CPython {required} or later, but this is {name} {found}."
     return ""
 
 

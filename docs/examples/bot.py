@@ -8,7 +8,7 @@ into `p2p run --network bot`. Press Ctrl-C to leave the network.
 
 import sys
 import time
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 from twisted_p2p import Node
 
@@ -21,7 +21,7 @@ def reply_to(message):
         return None
     command, _, argument = message.value.partition(" ")
     if command == "!time":
-        return f"It is {datetime.now(timezone.utc):%H:%M} UTC."
+        return f"It is {datetime.now(UTC):%H:%M} UTC."
     if command == "!echo" and argument:
         return f"Echo: {argument}"
     return None

@@ -1,5 +1,5 @@
 // @ts-check
-// Calls the service "words", publishes an order, and prints all orders. Needs Node.js 18 or later, and no packages.
+// Calls the service "words", publishes an order, and prints all orders. Needs Node.js 26 or later, and no packages.
 // Usage: [P2P_TOKEN=TOKEN] node client.mjs http://127.0.0.1:8080
 const [peer = "http://127.0.0.1:8080"] = process.argv.slice(2);
 const headers = { "Content-Type": "application/json", "P2P-Token": process.env.P2P_TOKEN ?? "" };

@@ -40,7 +40,7 @@ class PeerTransport(Transport):
     def send(self, node: RaftNode, message: object) -> bool:
         try:
             peer.send(self.ids[node], pickle.dumps((name, message)), topic="raft", wait=False)
-        except (KeyError, P2PError):
+        except KeyError, P2PError:
             return False  # Raft repeats it
         return True
 

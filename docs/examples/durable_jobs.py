@@ -18,7 +18,7 @@ async def complete(peer: AsyncNetwork, job: int, number: int) -> int:
     while True:
         try:
             return await peer.ask_any({"number": number}, topic="jobs", type=int, retry=True, timeout=None)
-        except (NoHandler, NotStarted, PeerAway):  # the job has not run
+        except NoHandler, NotStarted, PeerAway:  # the job has not run
             await asyncio.sleep(1)
         except (NoAnswer, PeerLost) as error:  # back off, in case this job is what crashes the workers
             print(f"Repeating job {job}: {error}", flush=True)

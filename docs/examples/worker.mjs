@@ -1,5 +1,5 @@
 // @ts-check
-// Answers requests on the topic "words". Needs Node.js 18 or later, and no packages.
+// Answers requests on the topic "words". Needs Node.js 26 or later, and no packages.
 // Usage: [P2P_TOKEN=TOKEN] node worker.mjs http://127.0.0.1:8080
 const [peer = "http://127.0.0.1:8080"] = process.argv.slice(2);
 const headers = { "Content-Type": "application/json", "P2P-Token": process.env.P2P_TOKEN ?? "" };

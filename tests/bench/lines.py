@@ -273,7 +273,7 @@ def load_tables(rows: Sequence[Row]) -> tuple[str, str]:
     summary: list[Sequence[str | float]] = [
         ["peak deliveries per second", *peaks],
         ["ratio", *("–" if each == OURS else ratio_with_range(ours, peak_rounds[each]) for each in systems)],
-        ["share of the peak at twice the system's capacity", *map(ratio, overloaded, peaks)],
+        ["share of the peak at twice the system's capacity", *map(ratio, overloaded, peaks, strict=True)],
     ]
     costs: list[Sequence[str | float]] = []
     for load in (0.0625, 0.5):

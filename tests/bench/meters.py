@@ -102,7 +102,7 @@ def enter_network_namespace() -> bool:
         command = ["unshare", *user, "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
         try:
             subprocess.run([*command, "true"], check=True, capture_output=True)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             continue
         os.environ[_INSIDE] = "1"
         os.execvp(command[0], [*command, *sys.orig_argv])

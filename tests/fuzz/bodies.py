@@ -29,7 +29,7 @@ def fuzz_bodies(data: bytes) -> None:
     """
     try:
         body = msgspec.json.decode(data, type=msgspec.Raw)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return
     messages = decode(Bundle(_ORIGIN, 1, 1, body, number=1))
     assert memory([m.message for m in messages]) <= FACTOR * len(data) + CONSTANT

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Choices:
@@ -31,7 +28,7 @@ class Choices:
             value = value << 8 | self.byte()
         return value % count
 
-    def pick(self, options: Sequence[T]) -> T:
+    def pick[T](self, options: Sequence[T]) -> T:
         """Return one of `options`."""
         return options[self.below(len(options))]
 

@@ -19,11 +19,11 @@ from pathlib import Path
 from tests.live.processes import ROOT, wait_until
 
 PACKAGES = (
-    "systemd,systemd-sysv,dbus,libnss-systemd,libpam-systemd,login,python3,python3-venv,nginx-light,"
-    "openssh-server,openssh-client,iproute2,curl,sudo,procps"
+    "systemd,systemd-sysv,dbus,libnss-systemd,libpam-systemd,login,nginx-light,openssh-server,openssh-client,"
+    "iproute2,curl,sudo,procps"
 )
-BASE = Path.home() / ".cache" / f"p2p-debian-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:8]}"
-PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
+BASE = Path.home() / ".cache" / f"p2p-debian-{hashlib.sha256((PACKAGES + sys.version).encode()).hexdigest()[:8]}"
+PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 USER = "ann"
 """The ordinary user of each machine, who may use sudo."""
 TIMEOUT = 300
@@ -36,6 +36,8 @@ _REBOOTED = 133
 def _missing_tools() -> str:
     if sys.platform != "linux" or os.geteuid():
         return "booted machines need Linux and root"
+    if sys.base_prefix == "/usr":
+        return "booted machines need a Python with a folder of its own, which they copy"
     missing = [name for name in ("debootstrap", "systemd-nspawn", "ip") if not shutil.which(name, path=PATH)]
     return f"{missing[0]} is not installed (.ci/packages)" if missing else ""
 
@@ -57,11 +59,14 @@ def build_base() -> None:
         # In a namespace, the mounts of an interrupted debootstrap cannot remain.
         command = "unshare", "--mount", "debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", partial
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=os.environ | {"PATH": PATH})
+        # Debian's Python is too old for the package, so the machines get a copy of this one.
+        shutil.copytree(sys.base_prefix, partial / "opt/python", symlinks=True)
+        (partial / "usr/local/bin/python3").symlink_to("/opt/python/bin/python3")
         partial.chmod(0o755)
         partial.rename(BASE)
     with tempfile.TemporaryDirectory() as checkout:
         subprocess.run(["cp", "-r", *_SOURCES, checkout], check=True, cwd=ROOT)
-        options = "--only-binary", ":all:", "--python-version", "3.11", "--dest", BASE / "wheels"
+        options = "--only-binary", ":all:", "--dest", BASE / "wheels"
         command = sys.executable, "-m", "pip", "download", "-q", *options, checkout, "setuptools", "wheel"
         subprocess.run(command, check=True, umask=0o022)
 

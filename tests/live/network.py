@@ -14,7 +14,6 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -29,8 +28,6 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 ACTIVE_MAX = 8
 NETWORK = "p2p"
-
-F = TypeVar("F")
 
 
 class LiveNetwork:
@@ -198,7 +195,7 @@ class RawPeer:
             return None
         return wire.decode(line.rstrip(b"\n")) if line.endswith(b"\n") else None
 
-    def wait(self, kind: type[F]) -> F:
+    def wait[F](self, kind: type[F]) -> F:
         """Return the next frame of type `kind`, and discard the frames before it."""
         while (frame := self.read()) is not None:
             if isinstance(frame, kind):

@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
@@ -27,7 +27,6 @@ WHOLE_LINES = '__import__("sys").stdout.reconfigure(line_buffering=True, write_t
 """A prefix for programs that print from two threads. Unbuffered, `print` writes each part of a line separately."""
 
 Event = dict[str, Any]
-T = TypeVar("T")
 
 
 @attrs.frozen
@@ -48,7 +47,7 @@ class Host:
 HERE = Host()
 
 
-def wait_until(happened: Callable[[], T | None], what: str, timeout: float = TIMEOUT) -> T:
+def wait_until[T](happened: Callable[[], T | None], what: str, timeout: float = TIMEOUT) -> T:
     """Poll `happened` until its result is truthy, and return that. On timeout, fail with `what` in the message."""
     end = time.monotonic() + timeout
     while True:
@@ -162,7 +161,7 @@ class Process:
         self._waited.add(text)
         return shown
 
-    def wait_for(self, happened: Callable[[], T | None], what: str, timeout: float = TIMEOUT) -> T:
+    def wait_for[T](self, happened: Callable[[], T | None], what: str, timeout: float = TIMEOUT) -> T:
         """Like `wait_until`, but fail as soon as the process has exited, and include its output in the error."""
         ended = False
 

@@ -120,7 +120,7 @@ import socket  # noqa: E402  # imported late, because `selectors` inspects `sele
 del socket.SO_PEERCRED
 socket.TCP_NOTSENT_LOWAT = 25  # The number on Linux, where some builds of Python lack it.
 
-# psutil selects its C extension by the platform, and only the one for Linux is installed. Since Python 3.14,
+# psutil selects its C extension by the platform, and only the one for Linux is installed.
 # ctypes.util looks up functions of the platform's loader.
 sys.platform = "linux"
 with contextlib.suppress(ImportError):

@@ -89,7 +89,7 @@ def _set_by(thing: type) -> set[str]:
     """Return the public attributes that a class's constructor assigns on `self`."""
     code = vars(thing).get("__init__")
     steps = [*dis.get_instructions(code)] if inspect.isfunction(code) else []
-    # From Python 3.13 on, one instruction may load two variables.
+    # One instruction may load two variables.
     loaded = [step.argval[-1] if isinstance(step.argval, tuple) else step.argval for step in steps]
     stored = {step.argval for step, last in zip(steps[1:], loaded, strict=False) if _is_stored(step, last)}
     return {name for name in stored if not name.startswith("_")}

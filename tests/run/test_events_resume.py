@@ -24,7 +24,7 @@ class FileCase(SynchronousTestCase):
         self.addCleanup(os.close, fd)
         return fd
 
-    def cursor(self, *lines: Any) -> "int | None":
+    def cursor(self, *lines: Any) -> int | None:
         """Return the last cursor of a file with these lines."""
         data = b"".join(line if isinstance(line, bytes) else json.dumps(line).encode() + b"\n" for line in lines)
         fd = self.open(data)

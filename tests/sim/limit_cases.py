@@ -129,7 +129,7 @@ def largest(accept: Accept, make: Callable[[int], Any], most: int) -> Any:
         try:
             accept(make(middle))
             low = middle
-        except (ValueError, MessageTooBig):
+        except ValueError, MessageTooBig:
             high = middle - 1
     return make(low)
 

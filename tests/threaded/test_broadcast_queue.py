@@ -57,7 +57,7 @@ class PublishingTests(NetworkCase):
         self.peer.start()
         self.assertRaises(MessageTooBig, self.peer.broadcast, "big")
 
-    def fill(self, size: int, number: int) -> "queue.Queue[Any]":
+    def fill(self, size: int, number: int) -> queue.Queue[Any]:
         """Broadcast `number` messages of `size` bytes in a thread, to a node that does not accept them yet."""
         self.peer.start()
         self.node.accepts = False

@@ -10,9 +10,6 @@ from twisted_p2p.nodes.direct_messaging import Direct
 
 
 class EagerLoopCallerTests(test_asyncio_callbacks.LoopCallerTests):
-    if not hasattr(asyncio, "eager_task_factory"):
-        skip = "eager tasks need Python 3.12; the CI stage `hosts` runs these tests there"
-
     def new_loop(self):
         loop = super().new_loop()
         loop.set_task_factory(asyncio.eager_task_factory)

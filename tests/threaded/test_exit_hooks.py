@@ -3,13 +3,11 @@
 import os
 import subprocess
 import sys
-import threading
 from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
-from twisted_p2p.threaded.exit_hooks import after_threads
 
 ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
@@ -80,18 +78,3 @@ class AtEndTests(SynchronousTestCase):
         """Such children run no exit handlers."""
         one = ["a thread of a pool", "a thread", "stopped"]
         self.assertEqual(self.run_program(CHILD), [*one, *one])
-
-    def test_after_threads_waits_only_for_non_daemon_threads(self) -> None:
-        gate, stopped = threading.Event(), threading.Event()
-        self.addCleanup(gate.set)
-        earlier, all_threads = set(threading.enumerate()), threading.enumerate  # of the test runner or of other tests
-        self.patch(threading, "enumerate", lambda: [thread for thread in all_threads() if thread not in earlier])
-        threading.Thread(target=gate.wait, daemon=True).start()
-        after_threads(stopped.set)
-        self.assertTrue(stopped.is_set())
-        stopped.clear()
-        threading.Thread(target=gate.wait, daemon=False).start()
-        after_threads(stopped.set)
-        self.assertFalse(stopped.is_set())
-        gate.set()
-        self.assertTrue(stopped.wait(TIMEOUT))

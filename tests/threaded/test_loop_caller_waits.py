@@ -79,9 +79,6 @@ class LoopCallerWaitTests(SynchronousTestCase):
         self.assertEqual(self.called, [1, 1])
 
     def test_callback_that_raises_cancelled_error_itself_is_not_repeated(self) -> None:
-        if not hasattr(asyncio.Task, "cancelling"):
-            self.skipTest("Python 3.10 cannot tell whether the task was cancelled.")
-
         def handle(item: int) -> None:
             self.called.append(item)
             raise asyncio.CancelledError

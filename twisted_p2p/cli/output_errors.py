@@ -41,7 +41,7 @@ def redirect_to_devnull(stream: TextIO) -> None:
     """Redirect a stream to /dev/null, so that Python does not print an error when it flushes the stream at exit."""
     try:
         number = stream.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     devnull = os.open(os.devnull, os.O_WRONLY)
     os.dup2(devnull, number)
@@ -80,7 +80,7 @@ def wait(seconds: float | None, output: TextIO, source: socket.socket | None = N
     """
     try:
         number = output.fileno()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         number = -1
     if machine.wait_readable(seconds, source, number):
         raise OutputClosed()

@@ -67,7 +67,7 @@ class ProgressBar:
         try:
             # Some terminals report 0 when their width is unknown.
             return (os.get_terminal_size(self._out.fileno()).columns or 80) - 1
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     @contextlib.contextmanager

@@ -27,7 +27,7 @@ def name_databases(hosts: object) -> list[str]:
     entries = hosts if isinstance(hosts, list | tuple) else [hosts] if hosts else []
     try:
         names = {_name_database(_read_entry(entry)) for entry in entries}
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ValueError("hosts must be a list of Redis URLs, (host, port) pairs or dicts. Remove it.") from None
     if "" in names:
         raise ValueError(_NOT_LOCAL)

@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
 
-K = TypeVar("K")
-V = TypeVar("V")
-
-
-def put_bounded(entries: dict[K, V], key: K, value: V, limit: int, *, refresh: bool = True) -> tuple[K, V] | None:
+def put_bounded[K, V](entries: dict[K, V], key: K, value: V, limit: int, *, refresh: bool = True) -> tuple[K, V] | None:
     """Store an entry. If there are then more than `limit`, evict the oldest and return its key and value.
 
     Args:

@@ -6,11 +6,9 @@ import ctypes
 import os
 import weakref
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted_p2p.system import machine
-
-T = TypeVar("T")
 
 FORKED_CHILD_ERROR = (
     "This peer runs in the parent process and cannot be used in a forked child. Start a new peer after the fork."
@@ -21,7 +19,7 @@ _fork_hooks: weakref.WeakKeyDictionary[Any, Callable[[Any], object]] = weakref.W
 _known_pid = os.getpid()
 
 
-def register_fork_hook(owner: T, hook: Callable[[T], object]) -> None:
+def register_fork_hook[T](owner: T, hook: Callable[[T], object]) -> None:
     """Call `hook(owner)` in each forked child process, before any other code runs there.
 
     The registration ends when the owner is garbage-collected. Only the forking thread survives in the child. Locks that

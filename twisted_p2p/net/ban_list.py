@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import attrs
 from twisted.logger import Logger
@@ -18,11 +18,7 @@ _log = Logger(namespace="p2p")
 def describe_notice(notice: BannedBy, name: str) -> str:
     """Describe a ban on the local peer by the peer called `name`."""
     effect = "refuses its connections" if notice.closes_links else "ignores its broadcasts"
-    until = (
-        ""
-        if notice.until is None
-        else f" until {datetime.fromtimestamp(notice.until, timezone.utc):%Y-%m-%d %H:%M:%S} UTC"
-    )
+    until = "" if notice.until is None else f" until {datetime.fromtimestamp(notice.until, UTC):%Y-%m-%d %H:%M:%S} UTC"
     reason = f"Reason: {notice.reason!r}." if notice.reason else "It has given no reason."
     return f"Peer {name} has banned this peer, and {effect}{until}. {reason}"
 

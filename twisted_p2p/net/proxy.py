@@ -34,7 +34,7 @@ _HTTP_FAILURES = {
     429: DialFailure.PROXY_BUSY,
 }
 
-Handshake = Generator[int, bytes, None]
+Handshake = Generator[int, bytes]
 """Yields the number of bytes that it needs next, and receives them. Raises ProxyError."""
 
 

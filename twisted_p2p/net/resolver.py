@@ -86,7 +86,7 @@ class Resolver:
             return
         try:
             self._start(self._work)
-        except (RuntimeError, MemoryError):
+        except RuntimeError, MemoryError:
             self._on_thread_refused()
 
     def _on_thread_refused(self) -> None:

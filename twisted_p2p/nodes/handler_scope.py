@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
-
-T = TypeVar("T")
 
 
 @attrs.define(eq=False)
@@ -28,7 +26,7 @@ class HandlerScope:
     def __exit__(self, *_: Any) -> None:
         self._is_open = False
 
-    def close(self, result: T) -> T:
+    def close[T](self, result: T) -> T:
         """End the scope, and pass on the handler's result."""
         self._is_open = False
         return result

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -13,14 +13,12 @@ from twisted_p2p.core.direct.request_server import HANDED_BACK
 from twisted_p2p.nodes.direct_messaging import Direct, terms_of
 from twisted_p2p.nodes.wire_errors import RequestRefused
 
-T = TypeVar("T")
-
 MAX_JITTER = 0.1
 """Seconds by which a service call must be older than one of the same caller to overtake it. Ages omit the latency."""
 
 
 @attrs.define(eq=False, repr=False)
-class _QueueEntry(Generic[T]):
+class _QueueEntry[T]:
     """A waiting request. `timer` hands it back, and is None unless it belongs to a service call."""
 
     item: T
@@ -30,7 +28,7 @@ class _QueueEntry(Generic[T]):
     timer: Any = None
 
 
-class SlotQueue(Generic[T]):
+class SlotQueue[T]:
     """Requests in order of arrival. A service call is handed back to its caller once it has waited long enough.
 
     The caller may then try an idle worker. If it returns instead, the age in its terms restores its place.

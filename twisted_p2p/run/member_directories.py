@@ -81,5 +81,5 @@ def find_stopped_member(is_wanted: Callable[[Path, Invitation], bool]) -> tuple[
 def _member_directories() -> list[Path]:
     try:
         return sorted(each for each in default_data_dir(NETWORK, 0).parent.iterdir() if _NAME.fullmatch(each.name))
-    except (DataDirError, OSError):
+    except DataDirError, OSError:
         return []

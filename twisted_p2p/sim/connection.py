@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 import attrs
 
 from twisted_p2p.sim.access_lines import LineTransfer
 
-PeerT = TypeVar("PeerT")
 TRANSFER_BYTES = 2**14
 """A pipe with more unread bytes is in a transfer: data or its acknowledgements arrive all the time."""
 
 
 @attrs.define(eq=False)
-class SimPipe(Generic[PeerT]):
+class SimPipe[PeerT]:
     """One direction of a connection. `due` is the arrival time of the last write."""
 
     reader: PeerT
@@ -41,7 +39,7 @@ class SimPipe(Generic[PeerT]):
 
 
 @attrs.define(eq=False)
-class SimConnection(Generic[PeerT]):
+class SimConnection[PeerT]:
     """A simulated TCP connection. `ends[0]` leads to the dialler, and `ends[1]` to the listener."""
 
     ends: tuple[SimPipe[PeerT], SimPipe[PeerT]]

@@ -90,7 +90,7 @@ class NetworkStateFile:
 def _decode(path: Path) -> NetworkState:
     try:
         return msgspec.json.decode(path.read_text("utf-8-sig"), type=NetworkState)
-    except (ValueError, RecursionError, msgspec.MsgspecError):
+    except ValueError, RecursionError, msgspec.MsgspecError:
         raise DataDirError(
             f"The file {path} is damaged. Remove it; the peer then trusts the LAN and the key of its next start."
         ) from None

@@ -11,11 +11,9 @@ import contextlib
 import threading
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted_p2p.errors import P2PError
-
-T = TypeVar("T")
 
 # A WeakKeyDictionary cannot be copied while another thread changes it.
 _releasable: dict[weakref.ref[Any], weakref.WeakMethod[Callable[[], object]] | None] = {}
@@ -40,7 +38,7 @@ def exclusive_lock(operation: str) -> threading.RLock:
     return lock
 
 
-def _held(locks: dict[weakref.ref[Any], T]) -> list[tuple[Any, T]]:
+def _held[T](locks: dict[weakref.ref[Any], T]) -> list[tuple[Any, T]]:
     """Return the locks that the caller holds, with their values, if it could be a signal handler."""
     if threading.current_thread() is not threading.main_thread():
         return []

@@ -17,8 +17,7 @@ def is_reactor_thread() -> bool:
 def join_thread(thread: threading.Thread, timeout: float) -> bool:
     """Wait at most `timeout` seconds for a thread, and return whether it has ended.
 
-    This polls. Before Python 3.13, an exception from a signal handler makes `Thread.join` mark the running thread as
-    ended, and a handler that joins the same thread can wait for a lock that the interrupted call holds.
+    This polls, because `Thread.join` raises for a thread that another one has created but not yet started.
     """
     end = time.monotonic() + timeout
     while thread in threading.enumerate() and time.monotonic() < end:

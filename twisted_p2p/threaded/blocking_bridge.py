@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import queue
 from collections.abc import Callable
 from concurrent.futures import Future
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted_p2p.system import machine
 from twisted_p2p.threaded import interruptible_waits
 from twisted_p2p.threaded.reactor_thread import PendingCall
 
-P = TypeVar("P")
-T = TypeVar("T")
 
-
-def outcome(begun: PendingCall[T]) -> T:
+def outcome[T](begun: PendingCall[T]) -> T:
     """Wait for the result of a call.
 
     If a signal handler interrupts the wait with an exception, as on Ctrl-C or `signal.alarm`, the call is cancelled.
@@ -43,13 +39,13 @@ def is_done_within(future: Future[Any], timeout: float | None) -> bool:
             future.result(timeout)
     except BaseException as error:
         is_result = future.done() and future.exception() is error
-        is_timeout = isinstance(error, concurrent.futures.TimeoutError) and machine.monotonic_time() >= until
+        is_timeout = isinstance(error, TimeoutError) and machine.monotonic_time() >= until
         if not (is_result or is_timeout):
             raise
     return future.done()
 
 
-def follow(begin: Callable[[Callable[[P], object]], PendingCall[T]], progress: Callable[[P], object] | None) -> T:
+def follow[P, T](begin: Callable[[Callable[[P], object]], PendingCall[T]], progress: Callable[[P], object] | None) -> T:
     """Wait for the result of a call that reports its progress.
 
     Args:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
-import threading
 import time
 import weakref
 from collections.abc import Callable
@@ -29,7 +28,7 @@ def call_at_exit(stop: Callable[[], object], end_wait: Callable[[], object] = bo
     """Register `stop` to be called when the process exits.
 
     It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` always end with
-    `os._exit`, but they run finalizers of their own, which call `stop`.
+    `os._exit`, but once their threads have ended, they run finalizers of their own, which call `stop`.
 
     Args:
         end_wait: a quick substitute for `stop`, which is called if a signal has interrupted this or an earlier `stop`.
@@ -43,7 +42,7 @@ def call_at_exit(stop: Callable[[], object], end_wait: Callable[[], object] = bo
 
         if parent_process() is not None:
             # Run after the child's queues are flushed (priority -5), because other processes may be waiting for them.
-            job = util.Finalize(None, after_threads, (finalizer,), exitpriority=-10)
+            job = util.Finalize(None, finalizer, exitpriority=-10)
 
             def unregister() -> None:
                 finalizer.detach()
@@ -59,35 +58,13 @@ def exit_time() -> float:
     return time.monotonic()
 
 
-def after_threads(stop: Callable[[], object]) -> None:
-    """Call `stop` once all non-daemon threads have ended.
-
-    In a main program, exit handlers run after these threads. Up to Python 3.12, a child of `multiprocessing` runs its
-    finalizers before they have ended.
-    """
-    here, main = threading.current_thread(), threading.main_thread()
-    others = [thread for thread in threading.enumerate() if thread not in (here, main) and not thread.daemon]
-
-    def wait() -> None:
-        for thread in others:
-            thread.join()
-        stop()
-
-    if others and main.is_alive():
-        # Some threads end only when a later finalizer stops them, so joining them here would deadlock.
-        with contextlib.suppress(RuntimeError):  # cannot start a thread: stop now, even if other threads need the peer
-            threading.Thread(target=wait, name="p2p end", daemon=False).start()
-            return
-    stop()
-
-
 def _stop(stop: Callable[[], object], end_wait: Callable[[], object]) -> None:
     """Call `stop`, unless the user has pressed Ctrl-C during an earlier stop and so does not want to wait."""
     global _was_interrupted  # process-wide, since a process exits only once
     if not _was_interrupted:
         try:
             stop()
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt, SystemExit:
             _was_interrupted = True
     if _was_interrupted:
         with contextlib.suppress(KeyboardInterrupt):

@@ -8,7 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Generic, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from twisted.internet.defer import Deferred
 
@@ -18,16 +18,9 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.threaded.node_thread import NodeThread
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
     from twisted_p2p.nodes.archive.history_reader import HistoryProgress, HistoryReader
     from twisted_p2p.nodes.reader import Item, MessageReader
 
-    ItemT = TypeVar("ItemT", default=Item)
-else:
-    from typing import TypeVar  # it supports a default only from Python 3.13
-
-    ItemT = TypeVar("ItemT")
 
 Batch = Future["list[Item]"]
 
@@ -99,11 +92,11 @@ class ThreadSafeReader:
 def _items_of(batch: Batch) -> list[Item]:
     try:
         return batch.result()
-    except (NotRunning, SystemExit):
+    except NotRunning, SystemExit:
         return []  # the peer was stopped
 
 
-class Messages(Generic[ItemT]):
+class Messages[ItemT = Item]:
     """An iterator of messages and gaps, returned by `Network.messages`.
 
     Several threads can share the iterator. Each item then goes to only one of them.
@@ -151,7 +144,7 @@ class Messages(Generic[ItemT]):
         self.close()
 
 
-class AsyncMessages(Generic[ItemT]):
+class AsyncMessages[ItemT = Item]:
     """An asynchronous iterator of messages and gaps, returned by `AsyncNetwork.messages`.
 
     Cancelling a wait loses no item. Several tasks can share the iterator. Each item then goes to only one of them.

@@ -6,19 +6,18 @@ import contextlib
 import threading
 from collections import deque
 from collections.abc import Iterator
-from typing import Any, Generic
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.errors import AskError, P2PError
-from twisted_p2p.nodes.codec.messages import ValueT
 from twisted_p2p.nodes.replies.client import CONCURRENT_READ, WAIT_CANCELLED, ReplyStream
 from twisted_p2p.threaded import asyncio_bridge, blocking_bridge
 from twisted_p2p.threaded.node_thread import NodeThread
 from twisted_p2p.threaded.reactor_thread import PendingCall
 
 
-class _ThreadedReplyStream(Generic[ValueT]):
+class _ThreadedReplyStream[ValueT = Any]:
     """Moves the items of a `ReplyStream` out of the reactor thread, a page at a time."""
 
     def __init__(self, node_thread: NodeThread, stream: ReplyStream[ValueT]) -> None:
@@ -58,7 +57,7 @@ class _ThreadedReplyStream(Generic[ValueT]):
         self._stream.close_soon()
 
 
-class BlockingReplyStream(_ThreadedReplyStream[ValueT]):
+class BlockingReplyStream[ValueT = Any](_ThreadedReplyStream[ValueT]):
     """An iterator over the items of a streamed reply, and a context manager that closes it."""
 
     def __iter__(self) -> BlockingReplyStream[ValueT]:
@@ -80,7 +79,7 @@ class BlockingReplyStream(_ThreadedReplyStream[ValueT]):
         self.close()
 
 
-class AsyncReplyStream(_ThreadedReplyStream[ValueT]):
+class AsyncReplyStream[ValueT = Any](_ThreadedReplyStream[ValueT]):
     """An asynchronous iterator over the items of a streamed reply, and a context manager that closes it."""
 
     def __aiter__(self) -> AsyncReplyStream[ValueT]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Coroutine, Mapping
 from configparser import ConfigParser
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 from urllib.parse import unquote
 
 import msgspec
@@ -98,7 +98,6 @@ _ERROR_FIELDS: dict[type[Exception], dict[str, bool]] = {
 _GROUP_PATH = re.compile(rb"/api/groups/([^/]+)/api/")
 _BOOLEANS = ConfigParser.BOOLEAN_STATES
 _encode = msgspec.json.encode
-T = TypeVar("T")
 
 
 class BadRequest(P2PError, ValueError):
@@ -265,7 +264,7 @@ def path_remainder(request: Request) -> str:
     return b"/".join(request.postpath or ()).decode(errors="replace")
 
 
-def read_body(request: Request, kind: type[T]) -> T:
+def read_body[T](request: Request, kind: type[T]) -> T:
     """Decode the JSON body of a request as the given type. Raises BadRequest.
 
     Requiring JSON prevents CSRF: another site can make a browser send forms and plain text, but not JSON.

@@ -108,7 +108,7 @@ class ControlSocket:
         try:
             running = self._running or running_folder()
             disk.make_folder(running)
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             # A service account may have no home directory. `p2p` then needs --data-dir.
             return None
         for number in range(1, _MAX_ENTRY_SUFFIX):

@@ -75,7 +75,7 @@ def test_messages_iterator_survives_cancellation_and_ends_on_stop() -> None:
                 while len(read) < len(ids):
                     try:
                         read.append(await asyncio.wait_for(messages.__anext__(), 0.001))
-                    except asyncio.TimeoutError:
+                    except TimeoutError:
                         continue
                 assert [message.id for message in read if isinstance(message, Message)] == ids
                 assert [item async for item in bob.messages(after=read[9].cursor, timeout=0)] == read[10:]

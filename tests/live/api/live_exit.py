@@ -61,7 +61,7 @@ for _ in range(6_000):
 
 
 @pytest.fixture
-def heard() -> "Iterator[tuple[Network, queue.Queue[Any]]]":
+def heard() -> Iterator[tuple[Network, queue.Queue[Any]]]:
     """Provide a peer and the queue of messages that it receives."""
     messages: queue.Queue[Any] = queue.Queue()
     with Network() as peer:
@@ -69,7 +69,7 @@ def heard() -> "Iterator[tuple[Network, queue.Queue[Any]]]":
         yield peer, messages
 
 
-def run(folder: Path, text: str, *arguments: str) -> "subprocess.Popen[str]":
+def run(folder: Path, text: str, *arguments: str) -> subprocess.Popen[str]:
     """Start a program from a file, which multiprocessing needs in order to import the main module."""
     path = folder / "program.py"
     path.write_text(text, encoding="utf-8")
@@ -78,7 +78,7 @@ def run(folder: Path, text: str, *arguments: str) -> "subprocess.Popen[str]":
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_broadcasts_from_multiprocessing_jobs_and_their_threads_are_delivered(
-    method: str, heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path
+    method: str, heard: tuple[Network, queue.Queue[Any]], tmp_path: Path
 ) -> None:
     peer, messages = heard
     program = run(tmp_path, JOBS, str(peer.port), method)
@@ -88,7 +88,7 @@ def test_broadcasts_from_multiprocessing_jobs_and_their_threads_are_delivered(
 
 
 def test_ctrl_c_prints_one_traceback_and_delivers_broadcasts_from_exit_handlers(
-    heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path
+    heard: tuple[Network, queue.Queue[Any]], tmp_path: Path
 ) -> None:
     peer, messages = heard
     program = run(tmp_path, HANDLERS, str(peer.port))
@@ -105,7 +105,7 @@ def test_ctrl_c_prints_one_traceback_and_delivers_broadcasts_from_exit_handlers(
 
 
 def test_documented_sigterm_handler_makes_program_exit_cleanly(
-    heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path
+    heard: tuple[Network, queue.Queue[Any]], tmp_path: Path
 ) -> None:
     """The handler is the one in docs/guides/python.md."""
     peer, messages = heard

@@ -66,7 +66,7 @@ reactor.run()
 
 
 @pytest.fixture
-def other() -> "Iterator[Network]":
+def other() -> Iterator[Network]:
     """Yield a peer for the program under test to join."""
     with Network() as peer:
         yield peer

@@ -84,7 +84,7 @@ def test_files_and_folders_travel_in_both_directions(
         pytest.skip(why_not)
     rng, code = random.Random(0), tmp_path / "code"
     if version == NO_ZSTD:
-        write_tree(code, {"backports/__init__.py": b"", "_zstd.py": b"raise ImportError"})
+        write_tree(code, {"_zstd.py": b"raise ImportError"})
         (code / "twisted_p2p").symlink_to(Path(twisted_p2p.__file__).parent)
     else:
         code = unpack(next(each for each in RELEASES if each.name == version) / "code.tar.xz", code)

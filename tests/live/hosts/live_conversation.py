@@ -3,7 +3,6 @@
 import contextlib
 import importlib.util
 import os
-import platform
 import re
 import signal
 import subprocess
@@ -22,8 +21,6 @@ IN_EVERY_RUN = "plain_script", "asyncio_eager", "textual_run"
 )
 def test_conversation_completes_and_leaves_no_thread_and_no_error(peers, monkeypatch, name):
     host = HOSTS[name]
-    if not host.python <= sys.version_info < host.broken_on:
-        pytest.skip(f"{name} does not work on Python {platform.python_version()}")
     if missing := [module for module in host.modules if not importlib.util.find_spec(module)]:
         pytest.skip(f"{name} needs {' and '.join(missing)}")
     monkeypatch.setenv("QT_QPA_PLATFORM", "offscreen")

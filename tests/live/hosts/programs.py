@@ -25,26 +25,22 @@ class HostProgram:
     """A host, and what it needs.
 
     Attributes:
-        python: The first version on which the host works.
-        broken_on: The first version on which it does not.
         noise: A pattern for the lines that the host itself writes to standard error.
     """
 
     run: Callable[[], object]
     modules: tuple[str, ...]
-    python: tuple[int, int]
-    broken_on: tuple[int, int]
     noise: str
 
 
 HOSTS: dict[str, HostProgram] = {}
 
 
-def host(*modules, python=(3, 10), broken_on=(4, 0), noise=""):
+def host(*modules, noise=""):
     """Add a function to `HOSTS`, under its name without `in_`."""
 
     def add(function):
-        HOSTS[function.__name__.removeprefix("in_")] = HostProgram(function, modules, python, broken_on, noise)
+        HOSTS[function.__name__.removeprefix("in_")] = HostProgram(function, modules, noise)
         return function
 
     return add
@@ -84,14 +80,11 @@ def in_plain_script():
 
 
 async def run_eagerly():
-    def factory(loop, coroutine, eager_start=None, **options):  # uvloop passes an option that early 3.13 lacks
-        return asyncio.eager_task_factory(loop, coroutine, **options)
-
-    asyncio.get_running_loop().set_task_factory(factory)
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
     await AsyncConversation().run()
 
 
-@host(python=(3, 12))
+@host()
 def in_asyncio_eager():
     asyncio.run(run_eagerly())
 
@@ -103,26 +96,11 @@ def in_uvloop():
     uvloop.run(AsyncConversation().run())
 
 
-@host("uvloop", python=(3, 12))
+@host("uvloop")
 def in_uvloop_eager():
     import uvloop
 
     uvloop.run(run_eagerly())
-
-
-@host("nest_asyncio", broken_on=(3, 14))
-def in_nest_asyncio():
-    """From Python 3.14, version 1.6 breaks `asyncio.current_task` and `wait_for` in any program."""
-    import nest_asyncio
-
-    nest_asyncio.apply()
-    conversation = AsyncConversation()
-
-    async def main():
-        for part in conversation.start, conversation.talk, conversation.stop:
-            asyncio.run(part())
-
-    asyncio.run(main())
 
 
 @host("textual")
@@ -171,7 +149,7 @@ def in_textual_run():
     Chat().run(headless=True)
 
 
-@host("qasync", "PySide6", python=(3, 12))
+@host("qasync", "PySide6")
 def in_qasync():
     from PySide6.QtCore import QCoreApplication
     from qasync import QEventLoop

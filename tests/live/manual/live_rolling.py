@@ -57,7 +57,7 @@ class Pod:
         """Return the result of the Kubernetes readiness probe."""
         try:
             return bool(self.peer.request("GET", "/readyz"))
-        except (PeerUnavailable, RequestRejected):
+        except PeerUnavailable, RequestRejected:
             return False
 
     def knows(self, count: int) -> bool:

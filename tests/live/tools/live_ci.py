@@ -1,4 +1,4 @@
-"""The background jobs of `.ci/run` and its choice of a new Python, with stand-ins for the programs that it runs."""
+"""The background jobs of `.ci/run`, with stand-ins for the programs that it runs."""
 
 from __future__ import annotations
 
@@ -80,33 +80,3 @@ def test_live_tests_wait_for_the_installation_and_report_its_failure(peers: Peer
     assert run.wait_end(TIMEOUT) == status
     assert "\ninstalled\n" in run.stdout
     assert summary in run.stdout
-
-
-NEW_PYTHON = '#!/bin/bash\n[ "$1 $2" != "-m venv" ] || echo "$0" >"$3"\n'
-MICROMAMBA = '#!/bin/bash\nmkdir -p "$5/bin" && cp stand-in "$5/bin/python"\n'
-BROKEN_SHIM = "#!/bin/bash\nexit 127\n"
-
-
-@pytest.mark.parametrize(
-    ("programs", "ci", "chosen", "skipped"),
-    [
-        ({"python3.15": NEW_PYTHON, "python3.14": NEW_PYTHON, "micromamba": MICROMAMBA}, "true", "python3.15", ""),
-        ({"python3.15": BROKEN_SHIM, "python3.14": NEW_PYTHON, "micromamba": MICROMAMBA}, "true", "python", ""),
-        ({"python3.13": NEW_PYTHON, "micromamba": MICROMAMBA}, "", "python3.13", "they run on 3.13"),
-        ({"python3.11": NEW_PYTHON}, "true", "", "they need Python 3.12 or later"),
-    ],
-)
-def test_hosts_get_the_newest_python_or_the_summary_says_why_not(
-    peers: Peers, programs: dict[str, str], ci: str, chosen: str, skipped: str
-) -> None:
-    for name, text in (programs | {"stand-in": NEW_PYTHON}).items():
-        (peers.folder / name).write_text(text)
-        (peers.folder / name).chmod(0o755)
-    for name in "bash", "sed", "sort", "tail", "dirname", "mkdir", "cp":
-        (peers.folder / name).symlink_to(shutil.which(name) or name)
-    run = peers.process("env", "-i", f"PATH={peers.folder}", f"CI={ci}", ROOT / ".ci/new-python", "venv")
-    assert run.wait_end() == 0, run.output
-    venv = peers.folder / "venv"
-    assert (Path(venv.read_text().strip()).name if venv.exists() else "") == chosen
-    assert run.stdout.startswith("SKIPPED ") == bool(skipped)
-    assert skipped in run.stdout

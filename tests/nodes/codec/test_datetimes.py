@@ -36,7 +36,7 @@ class Reading:
     at: datetime.datetime
 
 
-STAMP = Timestamp(2026, 1, 2, 3, 4, 5, 6, datetime.timezone.utc)
+STAMP = Timestamp(2026, 1, 2, 3, 4, 5, 6, datetime.UTC)
 
 
 class SubclassTests(ValueTestCase):

@@ -16,7 +16,7 @@ from twisted_p2p.errors import NotJSON
 from twisted_p2p.nodes.codec.plain_json import MAX_NESTING_DEPTH, to_plain_json
 
 
-class Colour(str, enum.Enum):
+class Colour(str, enum.Enum):  # noqa: UP042  # unlike a StrEnum, its str() is not its value
     """A string enum."""
 
     RED = "red"

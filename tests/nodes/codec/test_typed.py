@@ -10,7 +10,7 @@ import math
 import uuid
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, Any, Generic, Literal, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, TypedDict, TypeVar
 from unittest import skipUnless
 
 import attrs
@@ -23,7 +23,7 @@ from twisted_p2p.nodes.codec.typed import MAX_REASON_LENGTH, check_type, restore
 
 RAW = b"\xff\xfe\x00\xfb"
 """Not UTF-8, and its base64 text differs between the standard and the URL-safe alphabet."""
-WHEN = datetime.datetime(2026, 1, 2, 3, 4, 5, 6, datetime.timezone.utc)
+WHEN = datetime.datetime(2026, 1, 2, 3, 4, 5, 6, datetime.UTC)
 KEY = uuid.UUID(int=7)
 T = TypeVar("T")
 
@@ -64,7 +64,7 @@ class Loose:
 
 
 @dataclasses.dataclass
-class Envelope(Generic[T]):
+class Envelope[T]:
     body: T
 
 

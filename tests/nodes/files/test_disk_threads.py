@@ -99,7 +99,7 @@ class DiskThreadPoolTests(SynchronousTestCase):
     def test_cancelled_task_never_starts_or_stops_at_its_next_step(self) -> None:
         steps = list[str]()
 
-        def read() -> Generator[None, None, None]:
+        def read() -> Generator[None]:
             try:
                 while True:
                     steps.append("step")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import TypeVar
 
 from twisted_p2p.core.folders.manifest import STATE_DIRECTORY, FolderEntry, FolderManifest
 from twisted_p2p.store.folders.apply_manifest import FolderUpdate, open_target
@@ -14,7 +13,6 @@ from twisted_p2p.store.folders.file_hashing import Steps, manifest_of
 from twisted_p2p.store.folders.path_rules import PathRules
 from twisted_p2p.store.folders.target_state import TargetState
 
-T = TypeVar("T")
 Tree = Mapping[str, bytes | None]
 """The content of each file by path. None is a directory."""
 LINK = b"link:"
@@ -54,7 +52,7 @@ def metadata(path: Path) -> tuple[int, int]:
     return found.st_mtime_ns, found.st_mode & 0o100
 
 
-def finish(steps: Steps[T]) -> T:
+def finish[T](steps: Steps[T]) -> T:
     """Run all steps of a disk operation."""
     try:
         while True:

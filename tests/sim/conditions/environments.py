@@ -11,7 +11,6 @@ A seed draws these conditions:
 from __future__ import annotations
 
 import random
-from typing import TypeVar
 
 import attrs
 
@@ -34,8 +33,6 @@ LINES = {
 NAT_POLICIES = {"punchable": NatPortPolicy.KEEPS, "symmetric": NatPortPolicy.DRAWS}
 """Two hosts behind symmetric NATs cannot punch a hole, and need a relay."""
 NAT_SHARE = 0.6
-
-WorldT = TypeVar("WorldT", bound=World)
 
 
 @attrs.frozen
@@ -76,7 +73,7 @@ class Environment:
         """Return the lines of `count` hosts."""
         return random.Random(f"lines {seed}").choices(LINES[self.lines], k=count)
 
-    def make_world(self, world_class: type[WorldT], seed: int) -> WorldT:
+    def make_world[WorldT: World](self, world_class: type[WorldT], seed: int) -> WorldT:
         """Return a world without peers."""
         at_home = NAT_SHARE if self.nat in NAT_POLICIES else 0.0
         world = world_class(seed, network="p2p", latency=self.latency, at_home=at_home)

@@ -5,18 +5,13 @@ A chunk that is shorter than its content is one Zstandard frame (RFC 8878). Any 
 
 from __future__ import annotations
 
-import sys
-
 import attrs
 
 from twisted_p2p.core.files.pipeline import RECORD_BYTES
 
 try:
-    if sys.version_info >= (3, 14):
-        from compression import zstd
-    else:
-        from backports import zstd
-except ImportError:  # Python can be built without it, and some platforms have no wheel of the backport.
+    from compression import zstd
+except ImportError:  # Python can be built without it.
     HAS_ZSTD = False
 else:
     HAS_ZSTD = True

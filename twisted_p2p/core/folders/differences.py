@@ -114,7 +114,7 @@ class BlockSearch:
         self.missing = [number for number in parts if number * block_size < self.size]
         self.block_size = block_size
 
-    def match(self, sums: bytes) -> Generator[None, None, None]:
+    def match(self, sums: bytes) -> Generator[None]:
         """Copy the blocks that the earlier version has, given the checksums of all missing ones."""
         starts = yield from self._find_lines(line for _, line, _ in _SUM.iter_unpack(sums))
         missing = list[int]()

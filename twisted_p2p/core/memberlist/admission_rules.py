@@ -12,7 +12,7 @@ EntryLookup = Callable[[str], ListEntry | None]
 """Returns the entry that applies to a key."""
 
 
-class Denial(str, enum.Enum):
+class Denial(enum.StrEnum):
     """Why the member list does not admit a peer. The value is sent in the `detail` field of `#BYE`."""
 
     NOT_A_MEMBER = "not-a-member"

@@ -24,7 +24,7 @@ def _parent(first: bytes, second: bytes) -> bytes:
 
 def _next_level(level: Sequence[bytes]) -> list[bytes]:
     """Hash the nodes in pairs. An odd last node moves up unchanged."""
-    return [*map(_parent, level[::2], level[1::2]), *level[len(level) & ~1 :]]
+    return [*map(_parent, level[::2], level[1::2], strict=False), *level[len(level) & ~1 :]]
 
 
 def merkle_root(level: Sequence[bytes]) -> bytes:

@@ -7,8 +7,8 @@ from itertools import accumulate
 FRAME_DEPTH, BUNDLE_DEPTH = 500, 1_500
 """The maximum nesting depth of arrays and objects in a frame, and in a bundle.
 
-Python 3.12 and 3.13 decode 9,999 levels, at up to 470 bytes of stack each, so 2,200 levels crash a thread with a 1 MiB
-stack. A lower limit would require more bundles to be scanned.
+Python's own limit depends on the size of the thread's stack, but all peers must accept the same frames. A level takes
+up to 470 bytes, so a stack of 1 MiB holds 2,200. A lower limit would require more bundles to be scanned.
 """
 _SHALLOW_DEPTH = 8
 _BRACKETS, _OTHER_BYTES = bytes.maketrans(b"{}", b"[]"), bytes({*range(256)} - {*b'[]{}"'})

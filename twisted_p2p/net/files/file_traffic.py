@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -34,8 +34,6 @@ HISTORY_INTERVAL, HISTORY_LENGTH = 10, 360
 """The seconds per interval of the recorded traffic, and the number of intervals."""
 BITMAP_PARTS = "held", "entries", "inventory"
 """The parts that only describe what a holder has. They are polled, and are no progress of a transfer."""
-
-K = TypeVar("K")
 
 
 @attrs.define(eq=False, repr=False)
@@ -146,7 +144,7 @@ class TrafficMeter:
             _add(self.uploads if is_sent else self.downloads, (peer, file), size, now, METERED_TRANSFERS_MAX)
 
 
-def _add(flows: dict[K, MeasuredFlow], key: K, size: int, now: float, limit: int) -> None:
+def _add[K](flows: dict[K, MeasuredFlow], key: K, size: int, now: float, limit: int) -> None:
     flow = flows.get(key) or MeasuredFlow()
     flow.add(size, now)
     put_bounded(flows, key, flow, limit)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -15,7 +15,6 @@ from twisted_p2p.core.wire import encode
 from twisted_p2p.net.files.file_traffic import TrafficMeter
 from twisted_p2p.net.tls import enable_bulk_mode
 
-T = TypeVar("T")
 Bytes = bytes | bytearray
 ReadPartFunction = Callable[[int, int], Deferred[bytes | None]]
 """Reads from a file, given the offset and the length. The result is None if the file has changed, which aborts the
@@ -119,11 +118,11 @@ def encode_line(frame: msgspec.Struct) -> bytes:
     return _encode(frame) + b"\n"
 
 
-def decode_line(decode: Callable[[bytes], T], line: bytes) -> T | None:
+def decode_line[T](decode: Callable[[bytes], T], line: bytes) -> T | None:
     """Return the frame in a line, or None if the line is invalid or has another title."""
     try:
         return decode(line)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return None
 
 

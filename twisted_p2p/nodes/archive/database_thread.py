@@ -5,12 +5,10 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
-
-T = TypeVar("T")
 
 BlockingCall = Callable[[Callable[[], Any]], Deferred[Any]]
 """Runs a blocking database function, and returns a Deferred of its result or exception."""
@@ -29,7 +27,7 @@ class DatabaseWorker:
         self._is_stopped = False
         threading.Thread(target=self._work, name="p2p archive", daemon=True).start()
 
-    def call(self, function: Callable[[], T]) -> Deferred[T]:
+    def call[T](self, function: Callable[[], T]) -> Deferred[T]:
         """Queue a function, and return a Deferred of its result."""
         called: Deferred[T] = Deferred()
         self._calls.put((function, called))

@@ -56,7 +56,7 @@ class ArchiveProbes:
     async def _probe(self, archive: str) -> None:
         try:
             await self._asker.probe(archive, self._timeout)
-        except (P2PError, CancelledError):
+        except P2PError, CancelledError:
             self._failed.add(archive)
             return
         self._has_succeeded = True

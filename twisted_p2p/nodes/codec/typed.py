@@ -13,7 +13,6 @@ from twisted.logger import Logger
 
 from twisted_p2p.errors import TypeMismatch
 
-T = TypeVar("T")
 TypeExpression = types.UnionType | None
 """What `type=` accepts besides a class. Type checkers do not derive the value's type from it."""
 
@@ -31,7 +30,7 @@ _log = Logger()
 
 
 @overload
-def restore(value: Any, type: type[T]) -> T: ...
+def restore[T](value: Any, type: type[T]) -> T: ...
 @overload
 def restore(value: Any, type: Any) -> Any: ...
 def restore(value: Any, type: Any) -> Any:

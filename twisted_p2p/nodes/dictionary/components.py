@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from bisect import bisect_right
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import Deferred
 
@@ -18,8 +18,6 @@ from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
 from twisted_p2p.nodes.joining.neighbour_sync import NeighbourWait
 from twisted_p2p.nodes.waiters import pause
-
-T = TypeVar("T")
 
 
 class LoadedDictionary:
@@ -52,14 +50,14 @@ class LoadedDictionary:
         """Whether the application has opened the dictionary."""
         return bool(self._facades)
 
-    def facade(self, kind: type[T], make: Callable[[], T]) -> T:
+    def facade[T](self, kind: type[T], make: Callable[[], T]) -> T:
         """Return this dictionary's only facade of class `kind`, creating it with `make` on first use."""
         if kind not in self._facades:
             self._facades[kind] = make()
         found: T = self._facades[kind]
         return found
 
-    def _load(self) -> Generator[None, None, None]:
+    def _load(self) -> Generator[None]:
         before = self._indexed_until()  # the load may miss what the keeper stores meanwhile
         yield from self.replica.loading
         indexed = 0 if self.replica.is_unread else min(before, self._indexed_until())  # the load may find damage

@@ -8,8 +8,6 @@ The same deadline ends the wait of a returning peer for its former peers, in a j
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.joining.view import is_returning
@@ -18,8 +16,6 @@ from twisted_p2p.core.shell_interface import IPeerShell
 MARGIN = 0.5
 """The seconds in which the search ends and the join completes."""
 
-T = TypeVar("T")
-
 
 def limit_history_search(shell: IPeerShell, joined: Deferred[None], timeout: float) -> None:
     """Let the peer wait for no older member during the last moments of a pending join."""
@@ -27,7 +23,7 @@ def limit_history_search(shell: IPeerShell, joined: Deferred[None], timeout: flo
         return
     timer = shell.clock.callLater(max(0.0, timeout - MARGIN), lambda: shell.core.hurry_join(True))
 
-    def on_ended(result: T) -> T:
+    def on_ended[T](result: T) -> T:
         if timer.active():
             timer.cancel()
         else:

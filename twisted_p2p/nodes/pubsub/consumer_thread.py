@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Generic
 
-from twisted_p2p.nodes.pubsub.queue import DeliveryQueue, T
+from twisted_p2p.nodes.pubsub.queue import DeliveryQueue
 from twisted_p2p.system.threads import join_thread
 
 
-class ConsumerThread(Generic[T]):
+class ConsumerThread[T]:
     """Calls `handle` with each result of `poll`, until the queue is empty and `has_ended` is true.
 
     There is at most one thread, so a call that outlasts a restart of the peer never overlaps with the next call.
@@ -31,7 +30,7 @@ class ConsumerThread(Generic[T]):
     def start(self) -> None:
         """Start the thread, unless it is running. Raises RuntimeError if the system cannot start it."""
         if self._has_thread.acquire(blocking=False):
-            # Created only now: since Python 3.13, a thread created before a fork cannot be started after it.
+            # Created only now, because a thread created before a fork cannot be started after it.
             self._thread = threading.Thread(target=self._run, name=f"p2p {self._name}", daemon=True)
             try:
                 self._thread.start()

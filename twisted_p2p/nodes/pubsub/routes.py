@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 from twisted_p2p.nodes.topic_patterns import PatternIndex, TopicPatterns
 from twisted_p2p.nodes.user_text import normalise_name
 
-V = TypeVar("V", bound=Hashable)
 
-
-class TopicRoutes(Generic[V]):
+class TopicRoutes[V: Hashable]:
     """An index of consumers by their patterns and literal topics. Only the reactor thread uses it."""
 
     def __init__(self) -> None:

@@ -5,12 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections import deque
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from twisted_p2p.core.actions import CURSOR_BITS, Fork, Gap
 from twisted_p2p.nodes.codec.messages import Message, PackedMessage, pack
-
-E = TypeVar("E", bound=Gap | Fork)
 
 MAX_HELD = 10_000
 """Events held during start-up. A program that never ends its setup keeps them while it runs, so the limit is low."""
@@ -18,7 +15,7 @@ MAX_HELD_BYTES = 8 * 1024 * 1024
 """Bytes of JSON in the held messages."""
 
 
-class StartupBuffer(Generic[E]):
+class StartupBuffer[E: Gap | Fork]:
     """Keeps copies of events until it is full.
 
     Attributes:

@@ -6,7 +6,7 @@ import contextlib
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from twisted.internet.defer import Deferred, fail, maybeDeferred
@@ -27,8 +27,6 @@ from twisted_p2p.nodes.waiters import pause
 
 POLL_TIMEOUT = 3.0
 """Seconds for a poll, including its wait for the rate limit."""
-
-T = TypeVar("T")
 
 
 def redial_soon(shell: IPeerShell, peer: str) -> None:
@@ -83,7 +81,7 @@ class Puller:
         """Send one request outside any job, so that its failure counts against no job and no source."""
         return self._context.directs.ask_raw(peer, request, topic, timeout)
 
-    def first(
+    def first[T](
         self,
         job: PullJob,
         work: Callable[[Source], Awaitable[T]],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -24,11 +24,8 @@ _UNHANDLED_WARNING = "{n} confirmed direct messages are not handled yet, and are
 
 _log = Logger()
 
-A = TypeVar("A")
-R = TypeVar("R")
 
-
-def as_caller(function: Callable[[A], R]) -> Callable[[A], R]:
+def as_caller[A, R](function: Callable[[A], R]) -> Callable[[A], R]:
     """Wrap a function for the reactor thread, so that it sees the caller's `in_direct_handler`."""
     scope = in_direct_handler.get()
 

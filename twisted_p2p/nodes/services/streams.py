@@ -12,7 +12,6 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import RequestOutcome
 from twisted_p2p.core.wire import ServiceTerms
 from twisted_p2p.errors import AskError, NoAnswer, P2PError, PeerAway, PeerLost
-from twisted_p2p.nodes.codec.messages import ValueT
 from twisted_p2p.nodes.direct_messaging import EncodedValue, value_of
 from twisted_p2p.nodes.replies.client import CLOSE_TIMEOUT, WAIT_CANCELLED, ReplyStream, StreamClient
 from twisted_p2p.nodes.replies.server import MAX_STREAMS_PER_PEER
@@ -84,7 +83,7 @@ class _StreamedCall:
             lease.end(has_failed)
 
 
-class ServiceStream(ReplyStream[ValueT]):
+class ServiceStream[ValueT = Any](ReplyStream[ValueT]):
     """The streamed reply of whichever worker takes the call. Raises as `ServiceClient.ask` does."""
 
     def __init__(

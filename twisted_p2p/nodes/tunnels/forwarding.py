@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred, succeed
 from twisted.python.failure import Failure
@@ -18,8 +18,6 @@ from twisted_p2p.nodes.tunnels.manager import RESET_TEXTS, TunnelManager
 from twisted_p2p.nodes.tunnels.sockets import TargetUnreachable
 from twisted_p2p.nodes.tunnels.splice import Splice
 from twisted_p2p.nodes.waiters import pause
-
-T = TypeVar("T")
 
 SocketHandler = Callable[[socket.socket, str], object]
 """Takes a connection's socket, and the id of its peer."""
@@ -210,7 +208,7 @@ class TunnelListener:
         return self._forwarder.close(drains=True).addCallback(lambda _: None)
 
 
-async def open_spliced(
+async def open_spliced[T](
     manager: TunnelManager,
     peer: str,
     name: str,

@@ -40,7 +40,7 @@ class SavedOptions(msgspec.Struct):
                 if _is_foreign(os.fstat(opened.fileno()).st_uid, data_dir):
                     raise ValueError("it belongs to another user, who could use it to run code with --app")
                 return msgspec.convert(json.loads(opened.read()), cls)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return cls()
         except (OSError, ValueError, RecursionError, msgspec.ValidationError) as error:
             raise DataDirError(f"Cannot read {file}: {error}. Delete the file, and give all options again.") from None
