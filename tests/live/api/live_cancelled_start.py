@@ -2,21 +2,34 @@
 
 import asyncio
 import threading
+from unittest import mock
 
 import pytest
 
 from tests.live.patient import PATIENT
-from tests.live.processes import wait_until
+from tests.live.processes import TIMEOUT, wait_until
 from twisted_p2p import AsyncNetwork
+from twisted_p2p.threaded.lifecycle import ThreadedPeer
 
 
-async def start_in_expired_scope(peer):
-    """Cancel a start in each turn of the loop until it has ended, as a cancel scope of AnyIO does."""
-    task = asyncio.create_task(peer.start())
-    await asyncio.sleep(0)
-    while task.cancel():
+async def cancel_start(peer, is_repeated=True):
+    """Cancel a start: once, or in each turn of the loop until it has ended, as a cancel scope of AnyIO does."""
+    cancelled, start = threading.Event(), ThreadedPeer.start
+
+    def start_once_cancelled(*arguments):
+        """Without this wait, the thread could finish the start before the task can be cancelled."""
+        cancelled.wait(TIMEOUT)
+        start(*arguments)
+
+    with mock.patch.object(ThreadedPeer, "start", start_once_cancelled):
+        task = asyncio.create_task(peer.start())
         await asyncio.sleep(0)
-    assert task.cancelled()
+        task.cancel()
+        cancelled.set()
+        while is_repeated and task.cancel():
+            await asyncio.sleep(0)
+        with pytest.raises(asyncio.CancelledError):
+            await task
 
 
 def wait_for_background_calls():
@@ -29,7 +42,7 @@ def is_running(peer):
 
 def test_peer_stops_and_frees_its_directory_even_if_the_loop_ends_at_once(tmp_path):
     peer = AsyncNetwork(config=PATIENT, data_dir=tmp_path)
-    asyncio.run(start_in_expired_scope(peer))
+    asyncio.run(cancel_start(peer))
     wait_for_background_calls()
     assert not is_running(peer)
 
@@ -44,7 +57,7 @@ def test_next_start_succeeds_and_its_peer_keeps_running(tmp_path):
     async def main():
         peer = AsyncNetwork(config=PATIENT, data_dir=tmp_path)
         for _ in range(2):
-            await start_in_expired_scope(peer)
+            await cancel_start(peer)
         async with peer:
             wait_for_background_calls()
             assert is_running(peer)
@@ -56,12 +69,7 @@ def test_next_start_succeeds_and_its_peer_keeps_running(tmp_path):
 def test_cancelled_start_of_a_running_peer_leaves_it_running(is_repeated):
     async def main():
         async with AsyncNetwork(config=PATIENT) as peer:
-            task = asyncio.create_task(peer.start())
-            await asyncio.sleep(0)
-            while task.cancel() and is_repeated:
-                await asyncio.sleep(0)
-            with pytest.raises(asyncio.CancelledError):
-                await task
+            await cancel_start(peer, is_repeated)
             wait_for_background_calls()
             assert is_running(peer)
 

@@ -187,6 +187,13 @@ main()
 def test_pyinstaller_bundle_has_the_page_the_version_qr_codes_and_completion(
     built: Distributions, tmp_path: Path
 ) -> None:
+    from PyInstaller.depend.bindepend import get_python_library_path
+    from PyInstaller.exceptions import PythonLibraryNotFoundError
+
+    try:
+        get_python_library_path()
+    except PythonLibraryNotFoundError:
+        pytest.skip("PyInstaller needs a Python with its shared library, which this one lacks")
     # PyInstaller finds the hook through the installed package's metadata.
     installed = tmp_path / "installed"
     pip("install", "-q", "--no-deps", "--no-compile", "--target", installed, built.wheel, cwd=tmp_path)

@@ -210,7 +210,7 @@ def _as_bytes(value: Any) -> bytes:
 def _from_base64(text: bytes) -> bytes:
     """Decode either alphabet of base64. Invalid text has no content."""
     try:
-        return base64.b64decode(text.strip(), b"-_", validate=True)
+        return base64.b64decode(text.strip().translate(bytes.maketrans(b"-_", b"+/")), validate=True)
     except ValueError:
         return b""
 
