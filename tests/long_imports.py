@@ -26,7 +26,6 @@ class ImportTests(SynchronousTestCase):
         self.assertGreater(len(names), 100)
         if sys.platform == "win32":  # The editor is for Unix, and prompt_toolkit asserts that on import.
             names.remove("twisted_p2p.run.console.line_editor")
-        warnings = "-W", "error", "-W", "ignore:'cgi' is deprecated"  # Twisted 23.10 imports that module.
-        command = [sys.executable, *warnings, "-c", SCRIPT]
+        command = [sys.executable, "-W", "error", "-c", SCRIPT]
         done = subprocess.run(command, input=" ".join(names), cwd=ROOT, capture_output=True, text=True, check=False)
         self.assertEqual((done.returncode, done.stderr), (0, ""))

@@ -48,8 +48,7 @@ def listening_parent(interface: str, port: int) -> int:
 
     for parent in _python_parents():
         with contextlib.suppress(psutil.Error, OSError):
-            list_sockets = getattr(parent, "net_connections", None) or parent.connections  # renamed in psutil 6
-            for each in list_sockets("tcp"):
+            for each in parent.net_connections("tcp"):
                 if each.status == psutil.CONN_LISTEN and _conflicts(each.laddr, interface, port):
                     return int(parent.pid)
     return 0

@@ -64,7 +64,7 @@ def private_attributes() -> Iterator[SecurityAttributes]:
 
 
 def make_folder(folder: Path) -> None:
-    """Create a directory for the current user only, as `mkdir` does in newer Python versions. Raises OSError."""
+    """Create a directory for the current user only. Raises OSError."""
     with private_attributes() as attributes:
         if not _kernel32.CreateDirectoryW(str(folder), ctypes.byref(attributes)):
             raise ctypes.WinError(ctypes.get_last_error())

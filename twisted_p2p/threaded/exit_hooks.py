@@ -27,7 +27,7 @@ _was_interrupted = False
 def call_at_exit(stop: Callable[[], object], end_wait: Callable[[], object] = bool) -> Callable[[], object]:
     """Register `stop` to be called when the process exits.
 
-    It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` always end with
+    It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` may end with
     `os._exit`, but once their threads have ended, they run finalizers of their own, which call `stop`.
 
     Args:

@@ -15,11 +15,12 @@ from twisted.internet.defer import Deferred
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR, check_for_fork
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.reader import Item
 from twisted_p2p.threaded.node_thread import NodeThread
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.archive.history_reader import HistoryProgress, HistoryReader
-    from twisted_p2p.nodes.reader import Item, MessageReader
+    from twisted_p2p.nodes.reader import MessageReader
 
 
 Batch = Future["list[Item]"]

@@ -53,7 +53,7 @@ def test_two_peers_in_one_folder_exchange_typed_lines_without_pid_files(peers: P
 
 @pytest.mark.real_start
 def test_peers_work_if_warnings_are_errors(peers: Peers, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONWARNINGS", "error,ignore:'cgi' is deprecated")  # Twisted 23.10 imports that module
+    monkeypatch.setenv("PYTHONWARNINGS", "error")
     genesis, other = pair(peers)
     genesis.say("hello")
     other.wait_messages("hello")
