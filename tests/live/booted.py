@@ -20,7 +20,7 @@ from tests.live.processes import ROOT, wait_until
 
 PACKAGES = (
     "systemd,systemd-sysv,dbus,libnss-systemd,libpam-systemd,login,nginx-light,openssh-server,openssh-client,"
-    "iproute2,curl,sudo,procps"
+    "openssl,iproute2,curl,sudo,procps"
 )
 BASE = Path.home() / ".cache" / f"p2p-debian-{hashlib.sha256((PACKAGES + sys.version).encode()).hexdigest()[:8]}"
 PATH = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
