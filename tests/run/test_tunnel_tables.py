@@ -73,7 +73,7 @@ class TunnelTableTests(ConfigFileCase):
             'data-dir = "C:\\Users"\n': "Windows paths in single quotes.",
             'data-dir = "C:\\p2p"\n': "Windows paths in single quotes.",
             'data-dir = "C:\\exe"\n': "a Windows path in single quotes.",
-            'lan = true\r\ndata-dir = "d:\\x64"\r\n': "a Windows path in single quotes.",
+            'lan = true\r\ndata-dir = "d:\\x64"\r\n': "line 2 starts an escape. Write a Windows path in single quotes.",
             FORWARD + 'peer = "nas"\n': "needs a header of its own.",
             "[protocol]\n[protocol]\n": "needs a header of its own.",
             "[protocol\n": "(at line 1, column 10).",
