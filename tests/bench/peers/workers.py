@@ -24,10 +24,11 @@ class Worker:
         script: The worker's program, which calls `serve_commands`.
         words: The program's arguments.
         prefix: The command that runs the program, for example in a network namespace.
+        python: The interpreter for a Python program.
     """
 
-    def __init__(self, script: str, *words: object, prefix: Sequence[str] = ()) -> None:
-        argv = [*prefix, "node" if script.endswith(".mjs") else sys.executable, script, *map(str, words)]
+    def __init__(self, script: str, *words: object, prefix: Sequence[str] = (), python: str = sys.executable) -> None:
+        argv = [*prefix, "node" if script.endswith(".mjs") else python, script, *map(str, words)]
         self.began = time.monotonic()
         self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
