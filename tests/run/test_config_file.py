@@ -66,6 +66,29 @@ class ConfigFileTests(ConfigFileCase):
         self.assertEqual(options["deny"], os.path.abspath("deny"))
         self.assertEqual(self.read('app = "a:b"', "--app", "c:d")["app"].folder, os.getcwd())
 
+    def test_windows_path_in_double_quotes_is_refused_instead_of_changed(self) -> None:
+        for path in r"C:\exe", r"..\exe", r"build\x64", r"C:\\data\x86", r"C:\temp", r"data\new", r"~\bin":
+            for key in "data-dir", "events":
+                self.assertRegex(self.error(f'{key} = "{path}"'), r"Windows paths? in single quotes\.$")
+
+    def test_escape_that_changes_a_windows_path_is_refused_in_a_table_with_its_line(self) -> None:
+        text = '[[follow]]\r\nfolder = "a@b"\r\ntarget = "copy"\r\nonly = ["build\\x64"]\r\n'
+        self.assertRegex(self.error(text), r"line 4, .*Windows paths in single quotes\.$")
+
+    def test_backslash_is_accepted_if_escaped_in_single_quotes_or_in_a_comment(self) -> None:
+        for value in r'"build\\x64\\exe"', r"'build\x64\exe'", r"""'build\x64\exe' # not "C:\exe" """:
+            self.assertEqual(self.read(f"data-dir = {value}")["data-dir"], str(self.folder / r"build\x64\exe"))
+
+    def test_escapes_are_accepted_in_text_and_for_the_letters_of_a_path(self) -> None:
+        options = self.read('data-dir = "caf\\u00e9\\u00a0"\n[about]\nnote = "Q:\\nanswer"')
+        self.assertEqual(options["data-dir"], str(self.folder / "café\xa0"))
+        self.assertEqual(options["about"], parsed("--about", "note=Q:\nanswer")["about"])
+
+    @posix_only("Windows allows no tab in a name.")
+    def test_existing_data_directory_with_a_control_character_is_still_used(self) -> None:
+        (self.folder / "data\test").mkdir()
+        self.assertEqual(self.read(r'data-dir = "data\test"')["data-dir"], str(self.folder / "data\test"))
+
     def test_protocol_settings_modify_the_profile(self) -> None:
         options = self.read('profile = "WAN"\nretention = "1M"\n[protocol]\nretention_age = 60')
         self.assertEqual(options.protocol, attrs.evolve(WAN, retention_age=60, retention_bytes=1 << 20))

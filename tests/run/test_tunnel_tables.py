@@ -60,10 +60,6 @@ class TunnelTableTests(ConfigFileCase):
         }.items():
             self.assertIn(expected, self.error(text))
 
-    def test_windows_path_is_accepted_if_escaped_or_in_a_comment(self):
-        for text in 'x = "C:\\\\exe"', "x = 'C:\\exe'", 'x = 1 # not "C:\\exe"':
-            self.assertNotIn("Windows", self.error(text))
-
     def test_error_ends_with_advice_only_if_that_corrects_the_mistake(self):
         for text, ending in {
             "lan = True": "in lower case.",
@@ -72,8 +68,6 @@ class TunnelTableTests(ConfigFileCase):
             "retention = 16M\n": 'as in retention = "16M".',
             'data-dir = "C:\\Users"\n': "Windows paths in single quotes.",
             'data-dir = "C:\\p2p"\n': "Windows paths in single quotes.",
-            'data-dir = "C:\\exe"\n': "a Windows path in single quotes.",
-            'lan = true\r\ndata-dir = "d:\\x64"\r\n': "line 2 starts an escape. Write a Windows path in single quotes.",
             FORWARD + 'peer = "nas"\n': "needs a header of its own.",
             "[protocol]\n[protocol]\n": "needs a header of its own.",
             "[protocol\n": "(at line 1, column 10).",
