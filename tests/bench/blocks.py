@@ -7,8 +7,8 @@ which checks the simulator. The result on mixed lines depends on the network tha
 once on each of `--networks` seeds, and reports means. The other cases are only simulated, with a seed for each round.
 For GossipSub, pass `--gossipsub FOLDER` after this command in that folder:
 
-    npm install @chainsafe/libp2p-gossipsub@14.1.2 libp2p@2.10.0 @libp2p/tcp@10.1.19 @libp2p/identify@3.0.39 \\
-        @chainsafe/libp2p-noise@16.1.5 @chainsafe/libp2p-yamux@7.0.4
+    npm install @libp2p/gossipsub@17.2.9 libp2p@3.6.2 @libp2p/tcp@11.0.37 @libp2p/identify@4.1.23 \\
+        @libp2p/noise@17.0.17 @libp2p/yamux@8.0.16
 
 Exits with 1 if twisted_p2p has missed a delivery.
 """
@@ -229,7 +229,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     }
     footers = {
         "blocks-sockets": f"{options.rounds} rounds on equal lines, seeds 1 to {options.networks} on mixed ones, "
-        f"{measured}, {machine()}. js-libp2p's GossipSub 14.1.2.",
+        f"{measured}, {machine()}. js-libp2p's GossipSub 17.2.9.",
         "blocks": f"{options.rounds} seeds, {revision(ROOT)}.",
     }
     for mark, (mine, systems) in reversed(parts.items()):

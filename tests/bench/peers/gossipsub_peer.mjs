@@ -11,13 +11,6 @@ const TOPIC = "blocks";
 const INDEX_DIGITS = 8;
 const DIALLED = 8;
 
-// libp2p needs this function, which Node.js has from version 22.
-Promise.withResolvers ??= function () {
-  let resolve, reject;
-  const promise = new Promise((...settlers) => ([resolve, reject] = settlers));
-  return { promise, resolve, reject };
-};
-
 function importPackage(name) {
   const root = `${folder}/node_modules/${name}`;
   const main = JSON.parse(readFileSync(`${root}/package.json`, "utf8")).exports["."];
@@ -35,13 +28,13 @@ const commands = {
     const node = await createLibp2p({
       addresses: { listen: [`/ip4/${address}/tcp/5050`] },
       transports: [(await importPackage("@libp2p/tcp")).tcp()],
-      connectionEncrypters: [(await importPackage("@chainsafe/libp2p-noise")).noise()],
-      streamMuxers: [(await importPackage("@chainsafe/libp2p-yamux")).yamux()],
+      connectionEncrypters: [(await importPackage("@libp2p/noise")).noise()],
+      streamMuxers: [(await importPackage("@libp2p/yamux")).yamux()],
       // The monitor would close the connections whose pings are queued behind a block.
       connectionMonitor: { enabled: false },
       services: {
         identify: (await importPackage("@libp2p/identify")).identify(),
-        pubsub: (await importPackage("@chainsafe/libp2p-gossipsub")).gossipsub(),
+        pubsub: (await importPackage("@libp2p/gossipsub")).gossipsub(),
       },
     });
     pubsub = node.services.pubsub;
