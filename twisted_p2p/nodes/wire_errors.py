@@ -17,7 +17,10 @@ NOT_ADMITTED = "The peer's allow or deny list, or a ban, excludes this peer."
 RESTARTED = "The peer restarted before the request arrived. Try again in a moment."
 STOPPING = "The peer is shutting down."
 ARCHIVE_BUSY = "The archive is busy. Try again in a moment."
-ARCHIVE_FILLING = "The archive is still copying the history from another archive. Try again later."
+ARCHIVE_FILLING = (
+    "The archive is still copying the history from another archive, or has not confirmed that its database belongs to "
+    "this network. See its log."
+)
 ARCHIVE_BAD_REQUEST = "The archive does not support this request."
 DICTIONARY_BUSY = "The dictionary is busy. Try again in a moment."
 DICTIONARY_FULL = "The dictionary is full."

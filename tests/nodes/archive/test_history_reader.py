@@ -265,7 +265,8 @@ class PageTests(SynchronousTestCase):
 
     def test_server_discloses_neither_a_withheld_history_nor_the_error_of_its_database(self) -> None:
         request, database = Direct({"after": 0}, "a" * 64, TOPIC, 0.0, True), open_sqlite("nowhere", "p2p")
-        self.assertRaises(AskError, PageServer(database, self.fail, lambda: True).answer, request)
+        error = self.assertRaises(AskError, PageServer(database, self.fail, lambda: True).answer, request)
+        self.assertRegex(str(error), "still copying .* or has not confirmed that its database belongs to this network")
         server = PageServer(database, lambda function: fail(DatabaseUnavailable("password rejected")))
         self.assertNotIn("password", str(self.failureResultOf(server.answer(request), AskError).value))
 
