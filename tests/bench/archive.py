@@ -23,6 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from tests.bench.meters import machine
 from twisted_p2p import Network
 from twisted_p2p.core.wire import bundle_bytes, bundle_line
+from twisted_p2p.nodes.archive.audience import PUBLIC
 from twisted_p2p.nodes.archive.database import open_database
 from twisted_p2p.nodes.codec.messages import Message, MessageEncoder
 from twisted_p2p.store.identity import Ed25519Signer
@@ -51,6 +52,7 @@ def fill(address: str, messages: int, bundle: int) -> float:
             database.write(signer.peer, lines, 0)
             took += time.perf_counter() - began
             lines = []
+    database.replace_audience(None, PUBLIC)  # an archive serves no history whose network is unknown
     database.close()
     return messages / took
 
@@ -92,6 +94,9 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, Network(network=NAME) as publisher:
         address = options.database or f"sqlite:///{folder}/archive.sqlite"
         print(f"written: {fill(address, options.messages, options.bundle):,.0f} messages/s", flush=True)
+        if not options.database:
+            size = sum(each.stat().st_size for each in Path(folder).iterdir())
+            print(f"database: {size / options.messages:,.0f} bytes per message", flush=True)
         command = [
             sys.executable,
             "-m",

@@ -1,6 +1,6 @@
 """Count the traffic of five idle peers, in MB per day for one peer: both directions, with IP headers.
 
-    python -m tests.bench.idle [--profiles LAN WAN METERED] [--seconds 600]
+    python -m tests.bench.idle [--profiles LAN WAN METERED] [--seconds 600] [--write docs:idle]
 
 Each profile runs alone, with a followed folder, and with a group as well. All networks run side by side, and need
 little CPU. A figure is the mean of the four followers. LAN discovery is not counted, because it does not cross a
@@ -16,6 +16,8 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
+from tests.bench.meters import revision
+from tests.bench.results.report import write
 from tests.live import mobile
 from tests.live.netlab import Lab
 from tests.live.processes import Process
@@ -48,15 +50,20 @@ def main() -> None:
     profiles = ["LAN", "WAN", "METERED"]
     parser.add_argument("--profiles", nargs="+", choices=profiles, default=profiles)
     parser.add_argument("--seconds", type=float, default=600.0, help="The duration of the count. Default: 600.")
+    parser.add_argument("--write", metavar="PATH:NAME", help="Write the table between its markers in a page or folder.")
     options = parser.parse_args()
     with ProcessPoolExecutor(len(options.profiles) * len(CASES)) as pool:
         rows = {
             profile: [pool.submit(measure, profile, features, options.seconds) for features in CASES.values()]
             for profile in options.profiles
         }
-    print(f"| profile | {' | '.join(CASES)} |\n|{' --- |' * (1 + len(CASES))}")
+    lines = [f"| profile | {' | '.join(CASES)} |", f"|{' --- |' * (1 + len(CASES))}"]
     for profile, row in rows.items():
-        print(f"| `{profile}` | {' | '.join(f'{each.result():.1f}' for each in row)} |")
+        lines.append(f"| `{profile}` | {' | '.join(f'{each.result():.1f}' for each in row)} |")
+    text, footer = "\n".join(lines), f"{options.seconds:g} s, {revision()}."
+    print(f"{text}\n\n{footer}")
+    if options.write:
+        write(options.write, text, footer)
 
 
 if __name__ == "__main__":

@@ -35,7 +35,7 @@ def unsynced_seconds() -> float:
 class Disk:
     """Creates and mounts a file system. The kernel frees the loop device when the mount namespace ends."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *mkfs_options: str) -> None:
         self.path = path
         self.boot_id = path.with_suffix(".boot")
         """The file that the host's processes see as the kernel's boot id."""
@@ -44,7 +44,7 @@ class Disk:
         path.mkdir(parents=True)
         with self._image.open("wb") as image:
             image.truncate(SIZE)
-        run("mkfs.ext4", "-q", "-m", "0", self._image)
+        run("mkfs.ext4", "-q", "-m", "0", *mkfs_options, self._image)
         self._boot()
 
     def _boot(self) -> None:

@@ -176,3 +176,23 @@ def test_indexer_benchmark_shows_that_a_start_reads_no_log_entry() -> None:
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert done.stdout.count(" kB |") == 5 and done.stdout.endswith("| 0 |\n")
+
+
+def test_sync_benchmark_shows_more_flushes_for_each_safer_setting(tmp_path: Path) -> None:
+    if why_not := netlab.available() or ("" if Path("/dev/loop-control").exists() else "there are no loop devices"):
+        pytest.skip(why_not)
+    page = copy_page(tmp_path)
+    command = [sys.executable, "-m", "tests.bench.syncs", "--rounds", "1", "--seconds", "4", *ANY_SPREAD]
+    done = subprocess.run([*command, "--write", f"{page}:syncs"], cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    rows = [line.split(" | ") for line in marked(page, "syncs").splitlines()]
+    flushes = {row[0].strip("| `"): row[2] for row in rows if len(row) == 4}
+    off, normal, full = (float(flushes[setting].replace(",", "")) for setting in ("off", "normal", "full"))
+    assert off < normal < full
+
+
+def test_archive_benchmark_reads_what_it_has_written() -> None:
+    command = [sys.executable, "-m", "tests.bench.archive", "--messages", "20000"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stderr
+    assert "bytes per message" in done.stdout and "read in" in done.stdout
