@@ -68,7 +68,7 @@ class ConfigFileTests(ConfigFileCase):
 
     def test_windows_path_in_double_quotes_is_refused_instead_of_changed(self) -> None:
         for path in r"C:\exe", r"..\exe", r"build\x64", r"C:\\data\x86", r"C:\temp", r"data\new", r"~\bin":
-            for key in "data-dir", "events":
+            for key in "data-dir", "events", "app":
                 self.assertRegex(self.error(f'{key} = "{path}"'), r"Windows paths? in single quotes\.$")
 
     def test_escape_that_changes_a_windows_path_is_refused_in_a_table_with_its_line(self) -> None:
@@ -80,8 +80,8 @@ class ConfigFileTests(ConfigFileCase):
             self.assertEqual(self.read(f"data-dir = {value}")["data-dir"], str(self.folder / r"build\x64\exe"))
 
     def test_escapes_are_accepted_in_text_and_for_the_letters_of_a_path(self) -> None:
-        options = self.read('data-dir = "caf\\u00e9\\u00a0"\n[about]\nnote = "Q:\\nanswer"')
-        self.assertEqual(options["data-dir"], str(self.folder / "café\xa0"))
+        options = self.read('data-dir = "a caf\\u00e9\\u00a0"\n[about]\nnote = "Q:\\nanswer"')
+        self.assertEqual(options["data-dir"], str(self.folder / "a café\xa0"))
         self.assertEqual(options["about"], parsed("--about", "note=Q:\nanswer")["about"])
 
     @posix_only("Windows allows no tab in a name.")

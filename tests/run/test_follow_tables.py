@@ -64,6 +64,7 @@ class FollowTableTests(ConfigFileCase):
             FOLLOW.replace('"copy"', "1"): "target must be",
             FOLLOW.replace("copy", "C:\\temp"): "Windows path in single quotes",
             FOLLOW + FOLLOW.replace("copy", "./copy/"): "number 2: Number 1 has the same target",
+            FOLLOW + 'only = ["top", "src\\bin"]': "Separate directories with forward slashes",
             FOLLOW + "max_delete = 1": "Unknown key max_delete. The keys are: folder, target, delete, max-delete",
             FOLLOW + "lan = true": "above the first table",
             FOLLOW + 'delete = "false"': "delete must be true or false",

@@ -14,7 +14,7 @@ from twisted_p2p.nodes.folders.following import FollowEntry
 from twisted_p2p.nodes.folders.references import check_folder_name
 from twisted_p2p.nodes.folders.status_text import PUBLISHER_DIGITS
 from twisted_p2p.nodes.members import read_member_name
-from twisted_p2p.run.options.table_checks import check_keys, located, read_bool
+from twisted_p2p.run.options.table_checks import check_keys, has_control_character, located, read_bool
 from twisted_p2p.run.redaction import has_secret
 from twisted_p2p.store.path_validation import full_path
 
@@ -115,6 +115,8 @@ def _read_only(table: dict[str, Any]) -> tuple[str, ...] | None:
     patterns = table["only"] if isinstance(table["only"], list) else [table["only"]]
     if not patterns or not all(isinstance(each, str) and each for each in patterns):
         raise ValueError('only must be a list of patterns, such as ["*.deb", "/docs"].')
+    if any(map(has_control_character, patterns)):
+        raise ValueError("only contains a control character. Separate directories with forward slashes.")
     with located("only"):
         return FolderFetchOptions(only=(*patterns,)).only
 

@@ -24,6 +24,11 @@ def shown(text: str) -> str:
     return "(not shown, because it may be secret)" if has_secret(text) else sanitise_text(text[:80])
 
 
+def has_control_character(text: str) -> bool:
+    r"""Return whether a text has a character that a backslash in a Windows path yields by accident, as in "a\new"."""
+    return any(character < " " for character in text)
+
+
 def check_keys(table: dict[str, Any], required: list[str], optional: list[str], options: Collection[str]) -> None:
     """Raise ValueError for an unknown or a missing key. `options` are the top-level keys of the file."""
     keys, missing = [*required, *optional], [key for key in required if key not in table]
