@@ -316,6 +316,8 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
     address = f"127.0.0.1:{answers(publisher, 1)[0]['port']}"
     readers = [peers.peer("--join", address, "--no-console") for _ in range(count - 1)]
     wait_until(lambda: all(len(reader.directory()) == count - 1 for reader in readers), "complete directories")
+    for reader in readers:
+        reader.wait("ready")  # a peer need not get what is sent before its join is complete
     publisher.say("now")
     said = answers(publisher, 2)[1]
 

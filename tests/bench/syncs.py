@@ -4,7 +4,8 @@
 
 Each setting has a peer with a callback, and a new ext4 file system on a loop device. All receive the same message of
 100 bytes every second. The writes and cache flushes are those that reach the device, so they include the journal.
-Afterwards, a lone peer on each disk broadcasts messages, and confirms each with `who_has`. Needs Linux and root.
+Afterwards, a lone peer on each disk broadcasts messages, and confirms each with `who_has`. That time depends on the
+disk of the images, which TMPDIR chooses. Needs Linux and root.
 """
 
 from __future__ import annotations
@@ -104,6 +105,8 @@ def main() -> None:
     if os.geteuid():
         parser.error("Mounting a loop device needs root.")
     enter_network_namespace()
+    os.unshare(os.CLONE_NEWNS)  # so that the mounts end with the benchmark, even if it is killed
+    run("mount", "--make-rprivate", "/")
     with tempfile.TemporaryDirectory() as folder:
         results = measure(options, Path(folder))
     text = table(HEAD, *([title, *map(median, zip(*rounds, strict=True))] for title, rounds in results.items()))
