@@ -250,11 +250,6 @@ def table(*lines: Sequence[str | float]) -> str:
     return "\n".join(f"| {' | '.join(map(cell, line))} |" for line in (head, ["---"] * len(head), *body))
 
 
-def is_collapsed(row: Row) -> bool:
-    """Return whether the load exceeds twice the capacity of a limited server, whose rate is then erratic."""
-    return row["system"] == NATS_LIMITED and row["load"] > 2 / row["peers"]
-
-
 def load_tables(rows: Sequence[Row]) -> tuple[str, str]:
     """Return a table of the peak rates and the latencies, and two tables with the rate at each load and the costs."""
     systems, loads = in_order(rows, "system"), sorted({row["load"] for row in rows})
@@ -413,8 +408,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         f"{rounds}, {measured}, {machine()}. The cores were {(busy - busy_before) / (total - total_before):.0%} busy."
     )
     keys = ("part", "system", "load", "are_others_limited")
-    checked = [row for row in rows if not is_collapsed(row)]
-    require_steady(options, samples_of(checked, keys, ("delivered", "clear_s", "seconds")))
+    require_steady(options, samples_of(rows, keys, ("delivered", "clear_s", "seconds")))
     for part in in_order(rows, "part"):
         mine = [row for row in rows if row["part"] == part]
         footer = f"{mine[0]['peers']} peers, {method.replace('%', ' %')}"

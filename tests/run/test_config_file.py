@@ -6,6 +6,7 @@ import io
 import os
 import re
 from pathlib import Path
+from unittest.mock import patch
 
 import attrs
 from twisted.python.usage import UsageError
@@ -88,6 +89,8 @@ class ConfigFileTests(ConfigFileCase):
     def test_existing_data_directory_with_a_control_character_is_still_used(self) -> None:
         (self.folder / "data\test").mkdir()
         self.assertEqual(self.read(r'data-dir = "data\test"')["data-dir"], str(self.folder / "data\test"))
+        with patch.dict(os.environ, HOME=str(self.folder)):
+            self.assertEqual(self.read(r'data-dir = "~/data\test"')["data-dir"], str(self.folder / "data\test"))
 
     def test_protocol_settings_modify_the_profile(self) -> None:
         options = self.read('profile = "WAN"\nretention = "1M"\n[protocol]\nretention_age = 60')

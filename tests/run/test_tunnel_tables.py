@@ -60,6 +60,10 @@ class TunnelTableTests(ConfigFileCase):
         }.items():
             self.assertIn(expected, self.error(text))
 
+    def test_windows_path_is_accepted_if_escaped_or_in_a_comment(self):
+        for text in 'x = "C:\\\\exe"', "x = 'C:\\exe'", 'x = 1 # not "C:\\exe"':
+            self.assertNotIn("Windows", self.error(text))
+
     def test_error_ends_with_advice_only_if_that_corrects_the_mistake(self):
         for text, ending in {
             "lan = True": "in lower case.",
