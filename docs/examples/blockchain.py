@@ -271,8 +271,8 @@ class Miner:
         self.blocks_to_mine = 0
         node.validate(lambda message: message.value.is_valid(), topic="payment", type=Transaction)
         node.validate(lambda message: message.value.header.is_valid(), topic="compact-block", type=CompactBlock)
-        node.on_message(lambda message: self.mempool.add(message.value), topic="payment", type=Transaction)
-        node.on_message(self.on_compact_block, topic="compact-block", type=CompactBlock)
+        node.on_message(lambda each: self.mempool.add(each.value), topic="payment", type=Transaction, name="mempool")
+        node.on_message(self.on_compact_block, topic="compact-block", type=CompactBlock, name="blocks")
         node.on_direct(self.chain.serve_missing, topic="missing", type=tuple[Hash, set[Number]])
         node.on_direct(self.chain.serve_blocks, topic="blocks", type=Annotated[list[Hash], Meta(max_length=64)])
 

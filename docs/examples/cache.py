@@ -36,6 +36,7 @@ async def lifespan(app: FastAPI):
         "prices.changed",
         lambda message: cache.pop(message.value, None),
         type=str,
+        resume=False,  # the cache starts empty
         max_messages=1000,
         on_gap=lambda gap: cache.clear(),  # messages were lost, so any entry may be stale
     )

@@ -15,6 +15,7 @@ import time
 from twisted.internet.defer import Deferred
 
 from twisted_p2p import AsyncNetwork, Network, Node
+from twisted_p2p.nodes.pubsub import final_calls
 from twisted_p2p.threaded import async_network, node_thread
 
 TOPIC, GROUP = "blocks", "team"
@@ -211,7 +212,7 @@ class TwistedProgram(Program):
 
 def main(consumer, ending, folder, port):
     api, form = consumer.split(": ")
-    node_thread.DELIVER_TIMEOUT = async_network.DELIVER_TIMEOUT = 0.2
+    node_thread.DELIVER_TIMEOUT = async_network.DELIVER_TIMEOUT = final_calls.DELIVER_TIMEOUT = 0.2
     signal.signal(signal.SIGINT, signal.default_int_handler)
     if ending == "SIGTERM handler":
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))

@@ -81,6 +81,7 @@ FIELDS = {
         address banned_senders behind fetches followed group groups in kept log_since member_list neighbours network
         nick out page peer peers port_mapping reachable reached ready rejected relay_rate relayed relays reply_streams
         reply_streams.abandoned reply_streams.open running_fetches since span trip tunnels unsent upload_limit warnings
+        consumer_count consumers
     """,
     "unset": "deleted",
     "unshare FILE": "file",

@@ -16,8 +16,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.pubsub.calls import Callback
 from twisted_p2p.nodes.replies.buffer import ReplyBuffer
 from twisted_p2p.threaded.asyncio_callbacks import AT_ONCE, LOOP_CHECK_INTERVAL, LoopCaller
 

@@ -14,7 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import logged, texts
 from tests.threaded.test_thread_callbacks import TIMEOUT, Reactor
 from twisted_p2p import AskError, Direct
-from twisted_p2p.nodes.callbacks import Callback
+from twisted_p2p.nodes.pubsub.calls import Callback
 from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.threaded.asyncio_callbacks import LOOP_CHECK_INTERVAL, LoopCaller

@@ -5,8 +5,8 @@ import asyncio
 from twisted.internet.defer import CancelledError
 
 from tests.threaded import test_asyncio_callbacks
-from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.pubsub.calls import Callback
 
 
 class EagerLoopCallerTests(test_asyncio_callbacks.LoopCallerTests):

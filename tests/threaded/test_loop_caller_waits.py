@@ -13,8 +13,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import logged
 from tests.threaded.test_asyncio_callbacks import TIMEOUT, Reactor
 from twisted_p2p import AskError
-from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.pubsub.calls import Callback
 from twisted_p2p.threaded.asyncio_callbacks import LOOP_CHECK_INTERVAL, THREAD_CHECK_INTERVAL, LoopCaller
 
 

@@ -14,8 +14,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import AskError, NotRunning
-from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct_messaging import Direct
+from twisted_p2p.nodes.pubsub.calls import Callback
 from twisted_p2p.nodes.replies.buffer import ReplyBuffer
 from twisted_p2p.threaded import thread_callbacks
 from twisted_p2p.threaded.thread_callbacks import (

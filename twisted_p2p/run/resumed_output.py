@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from twisted_p2p.nodes.codec.messages import as_repeated
-from twisted_p2p.nodes.listener_queue import EventBacklog, LogProgress
+from twisted_p2p.nodes.listener_queue import EventBacklog
 from twisted_p2p.nodes.node import Node, internals_of
+from twisted_p2p.nodes.pubsub.event_feed import LogProgress
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.listener_queue import Item, TimedItem

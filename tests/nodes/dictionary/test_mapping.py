@@ -199,17 +199,16 @@ class InternalTopicTests(SynchronousTestCase):
     def test_dictionary_writes_are_delivered_only_if_their_topic_is_requested(self):
         network = MemoryNetwork()
         node, other = network.node(), network.node()
-        each, lists, chosen = [], [], []
+        each, lists, chosen = [], [], other.messages(topic="p2p.dictionary.d")
         other.on_message(each.append)
         other.on_messages(lists.extend)
-        other.on_message(chosen.append, topic="p2p.dictionary.d")
         network.settle()
         node.dictionary("d")["ann"] = 1
         node.broadcast("hello", topic="p2p.mine")  # applications may use such topics
         network.settle()
         self.assertEqual([message.message for message in each], ["hello"])
         self.assertEqual([message.message for message in lists], ["hello"])
-        self.assertEqual([message.message[0] for message in chosen], ["ann"])
+        self.assertEqual([message.message[0] for message in network.result(chosen.next_batch())], ["ann"])
         read = network.result(other.messages(after=0).next_batch())
         self.assertEqual([message.message for message in read], ["hello"])
         read = network.result(other.messages(after=0, topic="p2p.dictionary.d").next_batch())

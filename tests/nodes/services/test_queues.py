@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.direct.request_server import HANDED_BACK
 from twisted_p2p.core.wire import ServiceTerms
-from twisted_p2p.nodes.callbacks import Callback, Concurrency
 from twisted_p2p.nodes.handlers import ConcurrencyLimits
+from twisted_p2p.nodes.pubsub.calls import Callback, Concurrency
 from twisted_p2p.nodes.services.backlog import MAX_DURATIONS, CallBacklog, WaitingCall
 from twisted_p2p.nodes.wire_errors import NO_HANDLER, RequestRefused
 from twisted_p2p.testing import make_direct

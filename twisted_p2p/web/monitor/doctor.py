@@ -6,9 +6,11 @@ from collections.abc import Iterator
 
 from twisted_p2p.core.address_parsing import address_text
 from twisted_p2p.core.queries import directory_of, is_list_unconfirmed
+from twisted_p2p.nodes.consumer_text import CONSUMERS_SHOWN, consumer_text
 from twisted_p2p.nodes.node import GroupNode, internals_of
 from twisted_p2p.nodes.user_text import count, ipv6_advice, is_local, size_text
 from twisted_p2p.system import machine
+from twisted_p2p.web.monitor.consumers import list_consumers
 from twisted_p2p.web.monitor.overview import JsonObject
 from twisted_p2p.web.monitor.warnings import HealthMonitor
 
@@ -24,6 +26,7 @@ CHECKS = {
         "sync-stalled",
         "send-stalled",
     ),
+    "consumers": ("consumer-stalled", "consumer-unopened"),
     "clock": ("clock",),
     "reachable": ("unreachable",),
     "mapping": ("not-mapped",),
@@ -44,18 +47,18 @@ def run_checks(findings: HealthMonitor) -> list[JsonObject]:
     """Run all checks, and return objects with "check", "ok", "text" and "do". A check may have several results."""
     findings.vitals.measure()
     warnings = {warning["code"]: warning for warning in findings.warnings(at_once=_AT_ONCE)}
-    passing = dict(_passing_texts(findings))
+    passing = [*_passing_texts(findings)]
     checks = []
     for check, codes in CHECKS.items():
         found = [warnings[code] for code in codes if code in warnings]
         checks += [{"check": check, "ok": False, "text": each["text"], "do": each["do"]} for each in found]
-        if not found and check in passing:
-            checks.append({"check": check, "ok": True, "text": passing[check], "do": ""})
+        if not found:
+            checks += [{"check": check, "ok": True, "text": text, "do": ""} for name, text in passing if name == check]
     return checks
 
 
 def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
-    """Yield each check that applies to this peer, with the text to show if it passes."""
+    """Yield each check that applies to this peer, with each text to show if it passes."""
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
     membership = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
@@ -70,6 +73,11 @@ def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
         yield "messages", "up to date"
         if (summary := findings.member_list.summary()) and summary.version:
             yield "members", f"list version {summary.version} admits {count(summary.members, 'member')}"
+    consumers = internals_of(node).describe_consumers()
+    for each in list_consumers(consumers)[:CONSUMERS_SHOWN]:
+        yield "consumers", consumer_text(each)
+    if consumers[CONSUMERS_SHOWN:]:
+        yield "consumers", f"and {len(consumers) - CONSUMERS_SHOWN} more"
     if groups := findings.list_groups():
         joined = sum(each["state"] == "joined" for each in groups)
         yield "groups", f"{joined} of {count(len(groups), 'group')} joined, and no split detected"
