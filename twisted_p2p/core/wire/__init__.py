@@ -6,6 +6,7 @@ with an unknown title are counted and ignored. Any other invalid line closes the
 This package re-exports all public names of its modules.
 """
 
+from twisted_p2p.core.wire.batches import *
 from twisted_p2p.core.wire.bundles import *
 from twisted_p2p.core.wire.codec import *
 from twisted_p2p.core.wire.deflated import *
