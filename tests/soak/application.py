@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import itertools
 import logging
+import os
 import random
 import secrets
 import signal
@@ -43,6 +44,7 @@ TICK = 0.5
 """Seconds between the watchdog's checks."""
 WRITE_TIMEOUT, REQUEST_TIMEOUT, WAIT_TIMEOUT, FETCH_TIMEOUT, JOIN_TIMEOUT = 30.0, 3.0, 15.0, 20.0, 30.0
 KEYS_PER_WRITER = 300
+LAST_BURST = 50
 LEAVE_DELAY = 5.0
 """Seconds in which a leaving member still reads its group. After a long absence, the unread messages would be gone."""
 
@@ -88,14 +90,18 @@ class Messaging:
         self.history.record("fork", origin=fork.origin, seq=fork.seq, own=fork.origin == self.peer.peer)
 
     def _write(self, kind: str, send: Callable[[int], Any], **fields: Any) -> None:
-        """Record a numbered attempt, make it, and record an acknowledgement once the local log has committed it."""
+        """Record a numbered attempt, make it, and record an acknowledgement once the call has returned."""
         number = next(self._numbers)
         self.history.record("try", kind=kind, n=number, **fields)
         with self.watchdog.watch(kind, WRITE_TIMEOUT):
             message_id = send(number)
-        with self.watchdog.watch("who_has", 0):
-            self.peer.who_has(message_id, timeout=0)
         self.history.record("ack", n=number)
+        try:
+            with self.watchdog.watch("who_has", 0):
+                self.peer.who_has(message_id, timeout=0)
+        except P2PError:  # On a full disk, the log may reject a message after its call has returned.
+            self.history.record("rejected", n=number)
+            raise
 
     def broadcast(self) -> None:
         """Broadcast a message, or sometimes a burst."""
@@ -208,6 +214,8 @@ class Application(Messaging):
         recorded = None
         while True:
             self.watchdog.tick()
+            if self.directory.last_burst(self.name).exists():
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)  # Only the main thread can remove the handler.
             # A table in the history also tells the checker that this peer has finished writing.
             if quiet() and not any(writer.is_alive() for writer in writers):
                 content = self.table_content()
@@ -238,6 +246,27 @@ class Application(Messaging):
         # After a restore, the folder has an error until it is shared again.
         if self.name == PUBLISHER and all(folder["status"]["error"] for folder in peer.shared_folders):
             peer.share(self.directory.source, name="docs", watch=True)
+
+    def broadcast(self) -> None:
+        """Broadcast as usual, unless the nemesis has asked for the last burst."""
+        if (request := self.directory.last_burst(self.name)).exists() and signal.getsignal(
+            signal.SIGTERM
+        ) is signal.SIG_DFL:
+            self._end_after_burst(int(request.read_text(encoding="utf-8")))
+        super().broadcast()
+
+    def _end_after_burst(self, signal_number: int) -> None:
+        """Write, and end at once. The signal shows that all calls have returned, so no record need delay it."""
+        *broadcasts, write = numbers = [*itertools.islice(self._numbers, LAST_BURST)]
+        key = f"{self.name}/last"
+        for number in broadcasts:
+            self.history.record("try", kind="broadcast", n=number)
+        self.history.record("try", kind="set", n=write, key=key)
+        self.history.record("burst", numbers=numbers)
+        for number in broadcasts:
+            self._send_message(number)
+        self.table[key] = [self.name, write]
+        os.kill(os.getpid(), signal_number)
 
     def _echo(self, request: Any) -> list[str]:
         self.history.record("served", token=request.value)

@@ -6,8 +6,8 @@ requirements are:
 - Order: Each sender's messages are read in order, across all its streams. The only exception is a message that is
   marked as `late` and was overtaken by messages from after a power failure or restore of its sender. The verdict counts
   such messages.
-- Loss: Every member and the archive have each message that any peer has read or that its sender has committed, unless
-  power failures may have erased all its copies. There are no gaps.
+- Loss: Every member and the archive have each message that any peer has read or whose call has returned, unless power
+  failures may have erased all its copies, or its sender has reported it as rejected. There are no gaps.
 - Integrity: A message is read twice only after a power failure or restore of the reader. No message is invented or
   comes from an expelled peer, and an expelled peer reads no later message. A peer reports a fork only for its own
   stream, after a power failure or restore.
@@ -17,7 +17,7 @@ requirements are:
   history, log or data directory, and `bob` and `dan` search their decrypted traffic for it. `dan` keeps asking for the
   file by its id, in the main network and in the namesake. Only `dan` stores values of the namesake.
 - Requests: Replies are correct, and no request is handled twice. A tunnel delivers its whole reply, or a reset.
-- Dictionary: All copies converge, and no committed write to a key with one writer is lost.
+- Dictionary: All copies converge, and no returned write to a key with one writer is lost.
 - Folder: All copies equal the source, without conflict copies, even after power failures and restores.
 - Full logs: In the last phase, each reader follows the feed in time, and has each bundle in order, or a gap for it.
 - Processes: No peer exits by itself or logs a traceback. No call exceeds its timeout by more than `--grace` seconds.
@@ -133,7 +133,7 @@ class Checker:
             (name, record["n"])
             for name, record in self._select_all("ack")
             if name not in self._replaced and not self._may_be_unsynced(name, record["t"])
-        }
+        } - {(name, record["n"]) for name, record in self._select_all("rejected")}
         """The acknowledged writes that must survive."""
         self._heal_times = [record["t"] for record in select(self._nemesis, "healed")]
         read = {

@@ -172,6 +172,24 @@ class Cluster:
                 popen.wait()
         machine.process = None
 
+    def end_after_burst(self, machine: Machine, how: signal.Signals) -> None:
+        """Have a machine's peer send a burst and end by a signal, and acknowledge the writes on its behalf."""
+        assert machine.process is not None
+        request, history = self.directory.last_burst(machine.name), self.directory.history(machine.name)
+        draft = request.with_suffix(".draft")
+        draft.write_text(str(how.value), encoding="utf-8")
+        draft.rename(request)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            machine.process.popen.wait(STOP_TIMEOUT)
+        request.unlink()
+        if machine.process.popen.returncode == -how:
+            for number in select(history.read_new(), "burst")[-1]["numbers"]:
+                history.record("ack", n=number)
+            machine.process = None
+        else:
+            self.record("violation", kind="hang", name=machine.name, text="no exit after the last burst")
+            self.stop(machine, signal.SIGKILL)
+
     def suspend(self, machine: Machine) -> None:
         """Send SIGSTOP to a machine's peer, and wait until all its threads have stopped."""
         assert machine.process is not None

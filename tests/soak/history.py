@@ -67,6 +67,10 @@ class RunDirectory:
         """Return the file that holds a peer's invitation until the peer has joined."""
         return self.root / f"{name}.invitation"
 
+    def last_burst(self, name: str) -> Path:
+        """Return the file that asks a peer to send a burst, and then to end by the signal whose number it holds."""
+        return self.root / f"{name}.burst"
+
     @property
     def disks(self) -> Path:
         """The disk images, their mount points, and the backups."""

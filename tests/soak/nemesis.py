@@ -58,6 +58,8 @@ class Nemesis:
             "move": self._move_archive,
             "restart": self._restart,
             "address": self._change_address,
+            "abort": partial(self._end_after_burst, how=signal.SIGKILL),
+            "terminate": partial(self._end_after_burst, how=signal.SIGTERM),
             "kill": self._kill,
             "pause": self._pause,
             "partition": self._partition,
@@ -103,6 +105,10 @@ class Nemesis:
 
     def _kill(self, machine: Machine) -> Heal:
         self._cluster.stop(machine, signal.SIGKILL)
+        return partial(self._cluster.start, machine)
+
+    def _end_after_burst(self, machine: Machine, how: signal.Signals) -> Heal:
+        self._cluster.end_after_burst(machine, how)
         return partial(self._cluster.start, machine)
 
     def _pause(self, machine: Machine) -> Heal:

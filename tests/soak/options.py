@@ -32,7 +32,12 @@ RETENTION = 900.0
 """Seconds for which logs retain messages. It is short, so that a long run reaches a steady state."""
 
 NEED_HEALTHY_NETWORK = ("restore", "expel", "join", "namesake", "absence", "lose", "move")
-FAULTS = (*NEED_HEALTHY_NETWORK, "restart", "address", "kill", "pause", "partition", "oneway", "full", "power")
+AFTER_BURST = ("abort", "terminate")
+"""The faults in which a sender ends right after a burst of broadcasts."""
+FAULTS = (
+    *(*NEED_HEALTHY_NETWORK, "restart", "address", *AFTER_BURST),
+    *("kill", "pause", "partition", "oneway", "full", "power"),
+)
 """The order in which overlapping faults start. For example, a partition must know the addresses that it separates."""
 MEMBERSHIP_FAULTS = ("expel", "join", "lose")
 ONLY_HOSTS = {
@@ -40,7 +45,7 @@ ONLY_HOSTS = {
     **dict.fromkeys(("namesake", "absence"), NAMESAKE_HOST),
     "move": ARCHIVE,
 }
-STOPPING_FAULTS = ("restore", "move", "restart", "kill", "power", *MEMBERSHIP_FAULTS)
+STOPPING_FAULTS = ("restore", "move", "restart", "kill", "power", *AFTER_BURST, *MEMBERSHIP_FAULTS)
 
 Round = list[tuple[str, str]]
 """Overlapping faults, each as its kind and its host."""
@@ -58,7 +63,7 @@ def group_topic(group: str) -> str:
 
 def can_add(faults: Round, kind: str, host: str) -> bool:
     """Return whether a fault can start while those of a round are active."""
-    if kind in NEED_HEALTHY_NETWORK and faults:
+    if (kind in NEED_HEALTHY_NETWORK and faults) or (kind in AFTER_BURST and host == ARCHIVE):
         return False
     if kind in ONLY_HOSTS:
         return host == ONLY_HOSTS[kind]
@@ -90,6 +95,7 @@ def parse_script(text: str) -> list[Round]:
                     f"{fault} is not possible in {part}: a host has one fault at a time, "
                     f"{', '.join(NEED_HEALTHY_NETWORK)} must come first, "
                     f"{', '.join(MEMBERSHIP_FAULTS)} apply to {NEWCOMER} and need {FOUNDER}, "
+                    f"{' and '.join(AFTER_BURST)} do not apply to {ARCHIVE}, "
                     f"namesake and absence apply to {NAMESAKE_HOST}, and move to {ARCHIVE}"
                 )
             rounds[-1].append((kind, host))

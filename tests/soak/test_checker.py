@@ -382,3 +382,11 @@ class GroupTests(CheckerTestCase):
         self.record(NEMESIS, "readmitted", name="cat")
         self.read("cat", "ann", 3)
         self.assert_violations(("read while expelled", "cat", ("ann", 2)))
+
+
+class ReturnedCallTests(CheckerTestCase):
+    def test_message_whose_call_has_returned_is_due_unless_the_log_has_rejected_it(self):
+        self.send("ann", 1, archive=False)
+        self.assertEqual({finding.kind for finding in self.check().violations}, {"lost"})
+        self.record("ann", "rejected", n=1)
+        self.assert_violations()

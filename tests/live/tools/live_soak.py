@@ -39,6 +39,12 @@ def test_guarantees_hold_after_a_restore_and_after_a_power_failure_while_a_reade
     )
 
 
+def test_no_message_is_lost_if_senders_end_right_after_their_broadcasts(peers: Peers) -> None:
+    soak = peers.process(*SOAK, "--script", "abort:bob+terminate:cat", "--keep", "run", name="soak")
+    assert wait_for_exit(soak) == PASSED, soak.output
+    assert "Faults: abort 1, terminate 1\n" in soak.stdout
+
+
 def test_planted_faults_fail_the_run_and_a_later_check_of_its_histories(peers: Peers) -> None:
     soak = peers.process(*SOAK, "--plant", "--faults", "", "--minutes", "0.1", "--keep", "run", name="soak")
     assert wait_for_exit(soak) == VIOLATED, soak.output
