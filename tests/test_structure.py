@@ -1,4 +1,4 @@
-"""Checks the package for import cycles, duplicate class names, unreadable module names and a reserved log field."""
+"""Checks the package for import cycles, duplicate class names, unreadable module names and error-prone calls."""
 
 import ast
 import re
@@ -16,6 +16,7 @@ PLATFORM_MODULES = {f"{PACKAGE}.system.posix", f"{PACKAGE}.system.windows"}
 """These modules implement one interface, and a process uses only one of them, so they may share class names."""
 MAX_UNBROKEN_LETTERS = 14
 LOG_METHODS = "debug", "info", "warn", "error", "critical", "failure", "emit"
+ERROR_HIDING_METHODS = "exists", "is_file", "is_dir"
 
 
 def find_import_cycle(modules: Iterable[Module]) -> list[str]:
@@ -64,6 +65,17 @@ def find_reserved_log_fields(modules: Iterable[Module]) -> list[str]:
     ]
 
 
+def find_hidden_errors(modules: Iterable[Module]) -> list[str]:
+    """Return the calls in `store` of the methods of `Path` that return False for every OSError."""
+    return [
+        f"{module.path}:{node.lineno}"
+        for module in modules
+        if module.name.startswith(f"{PACKAGE}.store.")
+        for node in nodes_of(module.tree)
+        if isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ERROR_HIDING_METHODS and not node.args
+    ]
+
+
 def sample(sources: dict[str, str]) -> list[Module]:
     """Return modules of the package with these names and sources."""
     return [
@@ -88,6 +100,9 @@ class PackageTests(SynchronousTestCase):
 
     def test_no_log_event_has_the_field_warning(self) -> None:
         self.assertEqual(find_reserved_log_fields(modules_below(ROOT)), [], "Rename the field.")
+
+    def test_store_takes_no_error_for_an_absent_file(self) -> None:
+        self.assertEqual(find_hidden_errors(modules_below(ROOT)), [], "Use twisted_p2p.store.presence.")
 
 
 class CheckerTests(SynchronousTestCase):
@@ -119,6 +134,11 @@ class CheckerTests(SynchronousTestCase):
     def test_field_warning_is_reported_only_in_a_log_call(self) -> None:
         source = 'respond(warning=text)\nlog.warn("{text}", text=text)\nlog.warn("{warning}", warning=text)'
         self.assertEqual(find_reserved_log_fields(sample({"a": source})), ["a.py:3"])
+
+    def test_methods_that_hide_errors_are_reported_only_in_store(self) -> None:
+        source = "is_present(file)\nfile.exists()\n(folder / name).is_file()\nfolder.is_dir(follow_symlinks=False)"
+        found = find_hidden_errors(sample({"store.a": source, "cli.a": source}))
+        self.assertEqual(sorted(found), ["store/a.py:2", "store/a.py:3", "store/a.py:4"])
 
     def test_name_with_15_unbroken_letters_is_reported(self) -> None:
         names = "net." + "a" * 14, "net." + "a" * 14 + "_" + "b" * 14, "net.x_" + "c" * 15, "d" * 15 + ".link"

@@ -17,6 +17,7 @@ from twisted_p2p.run.options.config_file import read_config_file
 from twisted_p2p.run.options.options import PATH_OPTIONS, Options
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.path_validation import full_path, shown_path
+from twisted_p2p.store.presence import may_be_present
 
 
 def find_configured_peer(options: Namespace) -> ControlClient:
@@ -42,7 +43,7 @@ def find_configured_peer(options: Namespace) -> ControlClient:
             return find_peer(None, port)
         except PeerUnavailable:
             # Some commands also work on the directory of a stopped peer.
-            if folder is None or not (folder.exists() or getattr(options, "create", False)):
+            if folder is None or not (may_be_present(folder) or getattr(options, "create", False)):
                 raise
     if folder is None:
         # The only running peer may be an unrelated one, which a command such as `leave` must not reach.
@@ -77,7 +78,7 @@ def _implied_data_dir(path: str, found: dict[str, list[str]], port: int) -> Path
     tickets = [each.ticket for each in invitations if each.ticket and each.ticket.kind is TicketKind.SINGLE_USE]
     label = port or (member_label(tickets[0]) if tickets else "")
     default = default_data_dir(network, label) if label else None
-    if (named := os.environ.get(DATA_DIR_VARIABLE)) and not (default and default.exists()):
+    if (named := os.environ.get(DATA_DIR_VARIABLE)) and not (default and may_be_present(default)):
         return Path(named)
     if default is not None:
         return default

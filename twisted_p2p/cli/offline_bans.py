@@ -18,6 +18,7 @@ from twisted_p2p.store.bans import BansFile, format_ban
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.dir_lock import lock_holder_pid
 from twisted_p2p.store.path_validation import BadPath, find_data_dir, shown_path
+from twisted_p2p.store.presence import may_be_present
 
 _DESCRIPTION = "List or lift the bans in a peer's data directory. Equivalent to p2p bans --data-dir DIR."
 
@@ -57,7 +58,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _open_bans_file(folder: Path) -> BansFile:
-    if not (folder / "version").exists():
+    if not may_be_present(folder / "version"):
         raise DataDirError(f"{shown_path(folder)} is not a peer's data directory. Check the path.")
     return BansFile(DataDir.bans_path(folder))
 

@@ -17,6 +17,7 @@ from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.dir_lock import lock_holder_pid
 from twisted_p2p.store.path_validation import BadPath, find_data_dir
+from twisted_p2p.store.presence import may_be_present
 
 DATA_DIR_VARIABLE = "P2P_DATA_DIR"
 
@@ -71,4 +72,4 @@ def _read_variable() -> str | None:
 
 
 def _has_peer(folder: str) -> bool:
-    return os.path.exists(os.path.join(folder, "version"))
+    return may_be_present(os.path.join(folder, "version"))

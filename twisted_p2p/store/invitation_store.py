@@ -8,6 +8,7 @@ from twisted_p2p.core.invitation import FOUNDER_BYTES, Invitation, read_invitati
 from twisted_p2p.errors import BadAddress, DataDirError
 from twisted_p2p.store.datadir import data_dir_errors, write_file
 from twisted_p2p.store.identity import Ed25519Signer
+from twisted_p2p.store.presence import is_present
 
 _INVITATION, _FOUNDER = "invitation", "founder.key"
 
@@ -30,11 +31,11 @@ class InvitationStore:
             with data_dir_errors(folder):
                 file, own = folder / _INVITATION, folder / _FOUNDER
                 try:
-                    if file.exists():
+                    if is_present(file):
                         self.invitation = read_invitation(file.read_text(encoding="ascii", errors="replace"))
                 except BadAddress as error:
                     raise DataDirError(f"Cannot read the file {file}. {error}") from None
-                if own.exists():
+                if is_present(own):
                     self.founder_key = self._read_founder_key(own)
 
     @staticmethod

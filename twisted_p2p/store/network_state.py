@@ -12,6 +12,7 @@ from twisted.logger import Logger
 from twisted_p2p.core.wire import Number
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import data_dir_errors, write_file
+from twisted_p2p.store.presence import is_present
 
 FILE_NAME = "network.json"
 _FounderHex = Annotated[str, msgspec.Meta(pattern=r"^(?:[0-9a-f]{32})?\Z")]
@@ -73,7 +74,7 @@ class NetworkStateFile:
         self.state = NetworkState()
         if self.path is not None:
             with data_dir_errors(self.path.parent):
-                if self.path.exists():
+                if is_present(self.path):
                     self.state = _decode(self.path)
 
     def update(self, **changes: object) -> None:
