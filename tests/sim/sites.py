@@ -25,6 +25,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import LogLevel, formatEvent, globalLogPublisher
 
 from tests.sim.conditions.versions import CHECKOUT, VersionedPeer, VersionedWorld, module_of
+from twisted_p2p.contrib import held_file
 from twisted_p2p.core.actions import Changed, Dial, Kind, UnsentAtLeave
 from twisted_p2p.core.directory.reachability_format import NO_ADDRESS
 from twisted_p2p.core.links.access import AccessRules
@@ -237,6 +238,26 @@ class _SiteShell(SimProcess):
 
     def leave(self):
         return self._peer.leave(is_volatile=True)
+
+
+class _SimHeldFile(held_file.HeldFile):
+    """Stays in memory. The processes of one host share their state directory."""
+
+    def __init__(self, process, secret):
+        super().__init__(secret)
+        self._process = process
+        process.world.held_files.append(self)
+
+    def _write(self, added, removed):
+        """`_messages` stands for the file."""
+
+    def take_over(self):
+        own, messages = self._process, []
+        for file in own.world.held_files:
+            if file._process.host == own.host and file._process.ended_at is not None:
+                messages += [each for _, each in sorted(file._messages.items())]
+                file._messages = {}
+        return [(each.channel, bytes(each), each.until - own.world.now) for each in messages]
 
 
 class _SimNetwork:
@@ -567,7 +588,7 @@ class Site(VersionedWorld):
         super().__init__(seed, **options)
         self.version, self.has_seeds, self.advertises, self.clock_errors = version, has_seeds, advertises, clock_errors
         self.access = AccessRules(keys=(bytes(32),))
-        self.processes, self.sends, self.errors = [], [], []
+        self.processes, self.sends, self.errors, self.held_files = [], [], [], []
         self.current = None
         self._exits = contextlib.ExitStack()
 
@@ -618,6 +639,8 @@ class Site(VersionedWorld):
             replace(channels, peer_for=lambda _: self.current.adapter),
             replace(channels, Mailboxes=partial(RecordingMailboxes, seconds=clock.monotonic)),
             replace(mailboxes, **shared),
+            replace(held_file, HeldFile=lambda secret: _SimHeldFile(self.current, secret)),
+            replace(held_file, time=SimpleNamespace(time=clock.monotonic)),
             replace(site_node, Network=make_network, always_use_standard_log=lambda: None),
             replace(site_node, thread_of=lambda network: network, lifecycle_of=lambda network: network),
         ]
