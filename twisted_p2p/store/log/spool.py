@@ -81,7 +81,7 @@ class _MappedBlock:
             for at in range(len(content), size, len(_ZEROS)):
                 file.write(_ZEROS[: size - at])
             file.flush()
-            return cls(path, mmap.mmap(file.fileno(), size, trackfd=False), size, start, start)
+            return cls(path, mmap.mmap(file.fileno(), size), size, start, start)
 
     def erase(self) -> None:
         """Overwrite the records, so that no message outlasts the retention of the log."""
@@ -249,7 +249,10 @@ class Spool:
             unfit.append(spare.pop())
         block = spare.pop() if spare else None
         spare[:0] = unfit
-        block = block or self._create_block(max(_BLOCK_BYTES, 1 << (size - 1).bit_length()))
+        if block is None:
+            # Each mapping holds a descriptor, so a long queue gets larger blocks.
+            size = max(size, _BLOCK_BYTES, sum(each.size for each in [*self._blocks]) // 16)
+            block = self._create_block(1 << (size - 1).bit_length())
         if self._blocks:
             self._blocks.append(block)
 
