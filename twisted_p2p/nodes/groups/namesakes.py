@@ -10,7 +10,6 @@ in one, refuses an invitation.
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import attrs
@@ -25,6 +24,7 @@ from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import JoinError
 from twisted_p2p.store.datadir import data_dir_errors, make_durable_folder, write_file
 from twisted_p2p.store.dictionary_db import DictionaryDatabase
+from twisted_p2p.store.presence import may_be_present
 
 _OTHER_GROUP = (
     "This peer has the data of another group named {name}, and the two must not mix. To use "
@@ -41,8 +41,8 @@ class PrivateMarker:
     _is_in_memory: bool = False
 
     def exists(self) -> bool:
-        """Return whether the name is marked. The user may delete the file at any time."""
-        return self._is_in_memory or (self.path is not None and os.path.exists(self.path))
+        """Return whether the name is marked, or may be. The user may delete the file at any time."""
+        return self._is_in_memory or (self.path is not None and may_be_present(self.path))
 
     def create(self) -> None:
         """Mark the name. After a DataDirError, it is marked in memory only."""
