@@ -1,6 +1,8 @@
 """Lets weeks pass quickly in a `MemoryNetwork`, and leaves departed senders behind."""
 
 import hashlib
+import random
+from base64 import b64encode
 
 from twisted_p2p.core import wire
 from twisted_p2p.sim.fake_signatures import CheapSigner
@@ -32,17 +34,20 @@ def run_script(network, through, *values):
     return script
 
 
-def add_senders(node, count, first=0):
+def add_senders(node, count, first=0, padding=0):
     """Give a node what `count` runs of `run_script` leave behind, but far more quickly: a stream with one message each.
 
-    The messages are the numbers from `first` on. The streams become idle at the next expiry.
+    The messages are the numbers from `first` on. The streams become idle at the next expiry. Each bundle
+    has about `padding` further bytes, which hardly compress.
     """
 
     def write():
         for number in range(first, first + count):
             signer, date = CheapSigner(hashlib.sha256(b"sender %d" % number).hexdigest()), core.turn.date
             stream = signer.peer, int(date * 1000) - first - count + number
-            body = wire.bundle_body(b'{"id":"%064x","time":%d,"values":[%d]}' % (number << 64, date, number), False)
+            pad = b',"pad":"%b"' % b64encode(random.Random(number).randbytes(padding * 3 // 4)) if padding else b""
+            batch = b'{"id":"%064x","time":%d,"values":[%d]%b}' % (number << 64, date, number, pad)
+            body = wire.bundle_body(batch, False)
             signature = signer.sign(wire.bundle_bytes(core.network, *stream, 1, body))
             core.log.append(stream, 1, wire.bundle_line(*stream, 1, signature, body), core.turn.now)
             core.positions.move(stream, 2)

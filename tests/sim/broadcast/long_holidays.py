@@ -7,12 +7,16 @@ from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.growth.visits import read
+from tests.sim import backlog_fuzz
 from tests.sim.time_lapse import DAY, HOUR, Inbox, add_senders, pass_time, run_script
 from twisted_p2p import LAN, METERED, History, Message, NotRunning
-from twisted_p2p.core.broadcast.idle_streams import MAX_GAPS
+from twisted_p2p.core.broadcast.grafts import GraftBatcher, Promises
+from twisted_p2p.core.broadcast.idle_streams import MAX_GAPS, IdleStreamSync
+from twisted_p2p.core.broadcast.sender import BundleSender
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.joining.caught_up import UNSUPPLIED, CatchingUp
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -141,6 +145,45 @@ class DepartedSenderTests(HolidayCase):
         self.network.advance(310)
         self.network.result(self.laptop.when_caught_up())
         self.assertEqual((len(self.inbox.values), self.inbox.gaps, self.laptop.catch_up_skipped), (90, [], {}))
+
+
+class SlowLineTests(HolidayCase):
+    """The laptop returns on 128 kbit/s to the messages of 200 departed senders, which take half a minute."""
+
+    def setUp(self):
+        self.begin()
+        self.stop_laptop()
+        add_senders(self.server, 200, padding=2_000)
+        self.network.world.shape(self.network.world.peers[-1], 16_000)
+
+    def test_backlog_arrives_whole_in_one_attempt(self):
+        self.patch(IdleStreamSync, "_repeat_fetches", lambda *_: self.fail("The server has cancelled an upload."))
+        self.come_back(3, timeout=60)
+        self.assertEqual((sorted(self.inbox.values), self.laptop.catch_up_skipped), ([*range(200)], {}))
+
+    def test_backlog_arrives_whole_from_a_holder_that_cancels_uploads_at_each_comparison(self):
+        """Release 2.0.0 does that."""
+        self.patch(BundleSender, "_idle_uploads", lambda sender, flow: {})
+        self.come_back(3, timeout=200)
+        self.assertEqual((sorted(self.inbox.values), self.laptop.catch_up_skipped), ([*range(200)], {}))
+
+    def test_neighbour_that_supplies_nothing_is_listed_as_skipped_until_it_does(self):
+        self.patch(CatchingUp, "_count_missing", lambda *_: {})  # The round asks only for the newest senders.
+        fault = self.patch(GraftBatcher, "request", lambda *_, **__: None)
+        self.patch(Promises, "expect", lambda *_: None)
+        self.come_back(3)
+        self.assertEqual((self.inbox.values, self.laptop.catch_up_skipped), ([], {self.server.id: UNSUPPLIED}))
+        fault.restore()
+        self.network.advance(360)
+        self.network.result(self.laptop.when_caught_up())
+        self.assertEqual((len(self.inbox.values), self.laptop.catch_up_skipped), (200, {}))
+
+    def test_fuzzer_finds_a_holder_that_cancels_uploads_and_a_requester_that_gives_up(self):
+        plan = backlog_fuzz.generate_plan(2)
+        self.assertEqual(backlog_fuzz.play(plan).violations, [])
+        self.patch(BundleSender, "_idle_uploads", lambda sender, flow: {})
+        self.patch(IdleStreamSync, "_is_interrupted", lambda *_: False)
+        self.assertNotEqual(backlog_fuzz.play(plan).violations, [])
 
 
 class IndexerTests(HolidayCase):

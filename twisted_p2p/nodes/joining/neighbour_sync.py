@@ -14,6 +14,7 @@ from twisted_p2p.core.protected_bundles import Stream
 from twisted_p2p.core.queries import (
     catch_up_targets,
     expects_bundles,
+    interrupted_fetches,
     is_comparing_positions,
     listing_links,
     pending_gaps,
@@ -158,13 +159,13 @@ class NeighbourWait:
             waiting.listing = listing_links(core) if waiting.listing is None else waiting.listing & listing_links(core)
             if waiting.listing:
                 return False
-            waiting.missing = pending_gaps(core) | catch_up_targets(core)
-        # If the catch-up of a stream has ended, no neighbour has the missing bundles, and the application gets a gap.
-        lost = pending_gaps(core)
+            waiting.missing = pending_gaps(core) | interrupted_fetches(core) | catch_up_targets(core)
+        # If the catch-up of any other stream has ended, no neighbour has the missing bundles.
+        pending = pending_gaps(core) | interrupted_fetches(core)
         waiting.missing = {
             stream: position
             for stream, position in waiting.missing.items()
-            if (stream in lost or expects_bundles(core, stream)) and positions_of(core).of(stream) < position
+            if (stream in pending or expects_bundles(core, stream)) and positions_of(core).of(stream) < position
         }
         count = sum(position - positions_of(core).of(stream) for stream, position in waiting.missing.items())
         if count < waiting.missing_bundles:
