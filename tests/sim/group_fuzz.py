@@ -57,7 +57,7 @@ from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.fault_plan import FaultPlan, FaultStep, PlanRunner
 from twisted_p2p.sim.faults import FAULTS
 from twisted_p2p.sim.fuzz import draw_compression, draw_reply_share
-from twisted_p2p.sim.invariants import AT_REST, SettleTimer, is_at_rest, violations
+from twisted_p2p.sim.invariants import AT_REST, is_at_rest, violations
 from twisted_p2p.sim.nat_routers import NatPortPolicy
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenario_helpers import broadcast_from
@@ -242,11 +242,11 @@ class GroupRunner(PlanRunner):
             members = (peer for _, peers in self._parts() for peer in peers)
             return fuzz.SETTLE_LIMIT * (4 if any(peer.core.membership.is_cut_off for peer in members) else 1)
 
-        timer = SettleTimer(self.world)
-        while not timer.has_reached(limit()) and (
+        began = self.world.now
+        while self.world.now < began + limit() and (
             self._splits() or not all(is_at_rest(*part, AT_REST) for part in self._parts())
         ):
-            timer.run(1, (peer for _, peers in self._parts() for peer in peers))
+            self.world.run(1)
         return [
             *self._splits(),
             *(f"{part[0].network}: {each}" for part in self._parts() for each in violations(*part)),

@@ -5,11 +5,8 @@ Each check takes the running peers to check (`members`) and returns a list of vi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
-from twisted_p2p.core.broadcast.catchup import RETURN_TIMEOUTS
-from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.queries import awaited_streams
 from twisted_p2p.sim.core_checks import (
     directories_equal,
     lines_drained,
@@ -68,27 +65,6 @@ def violations(world: World, members: Sequence[SimPeer] | None = None, checks: S
     return [found for check in (*ALWAYS, *checks) for found in check(world, counted)]
 
 
-class SettleTimer:
-    """Measures a wait for the network, without the time in which a gap is postponed for a departed sender.
-
-    That exemption ends after the longest such wait, so a gap that never comes is still a violation.
-    """
-
-    def __init__(self, world: World) -> None:
-        self._world, self._began, self._exempt = world, world.now, 0.0
-
-    def has_reached(self, limit: float) -> bool:
-        """Return whether the wait has taken `limit` seconds."""
-        return self._world.now >= self._began + limit + self._exempt
-
-    def run(self, seconds: float, members: Iterable[SimPeer]) -> None:
-        """Advance the world, and exempt that time if one of `members` is waiting for a departed sender."""
-        self._world.run(seconds)
-        # The release fuzzer runs some peers on another release's core, which has other fields.
-        if any(isinstance(peer.core, PeerCore) and awaited_streams(peer.core) for peer in members):
-            self._exempt = min(self._exempt + seconds, RETURN_TIMEOUTS * self._world.config.gap_patience)
-
-
 def settles(
     world: World,
     limit: float,
@@ -100,9 +76,9 @@ def settles(
 
     The checks run every `step` virtual seconds, so a small step costs real time.
     """
-    timer = SettleTimer(world)
-    while not is_at_rest(world, members, checks) and not timer.has_reached(limit):
-        timer.run(step, world.honest if members is None else members)
+    end = world.now + limit
+    while not is_at_rest(world, members, checks) and world.now < end:
+        world.run(step)
     return violations(world, members, checks)
 
 

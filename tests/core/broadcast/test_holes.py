@@ -255,7 +255,7 @@ class SearchTests(HoleCase):
 
     def test_origin_outside_the_sample_counts_as_gone_only_if_most_neighbours_lack_its_stream(self):
         for others, has_later, gaps in (0, False, [(1, 4)]), (1, False, []), (1, True, [(1, 4)]):
-            self.begin(max_known=50)
+            self.begin(max_known=50, retention_age=1.0)  # The origin cannot return with the bundles.
             for number in range(others):
                 self.befriend(0x11 + number)
             if has_later:

@@ -13,13 +13,15 @@ from twisted_p2p.core.config import LAN
 
 ORIGIN = Puppet(0x30).peer
 LATER = 3_000
-"""How much younger than the log the announced stream is, in ms. Its origin is not in the directory."""
+"""How much younger than the log the announced stream is, in ms. Its origin is not in the directory, and has therefore
+been gone for longer than the tests' retention.
+"""
 
 
 class HostileListTests(SynchronousTestCase):
     def report(self, *lists: range, **settings: int) -> list[int]:
         """Answer all requests with FLOORs that carry these lists, and return the epochs of the resulting gaps."""
-        stage = Stage(config=attrs.evolve(LAN, **settings))
+        stage = Stage(config=attrs.evolve(LAN, retention_age=LAN.departed_keep, **settings))
         line, start = stage.befriend(Puppet(0x10)), stage.core.eager_push.created_at
         line.send(wire.Frontier([(ORIGIN, start + LATER, 3)]))
         for _ in range(round(LAN.gap_patience) + 5):

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.sim.time_lapse import pass_time
 from twisted_p2p import LAN, NotCaughtUp
 from twisted_p2p.nodes.joining import neighbour_sync
 from twisted_p2p.nodes.joining.caught_up import AWAITED
@@ -137,17 +138,18 @@ class DepartedSenderTests(SynchronousTestCase):
         self.network.advance(60)
         self.assertEqual((self.received, self.gaps), ([1, 2], []))
 
-    def test_catching_up_names_the_sender_and_the_gap_follows_after_five_minutes(self):
+    def test_catching_up_names_the_sender_and_the_gap_follows_when_its_retention_ends(self):
         self.begin()
         self.network.result(self.bob.when_caught_up())
         self.assertEqual((self.bob.catch_up_skipped, self.gaps), ({self.alice.id: AWAITED}, []))
-        self.network.advance(300)
+        pass_time(self.network, [self.bob, self.carol], LAN.retention_age)
+        self.network.advance(100)
         self.assertEqual([gap.last - gap.first + 1 for gap in self.gaps], [2])
 
-    def test_memory_network_settles_although_the_gap_takes_longer_than_its_limit(self):
+    def test_memory_network_settles_while_the_gap_is_postponed(self):
         self.begin()
         self.network.settle()
-        self.assertEqual(len(self.gaps), 1)
+        self.assertEqual((self.received, self.gaps), ([], []))
 
     def test_reply_to_a_missed_message_is_not_held_back_for_the_sender(self):
         self.begin()

@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.leave_fuzz import leave_together, reported, restart
+from twisted_p2p.core.queries import awaited_streams
 from twisted_p2p.sim.scenario_helpers import broadcast_from
 from twisted_p2p.sim.world import World
 
@@ -68,14 +69,14 @@ class LateJoinerTests(SynchronousTestCase):
         leave_together(self.world, [self.sender])
         self.assertEqual(reported([self.sender]), 2)
 
-    def test_sender_reports_them_after_a_crash_and_the_server_gets_a_gap(self):
+    def test_sender_reports_them_after_a_crash_and_the_server_waits_for_them(self):
         self.begin(crashes=True)
         self.assert_reports(2)
         self.world.run(1)
         self.server.restart()
-        self.assertEqual(self.server.gaps, [])
-        self.world.run(320)  # the gap waits five minutes for a sender that has just left
-        self.assertEqual((len(self.server.received), len(self.server.gaps)), (0, 1))
+        self.world.run(60)
+        self.assertEqual((self.server.received, self.server.gaps), ([], []))
+        self.assertEqual([*awaited_streams(self.server.core)], [self.sender.stream])
 
     def test_restarted_peer_that_has_the_messages_is_no_newcomer(self):
         self.begin(helpers=1)

@@ -1,0 +1,205 @@
+"""A gap waits for as long as its departed sender can still supply the messages.
+
+Bob is off while Alice broadcasts. Carol joins afterwards, so she knows Alice's position but has none of the messages.
+Alice then leaves, and Bob returns.
+"""
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.sim.time_lapse import DAY, HOUR, Inbox, pass_time
+from twisted_p2p import LAN
+from twisted_p2p.core.broadcast.grafts import GraftBatcher
+from twisted_p2p.core.broadcast.postponed_gaps import PostponedGaps
+from twisted_p2p.core.directory.reachability_format import Traits, encode_run
+from twisted_p2p.core.interfaces import COPIED_KEY
+from twisted_p2p.core.status_snapshot import state_of
+from twisted_p2p.nodes.joining.caught_up import AWAITED
+from twisted_p2p.testing import MemoryNetwork
+
+
+class PostponedGapCase(SynchronousTestCase):
+    def begin(self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None):
+        """Play the story until Bob has searched in vain. Dave gets the messages, and leaves before Alice."""
+        self.network = network = MemoryNetwork(config=config)
+        self.inbox, self.sent = Inbox(), []
+        self.alice, bob = network.node(), network.node()
+        self.dave = network.node() if has_dave else None
+        network.settle()
+        self.alice.on_message(self.sent.append, own=True)
+        if is_known:
+            self.alice.broadcast(0)
+        network.advance(30)
+        network.result(bob.stopService())
+        self.backup = network.world.peers[0].snapshot()
+        for number in 1, 2:
+            self.alice.broadcast(number)
+            network.advance(1)
+        if has_dave:
+            network.result(self.dave.stopService())
+        self.newcomers = [network.node() for _ in range(newcomers)]
+        self.carol = self.newcomers[0]
+        network.settle()
+        if traits is not None:
+            self.alice.shell.core.membership._run = encode_run(0, traits)
+        network.kill(self.alice) if leave == "kill" else network.result(self.alice.stopService())
+        network.advance(30)
+        pass_time(network, self.newcomers, away)
+        network.advance(61 if away else 0)
+        self.bob = bob
+        self.restart_bob()
+        network.advance(40)
+
+    def restart_bob(self):
+        self.bob = self.inbox.start(self.network.restart(self.bob, start=False))
+        self.network.result(self.bob.join_network(*self.carol.address))
+
+    def wait(self, seconds):
+        pass_time(self.network, [self.bob, *self.newcomers], seconds)
+        self.network.advance(100)
+
+    def bring_back(self, node):
+        node = self.network.restart(node, start=False)
+        node.startService()
+        self.network.result(node.join_network(*self.carol.address))
+        self.network.advance(100)
+        return node
+
+    def assert_outcome(self, values, gaps=()):
+        self.assertEqual((self.inbox.values, [gap.last - gap.first + 1 for gap in self.inbox.gaps]), (values, [*gaps]))
+
+    @property
+    def awaited(self):
+        return {peer: each.bundles for peer, each in state_of(self.bob.shell.core).awaited.items()}
+
+
+class WaitTests(PostponedGapCase):
+    def test_messages_arrive_if_the_sender_returns_within_its_retention(self):
+        for seconds in HOUR, 3 * DAY, 29 * DAY:
+            self.begin()
+            self.wait(seconds)
+            self.assertEqual(self.awaited, {self.alice.id: 2}, seconds)
+            self.bring_back(self.alice)
+            self.assert_outcome([1, 2])
+            self.assertEqual((self.awaited, len(self.bob.shell.core.eager_push.postponed_gaps)), ({}, 0))
+
+    def test_receiver_also_waits_if_the_directory_has_forgotten_the_sender_before(self):
+        for is_known in True, False:
+            self.begin(away=5 * DAY, is_known=is_known)
+            self.wait(DAY)
+            self.assertEqual(self.awaited, {self.alice.id: 2}, is_known)
+            self.bring_back(self.alice)
+            self.assert_outcome([1, 2])
+
+    def test_gap_follows_once_when_the_retention_ends(self):
+        for away, is_known in (0, True), (5 * DAY, True), (5 * DAY, False):
+            self.begin(away=away, is_known=is_known)
+            self.wait(30 * DAY - away - HOUR)
+            self.assert_outcome([])
+            self.wait(HOUR)
+            self.assert_outcome([], [2])
+            self.wait(3 * DAY)
+            self.assert_outcome([], [2])
+
+    def test_gap_survives_restarts_and_the_loss_of_the_neighbour_that_reported_it(self):
+        self.begin()
+        self.wait(3 * DAY)
+        successor = self.network.node(join=[self.bob])
+        self.network.advance(30)
+        for node in self.carol, self.bob:
+            self.network.result(node.stopService())
+        self.carol, self.newcomers = successor, [successor]
+        self.restart_bob()
+        self.wait(26 * DAY)
+        self.assertEqual((self.awaited, self.inbox.gaps), ({self.alice.id: 2}, []))
+        self.wait(DAY)
+        self.assert_outcome([], [2])
+
+    def test_receiver_that_is_off_during_the_wait_gets_the_messages_or_the_gap(self):
+        for is_known in True, False:
+            for days, outcome in (3, ([1, 2], [])), (33, ([], [2])):
+                self.begin(is_known=is_known)
+                self.network.result(self.bob.stopService())
+                pass_time(self.network, self.newcomers, days * DAY)
+                self.restart_bob()
+                self.network.advance(100)
+                if days < 30:
+                    self.bring_back(self.alice)
+                self.assert_outcome(*outcome)
+
+    def test_holder_is_found_although_it_returns_as_no_neighbour(self):
+        self.begin(attrs.evolve(LAN, active_max=3), newcomers=7, has_dave=True)
+        self.bring_back(self.dave)
+        self.wait(HOUR)
+        self.assert_outcome([1, 2])
+
+    def test_wait_causes_no_requests_and_no_peer_suspects_a_partition(self):
+        self.begin(attrs.evolve(LAN, active_max=3), newcomers=7)
+        self.network.advance(60)
+        nodes, requests = [self.bob, *self.newcomers], []
+        splits = [each.shell.core.turn.counts["splits"] for each in nodes]
+        self.patch(GraftBatcher, "request", lambda *arguments: requests.append(arguments))
+        self.network.advance(600)
+        self.assertEqual((requests, [each.shell.core.turn.counts["splits"] for each in nodes]), ([], splits))
+        self.assertEqual((self.awaited, state_of(self.bob.shell.core).behind), ({self.alice.id: 2}, 0))
+
+    def test_catching_up_after_a_restart_names_the_sender_without_another_search(self):
+        self.begin()
+        self.network.result(self.bob.stopService())
+        self.restart_bob()
+        self.network.result(self.bob.when_caught_up(timeout=5))
+        self.assertEqual((self.bob.catch_up_skipped, self.inbox.gaps), ({self.alice.id: AWAITED}, []))
+
+    def test_another_holder_that_returns_supplies_the_messages(self):
+        self.begin(has_dave=True)
+        self.wait(3 * DAY)
+        self.bring_back(self.dave)
+        self.assert_outcome([1, 2])
+
+    def test_sender_without_a_data_directory_is_awaited_if_it_may_only_be_cut_off(self):
+        self.begin(traits=Traits("m", ""), leave="kill")
+        self.assertEqual(self.awaited, {self.alice.id: 2})
+
+
+class NoWaitTests(PostponedGapCase):
+    def test_sender_that_has_left_without_a_data_directory_is_not_awaited(self):
+        self.begin(traits=Traits("m", "0001"))
+        self.assert_outcome([])
+        self.begin(traits=Traits("m", ""))
+        self.assert_outcome([], [2])
+
+    def test_expulsion_ends_the_wait(self):
+        self.begin()
+        self.patch(type(self.bob.shell.core.links.roster), "is_removed", lambda _, peer: peer == self.alice.id)
+        self.network.advance(100)
+        self.assert_outcome([], [2])
+
+    def test_reply_to_a_missing_message_ends_the_wait(self):
+        self.begin()
+        self.wait(HOUR)
+        self.carol.broadcast("reply", after=self.sent[-1])
+        self.network.advance(40)
+        self.assert_outcome(["reply"], [2])
+        self.assertFalse(self.inbox.messages[0].early)
+
+    def test_gap_precedes_a_later_message_that_does_not_name_the_missing_ones(self):
+        """Alice is restored from a backup, broadcasts and leaves again, all while Bob is suspended."""
+        self.begin()
+        self.wait(HOUR)
+        self.backup.log.saved.values[COPIED_KEY] = 1
+        self.network.world.peers[0].restore(self.backup)
+        gaps_before = []
+        self.bob.on_message(lambda message: gaps_before.append(len(self.inbox.gaps)))
+        self.network.freeze(self.bob)
+        alice = self.bring_back(self.alice)
+        self.network.result(alice.broadcast(3))
+        self.network.result(alice.stopService())
+        self.network.thaw(self.bob)
+        self.network.advance(100)
+        self.assert_outcome([3], [2])
+        self.assertEqual(gaps_before, [1])
+
+    def test_gap_is_not_postponed_if_the_table_is_full(self):
+        self.patch(PostponedGaps, "__len__", lambda _: LAN.max_wants)
+        self.begin()
+        self.assert_outcome([], [2])
