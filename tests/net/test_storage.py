@@ -1,10 +1,12 @@
-"""Tests for retrying a failed message log."""
+"""Tests for the log without a data directory, and for retrying a failed log."""
 
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.interfaces import has_dropped_entries, has_had_entries
 from twisted_p2p.errors import LogError
-from twisted_p2p.net.storage import MAX_RETRY_DELAY, LogRecovery
+from twisted_p2p.net.storage import MAX_RETRY_DELAY, LogRecovery, volatile_log
 
 
 class LogRecoveryTests(SynchronousTestCase):
@@ -36,3 +38,15 @@ class LogRecoveryTests(SynchronousTestCase):
         self.recovery.on_failure(LogError("full"), 0.0)
         self.recovery.stop()
         self.assertEqual((self.recovery.retry_timer, self.clock.getDelayedCalls()), (None, []))
+
+
+class VolatileLogTests(SynchronousTestCase):
+    def test_each_run_numbers_its_entries_differently_and_records_where_they_begin(self) -> None:
+        """A reader gets a gap for a cursor that lies before that beginning, or beyond the end."""
+        logs = [volatile_log(LAN) for _ in range(3)]
+        self.assertGreater(len({log.last for log in logs}), 1)
+        for log in logs:
+            start = log.last
+            self.assertEqual((log.jumps, has_had_entries(log), has_dropped_entries(log)), ([(0, start)], False, False))
+            log.load()
+            self.assertEqual(log.append(("a" * 64, 1), 1, b"{}", 0.0), start + 1)

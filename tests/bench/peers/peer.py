@@ -79,7 +79,8 @@ class NodeAdapter:
     @property
     def has_evicted(self) -> bool:
         """Whether the log has dropped its oldest entry."""
-        return bool(self.node.shell.core.log.first > 1)
+        log = self.node.shell.core.log
+        return bool(log.first - 1 > sum(after - before for before, after in log.jumps if after < log.first))
 
     def _messages(self, messages: list[Any]) -> None:
         for origin, each in groupby(messages, _origin):
