@@ -28,7 +28,7 @@ class LostEndTests(OffsetCase):
         self.send(2)
         self.history.add([Gap(JOB, 7, 1, 3)])
 
-    def replica(self, *lost: Gap) -> Any:
+    def replica(self, *lost: Gap | Message) -> Any:
         copy = open_sqlite(":memory:", "p2p")
         self.addCleanup(copy.close)
         copy.add([*self.stored_lines(), *lost])
@@ -76,13 +76,18 @@ class LostEndTests(OffsetCase):
         self.replica(Gap(JOB, 7, 1, 2))
         self.assertEqual(gaps(self.rest([])), [(JOB, 7, 1, 2, "lost")])
 
-    def test_claim_that_another_archive_does_not_make_is_only_a_warning(self) -> None:
+    def test_archive_that_has_neither_the_bundles_nor_the_record_does_not_hide_the_gap(self) -> None:
         self.mock()
         self.replica()
-        events = logged(self)
-        self.assertEqual(values(self.rest([])), [0, 1])
-        warnings = [event for event in events if event["log_level"] is LogLevel.warn]
-        self.assertIn("compare their p2p_gaps", " ".join(texts(warnings)))
+        self.assertEqual(gaps(self.rest([])), [(JOB, 7, 1, 3, "lost")])
+
+    def test_claim_does_not_hide_the_bundles_of_another_archive(self) -> None:
+        signer, body = CheapSigner("e" * 64), b'[{"id":"%064x","time":1.5,"values":["kept"]}]' % 1
+        signature = signer.sign(bundle_bytes(self.network.node().shell.core.network, signer.peer, 7, 1, body))
+        self.replica(Message(bundle_line(signer.peer, 7, 1, signature, body), 0.0, signer.peer, 7, 1, ""))
+        self.history.add([Gap(signer.peer, 7, 1, 3)])
+        self.mock()
+        self.assertEqual(values(self.rest([])), [0, 1, "kept", (2, 3), (1, 3)])
 
     def test_archive_that_does_not_offer_its_losses_is_not_asked_for_them(self) -> None:
         requests, honest = list[Any](), dialect_of(self.history).honest
@@ -96,7 +101,10 @@ class LostEndTests(OffsetCase):
         self.network.settle()
         self.network.result(replica.stopService())
         self.network.advance(1)
+        events = logged(self)
         self.assertEqual(gaps(self.rest([], node)), [])
+        warnings = [event for event in events if event["log_level"] is LogLevel.warn]
+        self.assertIn(f"until the archive {replica.peer[:8]} responds", " ".join(texts(warnings)))
         self.assertEqual(gaps(self.drain(node.all_messages())), [(JOB, 7, 1, 3, "")])
 
     def test_claim_about_a_live_stream_suppresses_nothing(self) -> None:
