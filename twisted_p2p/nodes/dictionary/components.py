@@ -16,7 +16,7 @@ from twisted_p2p.nodes.dictionary.log_indexer import LogIndexer
 from twisted_p2p.nodes.dictionary.merge_rounds import DictionaryRounds
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.server import DictionaryServer
-from twisted_p2p.nodes.joining.neighbour_sync import NeighbourWait
+from twisted_p2p.nodes.joining.neighbour_sync import FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.waiters import pause
 
 
@@ -132,9 +132,9 @@ class LoadedDictionary:
             self.rounds.doubtful.clear()
             self._keeper.repairs.set_gap(self.replica.name, False)
 
-    def when_complete(self, timeout: float | None) -> Deferred[None]:
+    def when_complete(self, timeout: float | None, linked_within: float = FIRST_LINK_TIMEOUT) -> Deferred[None]:
         """Run a round: see `NodeDictionary.when_complete`."""
-        return self.rounds.when_complete(timeout).addCallback(self._apply_log)
+        return self.rounds.when_complete(timeout, linked_within).addCallback(self._apply_log)
 
     def _apply_log(self, _: None) -> None:
         self._follower.catch_up()
