@@ -68,13 +68,18 @@ class ConfigFileTests(ConfigFileCase):
         self.assertEqual(self.read('app = "a:b"', "--app", "c:d")["app"].folder, os.getcwd())
 
     def test_windows_path_in_double_quotes_is_refused_instead_of_changed(self) -> None:
-        for path in r"C:\exe", r"..\exe", r"build\x64", r"C:\\data\x86", r"C:\temp", r"data\new", r"~\bin":
+        for path in r"C:\exe", r"..\exe", r"C:\\data\x86", r"C:\temp", r"data\new", r"~\bin":
             for key in "data-dir", "events", "app":
                 self.assertRegex(self.error(f'{key} = "{path}"'), r"Windows paths? in single quotes\.$")
 
-    def test_escape_that_changes_a_windows_path_is_refused_in_a_table_with_its_line(self) -> None:
-        text = '[[follow]]\r\nfolder = "a@b"\r\ntarget = "copy"\r\nonly = ["build\\x64"]\r\n'
-        self.assertRegex(self.error(text), r"line 4, .*Windows paths in single quotes\.$")
+    def test_control_character_is_refused_in_a_table_too(self) -> None:
+        for keys in r'target = "copy\exe"', 'target = "copy"\n' r'only = ["build\x86"]':
+            self.assertRegex(self.error(f'[[follow]]\nfolder = "a@b"\n{keys}'), r"control character.* single quotes\.$")
+
+    def test_escapes_of_toml_1_1_are_accepted(self) -> None:
+        options = self.read('data-dir = "caf\\xe9"\n[about]\nnick = "caf\\xe9"\nbold = "\\e[1m"')
+        self.assertEqual(options["data-dir"], str(self.folder / "café"))
+        self.assertEqual(options["about"], parsed("--about", "nick=café", "--about", "bold=\x1b[1m")["about"])
 
     def test_backslash_is_accepted_if_escaped_in_single_quotes_or_in_a_comment(self) -> None:
         for value in r'"build\\x64\\exe"', r"'build\x64\exe'", r"""'build\x64\exe' # not "C:\exe" """:

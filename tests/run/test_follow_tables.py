@@ -42,7 +42,7 @@ class FollowTableTests(ConfigFileCase):
         (entry,) = self.read(FOLLOW.replace("copy", "photos\\u30002026")).followed
         self.assertEqual(entry.target, str(self.folder / "photos\u30002026"))
         for character in "\\u200b", "\\u00a0":
-            self.assertIn("control character", self.error(FOLLOW.replace("copy", f"www{character}")))
+            self.assertIn("invisible character", self.error(FOLLOW.replace("copy", f"www{character}")))
 
     def test_error_names_the_wrong_entry(self):
         invitation = Invitation([("127.0.0.1", 1)], key=bytes(32)).line()

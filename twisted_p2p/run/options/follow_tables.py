@@ -14,7 +14,7 @@ from twisted_p2p.nodes.folders.following import FollowEntry
 from twisted_p2p.nodes.folders.references import check_folder_name
 from twisted_p2p.nodes.folders.status_text import PUBLISHER_DIGITS
 from twisted_p2p.nodes.members import read_member_name
-from twisted_p2p.run.options.table_checks import check_keys, has_control_character, located, read_bool
+from twisted_p2p.run.options.table_checks import check_keys, check_path, located, read_bool
 from twisted_p2p.run.redaction import has_secret
 from twisted_p2p.store.path_validation import full_path
 
@@ -88,8 +88,9 @@ def _split_folder(text: str) -> tuple[str, str, bool]:
 def _read_target(value: object, directory: str) -> str:
     if not isinstance(value, str) or not value.strip():
         raise ValueError('target must be the path of a folder, in quotes, such as "/srv/releases".')
+    check_path("target", value)
     if not is_printable_path(value):
-        raise ValueError("target contains a control character. Write a Windows path in single quotes.")
+        raise ValueError("target contains an invisible character. Type the path instead of pasting it.")
     with located("target"):
         return full_path(value if value.startswith("~") else os.path.join(directory, value))
 
@@ -115,8 +116,8 @@ def _read_only(table: dict[str, Any]) -> tuple[str, ...] | None:
     patterns = table["only"] if isinstance(table["only"], list) else [table["only"]]
     if not patterns or not all(isinstance(each, str) and each for each in patterns):
         raise ValueError('only must be a list of patterns, such as ["*.deb", "/docs"].')
-    if any(map(has_control_character, patterns)):
-        raise ValueError("only contains a control character. Separate directories with forward slashes.")
+    for pattern in patterns:
+        check_path("only", pattern)
     with located("only"):
         return FolderFetchOptions(only=(*patterns,)).only
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import unicodedata
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -24,9 +26,18 @@ def shown(text: str) -> str:
     return "(not shown, because it may be secret)" if has_secret(text) else sanitise_text(text[:80])
 
 
-def has_control_character(text: str) -> bool:
-    r"""Return whether a text has a character that a backslash in a Windows path yields by accident, as in "a\new"."""
-    return any(character < " " for character in text)
+def check_path(key: str, word: str, resolved: str = "") -> None:
+    r"""Raise ValueError if a path has a control character, as a Windows path in double quotes does: "data\new".
+
+    Args:
+        resolved: The full path. It is accepted if it exists, because a peer may already keep its data there, and a
+            corrected path would give it a new identity.
+    """
+    if any(unicodedata.category(each) == "Cc" for each in word) and not os.path.lexists(os.path.expanduser(resolved)):
+        raise ValueError(
+            f"{key} contains a control character. Separate directories with forward slashes, or write a Windows path "
+            "in single quotes."
+        )
 
 
 def check_keys(table: dict[str, Any], required: list[str], optional: list[str], options: Collection[str]) -> None:
