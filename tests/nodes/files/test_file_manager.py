@@ -244,7 +244,7 @@ class FetchTests(FetchCase):
             self.network.result(self.alice.share(copy))
         copies[2].unlink()
         copies[1].write_bytes(b"else")
-        self.assertEqual([each["name"] for each in self.alice.shared], ["a"])
+        self.assertEqual([each["name"] for each in self.alice.shared], ["film.mkv", "a"])
         copies[0].unlink()
         self.assertEqual(self.network.result(self.others[0].fetch(descriptor)), self.data)
         self.assertNotEqual(self.network.result(self.alice.share(copies[1]))["file"], descriptor["file"])
@@ -348,3 +348,43 @@ class RestartTests(RestartCase):
         node._Node__parts.files.serving.offer(attrs.evolve(hashed(self.film), state=FileStat.of(str(self.film))))
         copy.write_bytes(b"else")
         self.assertNotEqual(self.network.result(node.share(copy))["file"], descriptor["file"])
+
+
+class EqualContentTests(FileTestCase):
+    """Alice shares the same content twice, under the names "a" and "b"."""
+
+    def share_both(self, in_memory: str = "") -> list[dict[str, Any]]:
+        for name in "ab":
+            (self.folder / name).write_bytes(b"black")
+        sources = {name: b"black" if name in in_memory else self.folder / name for name in "ab"}
+        return [self.network.result(self.alice.share(source, name)) for name, source in sources.items()]
+
+    def test_withdrawing_one_leaves_the_other(self) -> None:
+        for in_memory in "", "ab", "b":
+            for order in 1, -1:
+                first, second = self.share_both(in_memory)[::order]
+                self.assertTrue(self.alice.unshare(first))
+                self.assertEqual([each["name"] for each in self.alice.shared], [second["name"]])
+                self.assertEqual(self.network.result(self.others[0].fetch(second)), b"black")
+                self.assertTrue(self.alice.unshare(second))
+                self.assertEqual((self.alice.shared, self.alice.serving.in_memory), ([], 0))
+
+    def test_withdrawing_bytes_without_a_name_leaves_named_ones(self) -> None:
+        self.share_both("ab")
+        self.assertTrue(self.alice.unshare(self.network.result(self.alice.share(b"black"))))
+        self.assertEqual([each["name"] for each in self.alice.shared], ["a", "b"])
+
+    def test_id_withdraws_both(self) -> None:
+        self.assertTrue(self.alice.unshare(self.share_both()[0]["file"]))
+        self.assertEqual(self.alice.shared, [])
+
+    def test_withdrawing_each_listed_file_leaves_none(self) -> None:
+        for in_memory in "", "ab":
+            self.share_both(in_memory)
+            self.assertEqual([*map(self.alice.unshare, self.alice.shared)], [True, True])
+            self.assertEqual(self.alice.shared, [])
+
+    def test_descriptor_withdraws_a_fetched_copy_with_another_name(self) -> None:
+        descriptor, node = self.share(), self.others[0]
+        self.network.result(node.fetch(descriptor, self.folder / "renamed"))
+        self.assertEqual((node.unshare(descriptor), node.shared), (True, []))
