@@ -52,6 +52,24 @@ class WrongClockTests(SynchronousTestCase):
         self.assertEqual([bundle.seq for bundle in self.other.received if bundle.origin == self.stepped.peer], [1, 2])
 
 
+class LateClockTests(SynchronousTestCase):
+    def test_device_that_boots_with_an_old_clock_reports_no_fork(self) -> None:
+        for boots in 1, 2:
+            world = World(1)
+            _, device = build(world, 2)
+            device.leave()
+            world.run(5)
+            device.clock_error = -YEAR / 8
+            for _ in range(boots):
+                device.kill()
+                device.restart(is_same_process=True)
+                broadcast_from([device])
+                world.run(2)
+            device.clock_error = 0.0
+            self.assertEqual(settles(world, 60), [])
+            self.assertEqual(device.forks, [])
+
+
 class LoneGenesisTests(SynchronousTestCase):
     """The clock of a genesis jumps ahead by an hour before it meets its first neighbour, which has no history."""
 
