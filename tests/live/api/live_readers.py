@@ -13,7 +13,7 @@ import pytest
 
 from tests.live.processes import TIMEOUT, Peers, wait_until
 from tests.readers.conversation import CONFIG
-from twisted_p2p import AsyncNetwork, Network
+from twisted_p2p import AsyncNetwork, Gap, Network
 from twisted_p2p.core.actions import offset_after
 from twisted_p2p.core.wire import MESSAGES_MAX
 from twisted_p2p.nodes.listener_queue import QUEUED_MAX
@@ -90,3 +90,16 @@ def test_overflowing_queue_of_asyncio_callbacks_shows_each_early_message_or_its_
     listener = StuckListener()
     asyncio.run(listen())
     listener.assert_each_bundle_is_shown_or_in_a_gap()
+
+
+def test_cursor_of_an_earlier_run_without_a_data_directory_gets_a_gap_and_skips_nothing() -> None:
+    cursor = 0
+    for values, expected_gaps in (range(3), 0), (range(3, 9), 1):
+        with Network(genesis=True) as peer:
+            for value in values:
+                peer.broadcast(value)
+                peer.when_written()
+            items = [*peer.messages(after=cursor, own=True, timeout=0)]
+        assert [type(each) for each in items[:expected_gaps]] == [Gap] * expected_gaps
+        assert [each.value for each in items[expected_gaps:]] == [*values]
+        cursor = items[-1].cursor
