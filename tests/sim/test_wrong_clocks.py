@@ -57,12 +57,16 @@ class LateClockTests(SynchronousTestCase):
         for boots in 1, 2:
             world = World(1)
             _, device = build(world, 2)
+            device.boot = 1  # Without a known boot, setting the clock would restart the core from its log.
+            device.kill()
+            device.restart()
+            world.run(5)
             device.leave()
             world.run(5)
             device.clock_error = -YEAR / 8
             for _ in range(boots):
                 device.kill()
-                device.restart(is_same_process=True)
+                device.restart()
                 broadcast_from([device])
                 world.run(2)
             device.clock_error = 0.0
