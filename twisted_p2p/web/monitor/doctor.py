@@ -17,6 +17,7 @@ CHECKS = {
     "app": ("app-failed",),
     "messages": (
         "behind",
+        "sender-awaited",
         "gap",
         "unsent-dropped",
         "limit-reached",

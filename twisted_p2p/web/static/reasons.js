@@ -26,6 +26,7 @@ const CAUSES = {
   gap: ["permanently missing messages", "The peer was offline for longer than other peers retain messages."],
   "limit-reached": ["at a limit on senders or peers", "Run p2p status there to see the setting."],
   "dictionary-dropped": ["dropping dictionaries that it has not opened", "Run p2p status there to see which."],
+  "sender-awaited": ["waiting for a departed sender", "No live peer has some of its messages."],
   "unsent-dropped": ["dropping unsent messages", "Its log was full while no other peer had them. Raise --retention."],
   "send-stalled": ["waiting for the recipient of a direct message", "Run p2p doctor there to see which peer."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
