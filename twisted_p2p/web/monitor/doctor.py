@@ -19,6 +19,7 @@ CHECKS = {
     "app": ("app-failed",),
     "messages": (
         "behind",
+        "sender-awaited",
         "gap",
         "unsent-dropped",
         "limit-reached",
