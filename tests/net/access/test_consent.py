@@ -1,4 +1,4 @@
-"""A network is open to strangers only with the user's consent: at a public address, and after the loss of its key."""
+"""A network is open to strangers only with the user's consent: from the Internet, and after the loss of its key."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class ConsentCase(MachinesCase):
         )
 
     def admits_stranger(self, node: Node) -> bool:
-        return self.join(self.start(self.machine(HOME)), *node.address, seconds=2)
+        return self.join(self.start(self.machine(INTERNET)), *node.address, seconds=2)
 
 
 class PublicAddressTests(ConsentCase):
@@ -67,12 +67,6 @@ class PublicAddressTests(ConsentCase):
         self.stop(node)
         self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
 
-    def test_member_of_an_existing_network_starts_at_a_public_address(self) -> None:
-        node = self.serve(genesis=True, interface="127.0.0.1")
-        self.assertTrue(self.join(self.start(self.server), *node.address, seconds=2))
-        self.stop(node)
-        self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
-
     def test_refused_data_directory_starts_on_loopback(self) -> None:
         self.assert_refused()
         self.successResultOf(self.serve(genesis=True, interface="127.0.0.1").when_ready())
@@ -81,7 +75,7 @@ class PublicAddressTests(ConsentCase):
         node = self.serve()
         node.broadcast("private")
         self.assertFalse(self.admits_stranger(node))
-        self.assert_logged("its new network has no key")
+        self.assert_logged("is not open to the Internet")
         self.assertRaises(JoinError, node.join_network)
         self.stop(node)
         self.assert_refused()
@@ -99,6 +93,84 @@ class PublicAddressTests(ConsentCase):
         self.net.run(30)
         self.assertEqual(node.address[0], laptop.host)
         self.assertFalse(self.admits_stranger(node))
+
+
+class PublicClientTests(ConsentCase):
+    """A genesis and a member have met on loopback, and the genesis then gets a public address."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        genesis, self.member_data = self.serve(genesis=True, interface="127.0.0.1"), self.folder()
+        member = self.start(self.server, data_dir=self.member_data)
+        self.assertTrue(self.join(member, *genesis.address, seconds=2))
+        self.stop(member)
+        self.stop(genesis)
+
+    def add_member(self, genesis: Node, **settings: Any) -> Node:
+        """Join from the server itself, with a peer that also listens at the public address."""
+        member = self.start(self.server, interface="0.0.0.0", advertise=self.server.host, **settings)
+        self.assertTrue(self.join(member, "127.0.0.1", genesis.port, seconds=5))
+        return member
+
+    def serve_everywhere(self, **settings: Any) -> Node:
+        return self.serve(genesis=True, interface="0.0.0.0", advertise=self.server.host, **settings)
+
+    def test_stranger_is_refused_and_both_ends_name_the_remedy(self) -> None:
+        self.assertFalse(self.admits_stranger(self.serve(genesis=True)))
+        self.assert_logged("or this one once with --open")
+        self.assert_logged("or that peer once with --open")
+
+    def test_stranger_in_the_same_public_subnet_is_refused(self) -> None:
+        genesis, neighbour = self.serve(genesis=True), self.machine(INTERNET)
+        self.assertFalse(self.join(self.start(neighbour), *genesis.address, seconds=2))
+
+    def test_private_advertised_address_is_no_consent(self) -> None:
+        self.serve(genesis=True, data_dir=None, interface="0.0.0.0", advertise="10.0.0.5")
+        self.assertFalse(self.join(self.start(self.machine(INTERNET)), self.server.host, 5050, seconds=2))
+
+    def test_known_member_is_admitted_from_a_public_address_and_gains_no_consent(self) -> None:
+        genesis, away = self.serve(genesis=True), self.machine(INTERNET)
+        member = self.start(away, interface=away.host, data_dir=self.member_data, join=[genesis.address])
+        self.assert_delivers(genesis, member)
+        self.assertFalse(self.admits_stranger(member))
+
+    def test_one_run_with_open_admits_strangers_for_good(self) -> None:
+        self.stop(self.serve(genesis=True, open=True))
+        self.assertTrue(self.admits_stranger(self.serve(genesis=True)))
+
+    def test_member_inherits_the_consent_through_a_private_address_and_stores_it(self) -> None:
+        data = self.folder()
+        self.stop(self.add_member(self.serve_everywhere(open=True), data_dir=data))
+        self.assertTrue(self.admits_stranger(self.start(self.server, interface=self.server.host, data_dir=data)))
+
+    def test_earlier_member_inherits_the_consent_when_it_restarts_with_the_address(self) -> None:
+        genesis = self.serve(genesis=True, open=True)
+        member = self.start(self.server, interface=self.server.host, data_dir=self.member_data, join=[genesis.address])
+        self.net.run(5)
+        self.assertTrue(self.admits_stranger(member))
+
+    def test_member_of_a_network_without_consent_refuses_strangers(self) -> None:
+        self.assertFalse(self.admits_stranger(self.add_member(self.serve_everywhere())))
+
+    def test_newcomer_with_open_does_not_pass_it_to_the_network(self) -> None:
+        genesis = self.serve_everywhere()
+        self.add_member(genesis, open=True)
+        self.net.run(30)
+        self.assertFalse(self.admits_stranger(genesis))
+
+    def test_listener_that_states_nothing_is_open_only_if_it_admits_a_public_address(self) -> None:
+        genesis = self.serve_everywhere()
+        internals_of(genesis).shell.core.screening.needs_consent = False
+        local, far = self.add_member(genesis), self.machine(INTERNET)
+        remote = self.start(far, interface=far.host)
+        self.assertTrue(self.join(remote, *genesis.address, seconds=5))
+        self.assertEqual([*map(self.admits_stranger, (local, remote))], [False, True])
+
+    def test_peer_that_is_still_joining_gets_to_know_no_stranger(self) -> None:
+        joining, far = self.serve(data_dir=None, join=[("10.9.9.9", 5050)]), self.machine(INTERNET)
+        stranger = self.start(far, interface=far.host, genesis=True, open=True, join=[joining.address])
+        self.net.run(30)
+        self.assertFalse(self.knows(joining, stranger))
 
 
 class LostKeyTests(ConsentCase):

@@ -35,6 +35,11 @@ def former_peer_ids(core: PeerCore) -> set[str]:
     return {*core.former_peers.peers}
 
 
+def lacks_consent(core: PeerCore) -> bool:
+    """Return whether the peer refuses strangers from the Internet only because the user has not opened the network."""
+    return core.consent.is_missing
+
+
 def check_may_create(core: PeerCore) -> None:
     """Raise JoinError if this peer would create a network that is open to the Internet, without the user's consent."""
     if core.consent.is_needed_to_create:

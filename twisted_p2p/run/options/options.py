@@ -96,7 +96,7 @@ class Options(usage.Options):
         ["genesis", "g", "Create (bootstrap) a network without looking for other peers."],
         ["lan", None, "Listen on the local network, not only on this machine, and discover peers there."],
         ["trust-lan", None, "With --lan and no network key: also accept unknown peers on the current LAN from now on."],
-        ["open", None, "Admit any peer: at a public address, without the former key, or as a replaced server."],
+        ["open", None, "Admit any peer: from the Internet, without the former key, or as a replaced server."],
         [
             "plaintext",
             None,
