@@ -95,6 +95,12 @@ class MappingKeeperTests(SynchronousTestCase):
             self.wire.pass_time(3 * CHECK_INTERVAL)
             self.assertEqual([*map(formatEvent, self.events)].count(OPEN_NETWORK_WARNING), expected)
 
+    def test_network_that_refuses_strangers_for_lack_of_consent_gets_no_warning(self) -> None:
+        self.create()
+        self.node.core.links.access.keys, self.node.core.consent.is_missing = (), True
+        self.wire.pass_time(3 * CHECK_INTERVAL)
+        self.assertNotIn(OPEN_NETWORK_WARNING, map(formatEvent, self.events))
+
     def test_mapping_is_requested_at_the_start_and_nothing_runs_after_stop(self) -> None:
         """The peer may be reachable only through the mapping of its previous run."""
         self.start()

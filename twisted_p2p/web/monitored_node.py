@@ -11,9 +11,9 @@ from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.address_parsing import read_host, read_port
 from twisted_p2p.net.clocks import wall_clock_of
-from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.node import Node, internals_of
 from twisted_p2p.store.datadir import folder_name
-from twisted_p2p.store.path_validation import AnyPath
+from twisted_p2p.store.path_validation import AnyPath, full_path
 from twisted_p2p.web.access_control import read_origins
 from twisted_p2p.web.admin import AdminHandlers
 from twisted_p2p.web.control_socket import ControlSocket
@@ -72,7 +72,10 @@ class MonitoredNode(Service):
                 read_origins(web_origins),
                 None if web_folder is None else read_folder(web_folder),
                 body_max=overview.body_max,
+                node=node,
             )
+            if web_token_file is not None:
+                internals_of(node).secret_files.add(full_path(web_token_file))
             overview.set_page_url(lambda: page.address + page.token_fragment)
         elif web_token_file is not None or web_folder is not None or web_origins or web_host != HOST:
             raise ValueError("The other web_ arguments require web_port.")

@@ -24,6 +24,10 @@ SocketHandler = Callable[[socket.socket, str], object]
 OPEN_TIMEOUT, _RETRY_DELAY = 30.0, 2.0
 _REPEAT_INTERVALS = {"connected": 3_600.0, "error": 10.0}
 """The seconds for which the same event is not reported again."""
+_UNGUARDED_WEB_PORT = (
+    "That port is this peer's web UI, which has no token, so every user of a machine that forwards it could control "
+    "this peer. Start the peer with --web-token-file FILE (in Python: token_file)."
+)
 
 
 class Forwarder:
@@ -124,6 +128,8 @@ class ServedTunnel(Forwarder):
     def __init__(self, manager: TunnelManager, name: str, target: int | str | SocketHandler, allow: Allow) -> None:
         super().__init__(manager, name)
         self._target = target if callable(target) else read_local_address(target)
+        if not callable(self._target) and manager.is_owner_port(*self._target):
+            raise CannotListen(_UNGUARDED_WEB_PORT)
         manager.serve(self, read_allow(allow), lambda channel: self._open(self._accept(channel)))
 
     async def _accept(self, channel: TunnelChannel) -> None:
@@ -135,7 +141,7 @@ class ServedTunnel(Forwarder):
                 self._join(splice, channel)
                 self._target(sock, channel.trunk.peer)
             else:
-                self._join(await self._manager.sockets.connect(*self._target, is_small), channel)
+                self._join(await self._connect(*self._target, is_small), channel)
             reason = None
         except (P2PError, RuntimeError) as error:  # RuntimeError: no thread can start, or the event loop has ended
             reason = Reset.NO_TARGET if isinstance(error, TargetUnreachable) else Reset.BUSY
@@ -143,6 +149,14 @@ class ServedTunnel(Forwarder):
         finally:
             if reason is not None:
                 channel.abort(reason)
+
+    async def _connect(self, host: str, port: int, is_small: bool) -> Splice:
+        splice = await self._manager.sockets.connect(host, port, is_small)
+        # The web port may have opened after the tunnel, or a host name may lead to it.
+        if self._manager.is_owner_port(splice.transport.getPeer().host, port):
+            splice.abort(Reset.PROGRAM)
+            raise TargetUnreachable(_UNGUARDED_WEB_PORT)
+        return splice
 
 
 class ForwardedPort(Forwarder):

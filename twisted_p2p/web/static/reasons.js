@@ -12,7 +12,7 @@ const CAUSES = {
   "log-failed": ["unable to write to the log", "The peer is paused until its disk works again."],
   "archive-stuck": ["unable to write to the archive's database", "Restore the database before the log fills up."],
   "folder-paused": ["not publishing the changes to a folder", "Run p2p doctor there to see the cause."],
-  "folder-incomplete": ["unable to publish all of a folder", "Run p2p doctor there to see the paths."],
+  "folder-incomplete": ["missing part of a shared folder", "Run p2p doctor there to see the paths."],
   "folder-stale": ["without a current copy of a followed folder", "Run p2p doctor there to see the cause."],
   "app-failed": ["running without a working application", "Run p2p status there to see the cause."],
   busy: ["overloaded", "Another program is using the CPU there, or a callback is slow."],
