@@ -23,6 +23,10 @@ class PrivateGroupOptionTests(SynchronousTestCase):
         file.write_text('data-dir = "data"\ngroup = ["chat", "staff:private"]\n', encoding="utf-8")
         self.assertEqual(self.groups("--config", str(file)), {"chat": {}, "staff": {"private": True}})
 
+    def test_group_is_declared_public_or_private_but_not_both(self) -> None:
+        self.assertEqual(self.groups("--ephemeral", "--group", "staff:public"), {"staff": {"public": True}})
+        self.assertRaises(usage.UsageError, self.groups, "--group", "staff:public", "--group", "staff:private")
+
     def test_mistyped_kind_and_missing_data_directory_are_refused(self) -> None:
         for text, cause in (("staff:privat", "NAME:private"), ("staff:private", "--data-dir")):
             error = self.assertRaises(usage.UsageError, self.groups, "--ephemeral", "--group", text)

@@ -122,7 +122,11 @@ def declare_group(commands: Subcommands) -> None:
         help="join or create a group, also at every later start; leave one; or list them",
     )
     named = group_parser.add_argument(
-        "name", nargs="?", type=require_value, metavar="NAME", help="the name of the group"
+        "name",
+        nargs="?",
+        type=require_value,
+        metavar="NAME",
+        help="the name of the group; NAME:public creates it even if the name is private",
     )
     complete_with(named, commands.completers.groups)
     kind = group_parser.add_mutually_exclusive_group()

@@ -47,7 +47,7 @@ def test_no_file_or_folder_passes_between_a_private_group_and_a_namesake(tmp_pat
         with ann.group("staff", private=True) as founder:
             founder.join_network(timeout=DEADLINE)
         time.sleep(3)  # until the founder's record no longer advertises the group
-        public, private = cat.group("staff"), ann.group("staff")
+        public, private = cat.group("staff:public"), ann.group("staff")
         offers = {}
         for name, group in (("public", public), ("private", private)):
             group.join_network(timeout=DEADLINE)

@@ -93,7 +93,7 @@ def test_web_page_of_the_guide_is_listed_and_outlasts_restarts_of_both_peers(pee
     server.stop(signal.SIGINT)
     assert (stream.wait_end(), "has closed the tunnel" in stream.stderr) == (1, True), stream.output
     laptop.fails(f"connect {home.id} web", 1, "offers no tunnel named web")
-    home.p2p(f"serve ui {ui} --allow {laptop.id}").wait_output("this peer's web UI")
+    home.p2p(f"serve ui {ui} --allow {laptop.id}").wait_output("--web-token-file")
 
 
 def test_interrupt_that_also_ends_the_input_is_a_reset(peers):

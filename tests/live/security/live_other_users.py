@@ -14,7 +14,7 @@ from tests.live.manual.reader import Machine
 from tests.live.netlab import Lab, available
 from tests.live.processes import Peers, Process, wait_until
 
-LOGIN_USER, SERVICE_USER = 4242, 61200
+LOGIN_USER, SERVICE_USER, CONTAINER_USER = 4242, 61200, 10001
 LISTENER = """
 import os, socket
 os.setuid({uid})
@@ -35,6 +35,26 @@ with Network(genesis=True) as peer:
     except Exception as error:
         print(error, flush=True)
     sys.stdin.read()
+"""
+TUNNEL = """
+from twisted_p2p import CannotListen, Network, P2PError
+
+with Network(genesis=True) as server, Network() as client:
+    client.join_network(*server.address)
+    server.serve_tunnel("early", 8080, allow=[client.id])
+    server.open_page(8080)
+    server.open_page(8081, token_file="access")
+    server.serve_tunnel("guarded", 8081, allow=[client.id])
+    try:
+        server.serve_tunnel("late", 8080, allow=[client.id])
+    except CannotListen as error:
+        print(error)
+    for name in "early", "guarded":
+        try:
+            client.open_tunnel(server.id, name).close()
+        except P2PError:
+            print(name, "is refused")
+print("done", flush=True)
 """
 TOKEN = "0123456789abcdef"
 
@@ -78,8 +98,9 @@ def test_default_address_of_another_login_user_is_not_dialled(machine: Machine) 
     assert "dialled" not in listener.output
 
 
-def test_default_address_of_a_service_is_dialled(machine: Machine) -> None:
-    listener = started(machine.start_program(LISTENER.format(uid=SERVICE_USER)), "listening")
+@pytest.mark.parametrize("uid", [SERVICE_USER, CONTAINER_USER])
+def test_default_address_of_a_service_is_dialled(machine: Machine, uid: int) -> None:
+    listener = started(machine.start_program(LISTENER.format(uid=uid)), "listening")
     machine.start("p2p run --ephemeral")
     listener.wait_output("dialled")
 
@@ -93,3 +114,20 @@ def test_events_file_and_archive_are_private_and_the_key_files_are_not_shared(ma
     machine.run("p2p group join team --data-dir data")
     for group in "", "--group team":
         started(machine.start(f"p2p share site --data-dir data {group}"), "k, t may hold secrets")
+
+
+def test_tunnel_serves_the_peers_web_port_only_if_that_has_a_token(machine: Machine) -> None:
+    machine.run(f"umask 077; echo {TOKEN} > access")
+    output = started(machine.start_program(TUNNEL), "done").stdout
+    assert "--web-token-file" in output and "early is refused" in output and "guarded is refused" not in output
+
+
+def test_command_shares_a_key_and_a_configuration_with_an_invitation_only_on_purpose(machine: Machine) -> None:
+    machine.run(f"umask 077; echo {TOKEN * 4} > network.key")
+    started(machine.start("p2p run --genesis --data-dir ann --network-key-file network.key"))
+    machine.run("umask 077; echo \"join = '$(p2p invite --data-dir ann)'\" > settings")
+    started(machine.start("p2p run --config settings --data-dir bob"))
+    for name in "network.key", "settings":
+        started(machine.start(f"p2p share {name} --data-dir bob"), f"{name} may hold secrets")
+        machine.run(f"p2p share {name} --exclude '!{name}' --data-dir bob")
+    started(machine.start("p2p share --once network.key"), "p2p fetch p2p:")

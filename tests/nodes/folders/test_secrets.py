@@ -11,9 +11,13 @@ from tests.logs import logged, texts
 from tests.nodes.folders.test_sharing import FolderCase
 from tests.nodes.folders.trees import read_files, write_tree
 from twisted_p2p import FileError
+from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.web.folder_routes import check_folders
+from twisted_p2p.web.monitor.overview import NodeOverview
 
 SECRETS = {".env": b"1", "sub/.env.local": b"2", ".git/config": b"3", "sub/.ssh/id": b"4", "founder.key": b"5"}
+INVITATION = Invitation([("10.0.0.1", 5050)], key=bytes(32)).line()
 
 
 class SecretTests(FolderCase):
@@ -96,3 +100,66 @@ class SecretTests(FolderCase):
         write_tree(self.source, {".env": b"1"})
         self.share(exclude=["!.env"])
         self.assertIn(".env may hold", self.refusal(exclude=[]))
+
+    def test_invitations_are_secrets_by_their_content(self) -> None:
+        secrets = {"a.invitation": INVITATION.encode("utf-16"), "invite.txt": INVITATION.encode()}
+        secrets["peer.toml"] = f'# p2p:about\njoin = "{INVITATION}"'.encode()
+        keyless = Invitation([("10.0.0.1", 5050)]).line().encode()
+        harmless = {"party.invitation": b"Come!", "open.toml": keyless, "pyproject.toml": b"", "invitation/a": b""}
+        write_tree(self.source, secrets | harmless)
+        self.assertEqual(self.published() & {*secrets, *harmless}, {*harmless})
+        self.fetch(self.share(exclude=self.choices()[1]))
+        self.assert_equal_trees()
+
+    def test_folder_that_is_itself_a_secret_needs_its_pattern(self) -> None:
+        self.source = self.source.rename(self.root / ".ssh")
+        self.assertRegex(self.refusal(), "--exclude .?!.ssh")
+        self.assertIn(".ssh may hold secrets", self.share(dry_run=True)["warnings"][0])
+        self.assertNotIn("warnings", self.share(exclude=["!.ssh"]))
+
+    def test_single_secret_file_needs_its_pattern(self) -> None:
+        files = dict.fromkeys(("network.key", ".env", ".ssh/id", "peer/key", "token"), b"1")
+        write_tree(self.root, files | {"a.toml": INVITATION.encode(), "peer/version": b"", "peer/messages.sqlite": b""})
+        internals_of(self.ann).secret_files.add(str(self.root / "token"))
+        for path in (*files, "a.toml"):
+            self.source = self.root / path
+            self.assertIn(f"!{self.source.name}", self.refusal())
+            self.refusal(exclude=["!other"])
+            self.assertIn("file", self.share(exclude=[f"!{self.source.name}"]))
+
+    def test_public_key_and_an_applications_file_in_a_data_directory_are_no_secrets(self) -> None:
+        write_tree(
+            self.root, dict.fromkeys((".ssh/id.pub", "d/key", "d/version", "d/messages.sqlite", "d/report"), b"")
+        )
+        for path in ".ssh/id.pub", "d/report":
+            self.assertIn("file", self.network.result(self.ann.share(self.root / path)))
+
+    def test_withheld_secret_is_a_problem_at_both_ends_until_the_user_has_chosen(self) -> None:
+        overviews = {node: NodeOverview(node, self.network.world.seconds) for node in (self.ann, self.bob)}
+        for overview in overviews.values():
+            overview.start()
+
+        def problems() -> list[tuple[list[str], list[bool]]]:
+            self.network.advance(15)
+            return [
+                ([each["code"] for each in overview.status()["warnings"]], [each["ok"] for each in check_folders(node)])
+                for node, overview in overviews.items()
+            ]
+
+        self.share(watch=True)
+        write_tree(self.source, {"new/.git/HEAD": b"1"})
+        self.network.advance(10)
+        self.fetch()
+        self.assertEqual(problems(), [(["folder-incomplete"], [False])] * 2)
+        self.assertRegex(check_folders(self.ann)[0]["do"], "--exclude .?!.git")
+        self.share(exclude=[".git"])
+        self.fetch()
+        self.assertEqual(problems(), [([], [True])] * 2)
+
+    def test_partial_copy_reports_only_the_withheld_secrets_that_it_selects(self) -> None:
+        self.share(watch=True)
+        write_tree(self.source, {"sub/.env": b"1"})
+        self.network.advance(10)
+        for pattern, is_ok in ("a.txt", True), ("sub", False):
+            self.fetch(only=[pattern])
+            self.assertEqual([each["ok"] for each in check_folders(self.bob)], [is_ok])

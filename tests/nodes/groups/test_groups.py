@@ -134,7 +134,7 @@ class GroupTests(GroupTestCase):
         """The namesake's record enters the directory with the handshake, before the namesake refuses the link."""
         self.network.result(self.join(self.ann, private=True).stopService())
         self.network.advance(3)
-        public = [self.join(self.bob), self.join(self.cat)]
+        public = [self.join(self.bob, "video:public"), self.join(self.cat)]
         private = self.join(self.ann)
         self.network.advance(60)
         self.assertEqual([[*group.info.unreachable] for group in public], [[self.ann.id]] * 2)

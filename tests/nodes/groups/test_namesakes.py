@@ -34,7 +34,7 @@ class PublicNamesakeTests(NamesakeCase):
     def setUp(self) -> None:
         super().setUp()
         self.leave(self.join(self.ann, private=True))
-        self.outsider = self.join(self.cat)
+        self.outsider = self.join(self.cat, "video:public")
 
     def test_member_of_the_namesake_cannot_use_an_invitation(self) -> None:
         member, founder = self.join(self.bob), self.join(self.ann)
@@ -148,7 +148,7 @@ class EvidenceTests(NamesakeCase):
         self.leave(self.founder)
         old = self.network._peers[self.ann].groups.pop("video").roster
         ann = self.move(self.ann)
-        outsider = self.join(self.cat)
+        outsider = self.join(self.cat, "video:public")
         self.leave(self.join(ann))
         self.restore_key(ann, old)
         founder, expelled = self.join(ann), self.join(self.bob)

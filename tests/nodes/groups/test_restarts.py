@@ -193,7 +193,7 @@ class NamesakeTests(GroupTestCase):
 
     def test_members_resume_beside_a_public_group(self) -> None:
         self.leave(self.member, self.founder)
-        self.assert_members_resume(self.join(self.cat), self.ann, self.bob)
+        self.assert_members_resume(self.join(self.cat, "video:public"), self.ann, self.bob)
 
     def test_restarted_members_resume_and_report_an_expelled_creator(self) -> None:
         self.leave(self.join(self.cat, line=self.founder.invite(name="cat")))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.link_state import Address, Link, LinkPurpose
+from twisted_p2p.core.overlay.private_names import hash_of
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.errors import JoinError
 
@@ -33,6 +34,11 @@ def is_returning(core: PeerCore) -> bool:
 def former_peer_ids(core: PeerCore) -> set[str]:
     """Return the peers that the directory has dropped, and whose addresses are kept."""
     return {*core.former_peers.peers}
+
+
+def is_private_name(core: PeerCore, name: str) -> bool:
+    """Return whether the network has had a private group of this name, as far as this peer knows."""
+    return hash_of(name) in core.private_names.hashes
 
 
 def lacks_consent(core: PeerCore) -> bool:

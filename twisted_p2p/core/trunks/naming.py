@@ -26,6 +26,12 @@ def read_group_name(name: object) -> str:
     return name
 
 
+def split_public(text: object) -> tuple[str, bool]:
+    """Return the valid name in NAME or NAME:public, and whether it has that suffix. Raises TypeError or ValueError."""
+    name = read_group_name(text.removesuffix(":public") if isinstance(text, str) else text)
+    return name, name != text
+
+
 def network_of(name: str) -> str:
     """Return the network name of a group. All signatures cover it, so none is valid in another group."""
     return GROUP_NETWORK_PREFIX + name

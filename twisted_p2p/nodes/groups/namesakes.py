@@ -5,12 +5,16 @@ Both have one network name, so each accepts the other's signatures. The handshak
 
 No message, dictionary write, file or metadata passes between the two. Members resume their group after an absence of
 any length, and list the namesake's peers in `unreachable`. A peer that has met members of a namesake, or has broadcast
-in one, refuses an invitation.
+in one, refuses an invitation until that data is set aside. `p2p group join` does so itself for a public namesake.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
+import shutil
+from collections.abc import Iterator
+from itertools import count
 from pathlib import Path
 
 import attrs
@@ -78,16 +82,40 @@ def has_foreign_writes(shell: IPeerShell) -> bool:
     return any(writer != shell.peer for rows in batches for _, _, _, writer, _ in rows)
 
 
-def check_invitation(shell: IPeerShell, invitation: Invitation) -> None:
-    """Raise JoinError if an invitation would take this peer's data from a private group to a namesake, or back."""
+def has_other_data(shell: IPeerShell, invitation: Invitation) -> bool:
+    """Return whether this peer has the data of another group than that of an invitation."""
     core = shell.core
     if founder := queries.roster_of(core).enforced_founder:
-        is_namesake = invitation.founder not in (founder, b"") and _has_been_member(core)
-    else:
-        is_unrelated = bool(invitation.list_version) and not _is_same_group(core, invitation)
-        is_namesake = is_unrelated and (has_group_data(core) or has_foreign_writes(shell))
-    if is_namesake:
-        raise JoinError(_OTHER_GROUP.format(name=group_of(core.network)))
+        return invitation.founder not in (founder, b"") and _has_been_member(core)
+    is_unrelated = bool(invitation.list_version) and not _is_same_group(core, invitation)
+    return is_unrelated and (has_group_data(core) or has_foreign_writes(shell))
+
+
+def check_invitation(shell: IPeerShell, invitation: Invitation) -> None:
+    """Raise JoinError if an invitation would take this peer's data from a private group to a namesake, or back."""
+    if has_other_data(shell, invitation):
+        raise JoinError(_OTHER_GROUP.format(name=group_of(shell.core.network)))
+
+
+@contextlib.contextmanager
+def setting_aside(directory: Path, marker: Path) -> Iterator[Path]:
+    """Rename the directory of a stopped public group, and yield its new path. Raises DataDirError.
+
+    If the block fails, it must have stopped the group that it has opened. The public one then gets its place back.
+    """
+    names = (directory.with_name(f"{directory.name}.public-{number}") for number in count(1))
+    kept = next(each for each in names if not os.path.lexists(each))
+    with data_dir_errors(directory):
+        os.rename(directory, kept)
+    try:
+        yield kept
+    except Exception:
+        with data_dir_errors(directory):
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(directory)
+            marker.unlink(missing_ok=True)
+            os.rename(kept, directory)
+        raise
 
 
 def _is_same_group(core: PeerCore, invitation: Invitation) -> bool:

@@ -242,7 +242,7 @@ class Options(usage.Options):
         self["about"] = {}
         self["invitation"] = None
         self["web-origin"] = []
-        self["group"] = {}  # for each name, further arguments for `Node.group`
+        self["group"] = {}  # for each name, further arguments for `Node.group`, or "public"
         self.warnings: list[str] = []
         """Describes options that are accepted, but may not do what the user expects."""
         self.resumes_member = False
@@ -288,16 +288,18 @@ class Options(usage.Options):
             self["web-origin"].append(read_origin(text))
 
     def opt_group(self, text: str) -> None:
-        """NAME of a group to join or create. With NAME:private, the peer waits for an invitation. May be repeated."""
+        """NAME of a group to join or create, or NAME:private to wait for an invitation, or NAME:public. Repeatable."""
         from twisted_p2p.core.trunks.naming import read_group_name  # imported lazily: many peers have no group
 
         name, colon, kind = text.partition(":")
         with as_usage_error("--group"):
             arguments = self["group"].setdefault(read_group_name(name), {})
-            if colon and kind != "private":
-                raise ValueError(f"{sanitise_text(text)!r} is neither NAME nor NAME:private.")
+            if colon and kind not in ("private", "public"):
+                raise ValueError(f"{sanitise_text(text)!r} is not NAME, NAME:private or NAME:public.")
+            if colon and arguments.keys() - {kind}:
+                raise ValueError(f"The group {name} cannot be both private and public.")
         if colon:
-            arguments["private"] = True
+            arguments[kind] = True
 
     def opt_about(self, text: str) -> None:
         """NAME=TEXT metadata visible to all peers; nick=ann sets the nickname. May be repeated."""
