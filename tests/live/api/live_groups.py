@@ -152,7 +152,7 @@ def test_group_that_was_private_never_becomes_public_or_gets_a_second_founder(tm
                 staff.join_network(timeout=DEADLINE)
 
         (tmp_path / "private-groups/staff").unlink()
-        ann.group("staff").join_network(timeout=DEADLINE)
+        ann.group("staff:public").join_network(timeout=DEADLINE)
         assert [(each.state, each.private) for each in ann.groups] == [("joined", False)]
 
 

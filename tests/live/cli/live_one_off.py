@@ -68,7 +68,8 @@ def test_interrupted_folder_resumes_through_a_forwarded_port_and_gets_a_safe_nam
     source, inbox = tmp_path / ".ssh", tmp_path / "inbox"
     write_tree(source, {"sub/note": b"text", "film": os.urandom(60_000_000)})
     lab.forward(1)
-    sender = p2p(lab.lans[1][0], "share", "--once", source, "--port", f"{PORT}", "--advertise", lab.router(1))
+    options = "--exclude", "!.ssh", "--port", f"{PORT}", "--advertise", lab.router(1)
+    sender = p2p(lab.lans[1][0], "share", "--once", source, *options)
     command = lab.lans[0][0], "fetch", invitation_of(sender), f"{inbox}/", "--json"
     stall = "add rule ip p2p passing quota over 30 mbytes drop"
     subprocess.run([*lab.on_router(0), "nft", stall], check=True)
