@@ -47,7 +47,7 @@ def test_no_file_or_folder_passes_between_a_private_group_and_a_namesake(tmp_pat
         with ann.group("staff", private=True) as founder:
             founder.join_network(timeout=DEADLINE)
         time.sleep(3)  # until the founder's record no longer advertises the group
-        public, private = cat.group("staff"), ann.group("staff")
+        public, private = cat.group("staff:public"), ann.group("staff")
         offers = {}
         for name, group in (("public", public), ("private", private)):
             group.join_network(timeout=DEADLINE)
@@ -152,7 +152,7 @@ def test_group_that_was_private_never_becomes_public_or_gets_a_second_founder(tm
                 staff.join_network(timeout=DEADLINE)
 
         (tmp_path / "private-groups/staff").unlink()
-        ann.group("staff").join_network(timeout=DEADLINE)
+        ann.group("staff:public").join_network(timeout=DEADLINE)
         assert [(each.state, each.private) for each in ann.groups] == [("joined", False)]
 
 
