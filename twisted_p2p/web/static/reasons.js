@@ -28,6 +28,8 @@ const CAUSES = {
   "dictionary-dropped": ["dropping dictionaries that it has not opened", "Run p2p status there to see which."],
   "sender-awaited": ["waiting for a departed sender", "No live peer has some of its messages."],
   "unsent-dropped": ["dropping unsent messages", "Its log was full while no other peer had them. Raise --retention."],
+  "consumer-stalled": ["running a consumer that makes no progress", "Run p2p status there to see which."],
+  "consumer-unopened": ["leaving messages for a consumer that is not open", "Run p2p status there to see which."],
   "send-stalled": ["waiting for the recipient of a direct message", "Run p2p doctor there to see which peer."],
   "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "not-mapped": ["unable to map a port on the router", "Run p2p doctor there to see the cause."],
