@@ -52,6 +52,13 @@ TRANSFERS = """
     TrafficMeter.sent TrafficMeter.received TrafficMeter.uploads TrafficMeter.downloads TrafficMeter.history
     RestartState.revisions PeerDirectory._subscribers
 """
+POSITIONS = """
+    Resumptions._claims Resumptions._new Resumptions._released PositionDirectory._known PositionDirectory._equal
+    _EqualPositions.open PatternIndex._children PatternIndex._values ConsumerRecords.by_key MemoryPositions._chunks
+    PositionTable._slots PositionTable._free PositionTable._numbers PositionTable._positions
+    FirstCursors._seen FirstCursors._by_topic FirstCursors._by_prefix
+"""
+"""A closed subscription keeps its position for the next one, and a run remembers where its topics begin."""
 DEPARTED_PEERS = """
     Membership.entries Membership._departed MemoryLog._peers Screening._met PenaltyTracker._former_links
     DialTracker._backoffs FadeTolerance._least_rtts Shortfalls._notes _Note.positions TokenBuckets._full_at
@@ -90,7 +97,7 @@ class StateEndsTests(SynchronousTestCase):
             sent = self.network.result(self.ann.broadcast("x" * size, "t"))
         self.assertEqual(self.finish(self.ann.who_has(sent), self.cid.when_caught_up()), 2)
         subscription.close()
-        self.assert_ended(STREAMS, PULLED_STREAMS, REQUESTS)
+        self.assert_ended(STREAMS, PULLED_STREAMS, REQUESTS, POSITIONS)
 
     def test_requests_that_succeed_fail_time_out_or_are_cancelled(self):
         handlers = {"ok": lambda _: "x" * 50_000, "silent": lambda _: Deferred(), "items": lambda _: iter(range(99))}

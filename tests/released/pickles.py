@@ -28,6 +28,7 @@ def samples() -> dict[str, Any]:
         p2p.FolderResult(path="path", folder="folder", name="name", publisher=PEER, version=1, written=["file"]),
         p2p.Fork(PEER, 1, 2, b"kept", b"other"),
         p2p.Gap(PEER, 1, 2, 3, 4, reason="lost"),
+        p2p.ConsumerInfo("name", ("topic",), "function", True, False, 1, True, 2, 3.0, 4, True),
         p2p.GroupInfo("name", "joined", True, False, 2, {PEER: "reason"}, "path"),
         p2p.History(age=1.5, count=2),
         p2p.HistoryProgress(1, 2),

@@ -25,6 +25,7 @@ TABS = {
     "shared": "kitchen",
     "groups": "chess",
     "tunnels": "intranet",
+    "consumers": "<b>readings</b> (sensors.*)",
 }
 """A text that each panel shows once it has loaded."""
 CUT_OFF = """[...document.querySelectorAll("html, header, #needs, nav, [role=tabpanel], #scroller, .lost #summary")]
@@ -42,7 +43,9 @@ def test_no_tab_overlaps_or_cuts_off_text_at_any_size(peers: Peers, tmp_path: Pa
     (tmp_path / "peer.toml").write_text(
         f'[[forward]]\npeer = "{"ab" * 32}"\nname = "intranet-dashboard"\nlisten = {free_port()}\n'
     )
-    peer = peers.genesis("--config", "peer.toml", "--data-dir", "ann", "--web", "0", "--about", "nick=ann")
+    (tmp_path / "app.py").write_text("def setup(node): node.subscribe('sensors.*', id, name='<b>readings</b>')")
+    options = "--config", "peer.toml", "--app", "app.py:setup", "--data-dir", "ann"
+    peer = peers.genesis(*options, "--web", "0", "--about", "nick=ann")
     victim = peers.peer("--about", "nick=victim", join=peer)
     peer.wait("joined", peer=victim.peer)
     with Browser(tmp_path) as browser:

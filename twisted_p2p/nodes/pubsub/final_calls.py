@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from twisted.internet.defer import Deferred, succeed
+from twisted.internet.defer import Deferred
 
 from twisted_p2p.nodes.pubsub.consumer import calling_consumer
 from twisted_p2p.nodes.pubsub.hub import SubscriptionHub
@@ -36,11 +36,11 @@ class FinalCalls:
                 hub.detach(hub.log)
             self._check()
 
-    def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires once the calls have finished, or the time is up."""
+    def wait(self) -> Deferred[None] | None:
+        """Return a Deferred that fires once the calls have finished, or the time is up; None if that is so."""
         if (caller := calling_consumer.get()) is not None:
             self._running.pop(caller, None)
-        return self._waiters.wait() if self._is_waiting else succeed(None)
+        return self._waiters.wait() if self._is_waiting else None
 
     def _check(self) -> None:
         is_running = any(each.latest == cursor for each, cursor in self._running.items())

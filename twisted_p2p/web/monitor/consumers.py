@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
 from twisted_p2p.nodes.pubsub.consumer_status import STALL_ADVICE, UNOPENED_ADVICE, ConsumerInfo, describe_stall
-
-if TYPE_CHECKING:
-    from twisted_p2p.web.monitor.warnings import Finding
 
 MAX_LISTED = 100
 MAX_LISTED_TOPICS = 20
@@ -24,7 +21,7 @@ def list_consumers(consumers: Sequence[ConsumerInfo]) -> list[dict[str, Any]]:
     return [attrs.asdict(each) | {"topics": [*each.topics[:MAX_LISTED_TOPICS]]} for each in ordered[:MAX_LISTED]]
 
 
-def warn_of_consumers(consumers: Sequence[ConsumerInfo]) -> Iterator[Finding]:
+def warn_of_consumers(consumers: Sequence[ConsumerInfo]) -> Iterator[tuple[str, str, str]]:
     """Yield one warning for the open consumers that are stalled, and one for the named ones that are not open."""
     for code, is_open, advice in (
         ("consumer-stalled", True, STALL_ADVICE),

@@ -1,12 +1,10 @@
 """The marks on a batch of which only a part may have been handled in an earlier run."""
 
-from types import SimpleNamespace
-
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fakenode import message
-from twisted_p2p.nodes.pubsub.callback_positions import CallbackProgress
+from twisted_p2p.nodes.pubsub.claims import PositionClaim
 from twisted_p2p.store.delivery_positions import _DOUBT_TIME, DeliveryPosition
 
 
@@ -15,10 +13,8 @@ class BatchMarkTests(SynchronousTestCase):
         self.position = DeliveryPosition.in_memory(0)
 
     def marks(self, *times):
-        shared = SimpleNamespace(is_frozen=False, running=None, finish_running=bool)
-        progress = CallbackProgress(shared, SimpleNamespace(position=self.position))
         batch = [msgspec.structs.replace(message(0), cursor=cursor, time=time) for cursor, time in enumerate(times, 1)]
-        return [each.repeated for each in progress.begin(batch)]
+        return [each.repeated for each in PositionClaim(None, self.position, 0).begin_batch(batch)]
 
     def test_batch_of_new_messages_has_no_mark(self):
         self.assertEqual(self.marks(10, 20), [False, False])
