@@ -136,6 +136,23 @@ class UnfinishedWorkTests(ResumptionCase):
         self.assertEqual(self.next_run(), ["0 again", 1])
         running.cancel()
 
+    def test_exception_that_ends_a_loop_before_the_stop_leaves_the_message_unfinished(self):
+        async def loop():
+            async for _ in jobs:
+                raise ValueError
+
+        jobs = self.restart([0, 1]).subscribe("a")
+        running = Deferred.fromCoroutine(loop())
+        self.results()
+        self.failureResultOf(running, ValueError)
+        self.assertEqual(self.next_run(), ["0 again", 1])
+
+    def test_message_whose_call_a_close_prevents_stays_unfinished(self):
+        self.restart([0, 1])
+        jobs = self.bob.subscribe("a", self.record)
+        self.patch(jobs._consumer, "_convert", lambda item: jobs.close() or item.unpack())
+        self.assertEqual((self.results(), self.next_run()), ([], ["0 again", 1]))
+
     def test_only_an_exit_with_an_error_leaves_the_message_unfinished(self):
         for code, expected in (1, ["0 again", 1]), ("fatal", ["0 again", 1]), (0, [1]), (None, [1]):
             self.setUp()

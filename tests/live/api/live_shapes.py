@@ -98,6 +98,28 @@ def test_stop_lets_a_running_coroutine_reply(tmp_path, alice, form):  # noqa: F8
     assert read() == ["job"]
 
 
+@pytest.mark.parametrize("form", ["closed subscription", "on_message"])
+def test_call_that_is_cancelled_before_the_stop_comes_again(tmp_path, alice, form):  # noqa: F811
+    async def main():
+        async def hang(job):
+            has_begun.set()
+            await asyncio.Event().wait()
+
+        has_begun = asyncio.Event()
+        async with AsyncNetwork(data_dir=tmp_path) as bob:
+            await bob.join_network(*alice.address)
+            jobs = bob.on_message(hang, TOPIC) if form == "on_message" else bob.subscribe(TOPIC, hang)
+            alice.broadcast("job", TOPIC)
+            await asyncio.wait_for(has_begun.wait(), TIMEOUT)
+            bob._AsyncNetwork__peer.current().drain.hold() if form == "on_message" else jobs.close()
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+        async with AsyncNetwork(data_dir=tmp_path) as bob:
+            assert [(each.value, each.repeated) async for each in bob.subscribe(TOPIC, timeout=0)] == [("job", True)]
+
+    asyncio.run(main())
+
+
 def test_late_subscription_skips_the_log_and_idle_callback_thread_gets_no_messages(tmp_path, alice):  # noqa: F811
     with Network(data_dir=tmp_path) as bob:
         blocks, run, queued = bob.subscribe(TOPIC, timeout=TIMEOUT), thread_of(bob), []
