@@ -153,6 +153,26 @@ class UnfinishedWorkTests(ResumptionCase):
         self.patch(jobs._consumer, "_convert", lambda item: jobs.close() or item.unpack())
         self.assertEqual((self.results(), self.next_run()), ([], ["0 again", 1]))
 
+    def test_coroutine_that_an_earlier_call_has_started_does_not_finish_the_running_one(self):
+        async def stop_later():
+            await gate
+            self.bob.stopService()
+
+        def work(job):
+            if job.value:
+                return Deferred()
+            Deferred.fromCoroutine(stop_later())
+            return None
+
+        gate = Deferred()
+        self.restart([0, 1]).subscribe("a", work)
+        self.results()
+        gate.callback(None)
+        self.network.advance(3 * DELIVER_TIMEOUT)
+        self.bob = self.network.restart(self.bob)
+        self.bob.subscribe("a", self.record)
+        self.assertEqual(self.results(), ["1 again"])
+
     def test_only_an_exit_with_an_error_leaves_the_message_unfinished(self):
         for code, expected in (1, ["0 again", 1]), ("fatal", ["0 again", 1]), (0, [1]), (None, [1]):
             self.setUp()

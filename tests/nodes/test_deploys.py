@@ -77,6 +77,14 @@ DEPLOYS = {
     "name changed and rolled back": (MARKED, [(*WIDE, "old")], [(*WIDE, "new")], [(*WIDE, "old")], [(*WIDE, "new")]),
     "name added and removed": (EXACT, [WIDE], [(*WIDE, "old")], [(*WIDE, "new")], [WIDE]),
     "named one changes and is rolled back": (EXACT, [(*BOTH, "a")], [AUDIT, (*RENAMED, "a")], [(*BOTH, "a")]),
+    "two names merged": (MARKED, [(*PUMP, "a"), (*VALVE, "b")], [(*BOTH, "a")]),
+    "two names merged and rolled back": (
+        MARKED,
+        *[[(*PUMP, "a"), (*VALVE, "b")], [(*BOTH, "a")]] * 2,
+        [(*PUMP, "a"), (*VALVE, "b")],
+    ),
+    "name split and rolled back": (MARKED, [(*BOTH, "a")], [(*PUMP, "a"), VALVE], [(*BOTH, "a")]),
+    "name and function changed twice": (MARKED, *[[(*WIDE, "old")], [(*RENAMED, "new")]] * 2),
     "named one gives up a topic": (EXACT, [(*WIDE, "a")], [(*PUMP, "a"), VALVE]),
 }
 
@@ -141,6 +149,14 @@ class SuccessionTests(ResumptionCase):
         self.restart(["new"]).subscribe("a", audit)
         self.bob.subscribe("a", self.record)
         self.assertEqual(self.results(), ["handled again", "new"])
+
+    def test_name_that_gains_the_topic_of_a_lagging_consumer_gets_its_backlog(self):
+        self.restart().subscribe("b", audit, name="x"), self.bob.subscribe("a", self.hang_at(0), name="y")
+        self.publish(0, 1)
+        self.publish("handled", topic="b")
+        self.results()
+        self.restart().subscribe(["a", "b"], self.record, name="x")
+        self.assertEqual(self.results(), ["0 again", "1 again", "handled again"])
 
     def test_consumer_of_more_topics_than_a_closed_one_gets_their_missed_messages(self):
         self.restart(["missed"])
@@ -242,6 +258,12 @@ class UndescribedPositionTests(ResumptionCase):
             self.bob.subscribe("a", audit)
         self.bob.subscribe("a", self.record), self.bob.subscribe("*", self.record)
         self.assertEqual(sorted(self.results()), ["1 again", "1 again", "2 again", "2 again"])
+
+    def test_consumer_that_only_resembles_a_position_gets_earlier_messages_with_the_mark(self):
+        self.results()
+        self.publish("handled", topic="a.other")
+        self.restart().subscribe("a.other", self.record)
+        self.assertEqual(self.results(), ["handled again"])
 
 
 class DowngradeTests(ResumptionCase):

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 
 from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.pubsub.consumer import calling_consumer
@@ -43,11 +44,20 @@ class CallbackDrain:
         self._stoppers: set[object] = set()
         """The queues whose callback is stopping the peer, and so cannot be waited for."""
         self.began: float | None = None
-        self.waited, self.is_over = 0.0, False
+        self.waited, self._until = 0.0, inf
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the wait has ended, or must end now."""
+        return time.monotonic() >= self._until
+
+    def limit(self, timeout: float) -> None:
+        """End the wait after at most `timeout` seconds, even if it has not begun yet."""
+        self._until = min(self._until, time.monotonic() + timeout)
 
     def add_stopper(self, is_event_callback: bool) -> None:
         """Record that the caller is stopping the peer."""
-        self._stoppers.add(_SHARED_QUEUE if is_event_callback else calling_consumer.get())
+        self._stoppers.add(_SHARED_QUEUE if is_event_callback else calling_consumer())
 
     def hold(self) -> None:
         """Let the consumers that resume begin no further call."""
@@ -89,7 +99,8 @@ def drain_callbacks(drains: Sequence[tuple[CallbackDrain, Callable[[], bool]]], 
         for drain, _ in drains:
             drain.hold()
     for drain, _ in drains:
-        drain.waited, drain.is_over = time.monotonic() - began, True
+        drain.waited = time.monotonic() - began
+        drain.limit(0)
 
 
 def time_left(timeout: float, waited: float) -> float:

@@ -1,6 +1,7 @@
 """Interrupts workers of many shapes in their backlog. `live_endings.py` has every ending for each kind of consumer."""
 
 import asyncio
+import contextlib
 import sys
 import threading
 
@@ -118,6 +119,38 @@ def test_call_that_is_cancelled_before_the_stop_comes_again(tmp_path, alice, for
             assert [(each.value, each.repeated) async for each in bob.subscribe(TOPIC, timeout=0)] == [("job", True)]
 
     asyncio.run(main())
+
+
+def test_job_that_a_timeout_around_its_loop_cancels_comes_again(tmp_path, alice):  # noqa: F811
+    async def main():
+        async with AsyncNetwork(data_dir=tmp_path) as bob, bob.subscribe(TOPIC) as jobs:
+            await bob.join_network(*alice.address)
+            alice.broadcast("job", TOPIC)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(TIMEOUT) as limit:
+                    async for _ in jobs:
+                        limit.reschedule(0)
+                        await asyncio.Event().wait()
+        async with AsyncNetwork(data_dir=tmp_path) as bob:
+            assert [(each.value, each.repeated) async for each in bob.subscribe(TOPIC, timeout=0)] == [("job", True)]
+
+    asyncio.run(main())
+
+
+def test_timeout_of_a_stop_ends_a_callback_that_waits_for_the_peer(alice):  # noqa: F811
+    def ask(_):
+        has_begun.set()
+        answers.append([*bob.subscribe("answers")])
+
+    has_begun, answers = threading.Event(), []
+    with Network() as bob:
+        bob.subscribe(TOPIC, ask)
+        bob.join_network(*alice.address)
+        alice.broadcast("job", TOPIC)
+        assert has_begun.wait(TIMEOUT)
+        run = thread_of(bob)
+        bob.stop(timeout=0)
+    assert (answers, run.drain.began) == ([[]], None)
 
 
 def test_late_subscription_skips_the_log_and_idle_callback_thread_gets_no_messages(tmp_path, alice):  # noqa: F811

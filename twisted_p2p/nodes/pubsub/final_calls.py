@@ -27,7 +27,7 @@ class FinalCalls:
         self._clock, self._is_hurried = clock, is_hurried
         self._until = clock.seconds() + DELIVER_TIMEOUT
         consumers = [each for hub in hubs for each in (*hub.with_callbacks(), *hub.closed_but_calling())]
-        caller = calling_consumer.get()
+        caller = calling_consumer()
         self._running = {each: each.latest for each in consumers if each.is_calling and each is not caller}
         self._waiters, self._is_waiting = Waiters(), False
         if self._running:
@@ -38,7 +38,7 @@ class FinalCalls:
 
     def wait(self) -> Deferred[None] | None:
         """Return a Deferred that fires once the calls have finished, or the time is up; None if that is so."""
-        if (caller := calling_consumer.get()) is not None:
+        if (caller := calling_consumer()) is not None:
             self._running.pop(caller, None)
         return self._waiters.wait() if self._is_waiting else None
 
