@@ -4,6 +4,8 @@ import pytest
 
 from tests.growth.meters import count_calls, retained_bytes
 from tests.growth.visits import QUIET_TIME, VISITS, Site
+from twisted_p2p.nodes.pubsub import first_cursors, resumption
+from twisted_p2p.store import consumer_records
 
 COUNT = 40
 MAX_BYTES = 100
@@ -39,7 +41,11 @@ KEPT = {
 @pytest.mark.parametrize(
     "name", [*sorted(QUICK), *(pytest.param(name, marks=pytest.mark.nightly) for name in VISITS if name not in QUICK)]
 )
-def test_memory_and_calls_return_after_visits(name):
+def test_memory_and_calls_return_after_visits(name, monkeypatch):
+    # The first visits must reach the limits on a run's topics and on the positions of its ended consumers.
+    monkeypatch.setattr(first_cursors, "MAX_TOPICS", COUNT // 4)
+    monkeypatch.setattr(resumption, "MAX_ENDED", COUNT // 4)
+    monkeypatch.setattr(consumer_records, "_MAX_OUTDATED_LINES", 0)
     site = Site()
 
     def send():

@@ -226,7 +226,7 @@ def special_group(steps, readers, cleanup, **options):
     talk = stage.group_talk(**options)
     for driver in stage.drivers:
         peer = stage.join(driver, stage.make_peer(driver, driver.api))
-        resumes = driver is not stage.twisted and "ephemeral" not in options  # a Node's setup ends with its turn
+        resumes = "ephemeral" not in options
         talk.listeners.append(stage.listen_in_group(driver, peer, talk, readers, resumes=resumes, **options))
     talk.play([*steps, ban, end])
     return talk.judge()

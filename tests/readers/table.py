@@ -66,7 +66,7 @@ def all_messages(resumed=False, **options):
 
 
 def overflowing(name, newest, **options):
-    return Reader(name, subscribe(**options), View(newest=newest), is_read_last=True)
+    return Reader(name, subscribe(resume=False, **options), View(newest=newest), is_read_last=True)
 
 
 def after_the_large_one(items):
@@ -128,7 +128,7 @@ class Listener:
 
     Attributes:
         reference: What its log has, with which the readers are compared.
-        resumes: Whether it has a data directory, and makes its first readers during its setup.
+        resumes: Whether it has a data directory.
     """
 
     def __init__(self, name, driver, peer, readers, resumes=False):

@@ -43,7 +43,7 @@ FAILURE = "An application callback failed"
     ("setup", "prefixes"),
     [
         ("", ("", "The cursor")),
-        (BASIC, ("CRITICAL twisted_p2p callbacks.py ", "WARNING twisted_p2p reader.py The cursor")),
+        (BASIC, ("CRITICAL twisted_p2p calls.py ", "WARNING twisted_p2p reader.py The cursor")),
         (f"{BASIC}; log.PythonLoggingObserver('mine').start()", ("CRITICAL mine ", "WARNING mine ")),
         (f"{BASIC}; log.startLogging(sys.stderr)", ("20", "20")),
     ],

@@ -15,12 +15,13 @@ from tests.fakenode import threaded
 from tests.live.processes import TIMEOUT
 from twisted_p2p import AsyncNetwork, Network, NotRunning
 from twisted_p2p.nodes.stop_wait import StopRequest
+from twisted_p2p.threaded import node_thread
 
 OTHER = "ab" * 32
 WORKING = {
     **dict.fromkeys(("address", "bans", "catch_up_skipped", "connections", "data_dir", "groups", "id", "knows_all")),
     **dict.fromkeys(("network", "nodes_in_network", "peer", "peers", "port", "shared_folders")),
-    **dict.fromkeys(("members", "offline_peers"), ()),
+    **dict.fromkeys(("consumers", "members", "offline_peers"), ()),
     **dict.fromkeys(("on_change", "on_direct", "on_fork", "on_gap", "on_message", "on_messages"), (repr,)),
     **dict.fromkeys(("on_send_failure", "validate", "remove_callback"), (repr,)),
     **dict.fromkeys(("dictionary", "sign", "subscribe"), ("x",)),
@@ -35,6 +36,7 @@ REFUSED = {
     **dict.fromkeys(("ask_all", "ask_any", "ask_any_stream", "broadcast", "expel", "group"), ("x",)),
     **dict.fromkeys(("ask", "ask_stream", "send"), (OTHER, 1)),
     **dict.fromkeys(("ban", "fetch", "lift", "unshare"), (OTHER,)),
+    "delete_consumer": ("x",),
     "broadcast_all": ([1],),
     "set_upload_rate": (None,),
     **dict.fromkeys(("forward_tunnel", "open_tunnel"), (OTHER, "x")),
@@ -48,6 +50,13 @@ WAYS = {
 }
 each_way = pytest.mark.parametrize("register", WAYS.values(), ids=WAYS)
 each_class = pytest.mark.parametrize("kind", [Network, AsyncNetwork])
+
+
+@pytest.fixture(autouse=True)
+def leave_at_once(monkeypatch):
+    """Omit the wait before the peer leaves. These callbacks outlast it, and `live_shapes.py` tests it."""
+    drain = node_thread.drain_callbacks
+    monkeypatch.setattr(node_thread, "drain_callbacks", lambda drains, _: drain(drains, 0))
 
 
 async def resolve(result):
