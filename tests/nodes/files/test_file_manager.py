@@ -311,6 +311,14 @@ class RestartCase(FileTestCase):
 class RestartTests(RestartCase):
     """A node is killed, and restarts with its persisted offers."""
 
+    def test_each_of_two_equal_files_is_listed_with_its_privacy_after_a_restart(self) -> None:
+        node, paths = self.start(), [self.folder.absolute() / name for name in "ab"]
+        for path in paths:
+            path.write_bytes(b"pay")
+            path.chmod(0o600)
+        shared = [self.network.result(node.share(path)) | {"path": str(path)} for path in paths]
+        self.assertEqual(self.restart(node).shared, shared)
+
     def test_shared_and_fetched_files_are_offered_after_a_restart_but_unshared_ones_are_not(self) -> None:
         self.film.chmod(0o600)
         node, theirs = self.start(), self.share()
