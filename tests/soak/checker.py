@@ -7,7 +7,7 @@ requirements are:
   marked as `late` and was overtaken by messages from after a power failure or restore of its sender. The verdict counts
   such messages.
 - Loss: Every member and the archive have each message that any peer has read or whose call has returned, unless power
-  failures may have erased all its copies, or its sender has reported it as rejected. There are no gaps.
+  failures may have erased all its copies, or its sender's full disk has rejected it. There are no gaps.
 - Integrity: A message is read twice only after a power failure or restore of the reader. No message is invented or
   comes from an expelled peer, and an expelled peer reads no later message. A peer reports a fork only for its own
   stream, after a power failure or restore.
@@ -129,13 +129,13 @@ class Checker:
         for record in select(self._nemesis, "rollback"):
             self._rollbacks[record["name"]].append(record)
         self._attempts = {(name, record["n"]): record for name, record in self._select_all("try")}
+        self._heal_times = [record["t"] for record in select(self._nemesis, "healed")]
         self._durable = {
             (name, record["n"])
             for name, record in self._select_all("ack")
             if name not in self._replaced and not self._may_be_unsynced(name, record["t"])
-        } - {(name, record["n"]) for name, record in self._select_all("rejected")}
+        } - {(name, each["n"]) for name, each in self._select_all("rejected") if self._had_full_disk(name, each)}
         """The acknowledged writes that must survive."""
-        self._heal_times = [record["t"] for record in select(self._nemesis, "healed")]
         read = {
             (record["sender"], record["n"])
             for name, record in self._select_all("read")
@@ -183,10 +183,23 @@ class Checker:
         """Return whether a power failure may have undone a commit of this time."""
         return any(0 <= record["t"] - written < record.get("unsynced", 0) for record in self._rollbacks[name])
 
+    def _next_heal(self, when: float) -> float:
+        index = bisect.bisect_left(self._heal_times, when)
+        return self._heal_times[index] if index < len(self._heal_times) else math.inf
+
+    def _had_full_disk(self, name: str, rejection: Record) -> bool:
+        """Return whether a peer's disk was full at any time between a write and the report of its rejection."""
+        tried = self._attempts[name, rejection["n"]]["t"]
+        return any(
+            (fault["kind"], fault["host"]) == ("full", name)
+            and fault["t"] <= rejection["t"]
+            and tried <= self._next_heal(fault["t"])
+            for fault in select(self._nemesis, "fault")
+        )
+
     def _may_be_lost_before_spreading(self, name: str, received: float) -> bool:
         """Return whether a reader may have lost a message in a power failure before the network was next healed."""
-        index = bisect.bisect_left(self._heal_times, received)
-        healed = self._heal_times[index] if index < len(self._heal_times) else math.inf
+        healed = self._next_heal(received)
         return any(record["cause"] == "power" and received <= record["t"] <= healed for record in self._rollbacks[name])
 
     def _life(self, name: str, when: float) -> int:

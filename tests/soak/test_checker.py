@@ -385,8 +385,22 @@ class GroupTests(CheckerTestCase):
 
 
 class ReturnedCallTests(CheckerTestCase):
-    def test_message_whose_call_has_returned_is_due_unless_the_log_has_rejected_it(self):
-        self.send("ann", 1, archive=False)
+    def assert_lost(self):
         self.assertEqual({finding.kind for finding in self.check().violations}, {"lost"})
+
+    def test_message_whose_call_has_returned_is_due_unless_a_full_disk_has_rejected_it(self):
+        self.record(NEMESIS, "fault", kind="full", host="ann")
+        self.send("ann", 1, archive=False)
+        self.assert_lost()
+        self.record(NEMESIS, "healed")
         self.record("ann", "rejected", n=1)
         self.assert_violations()
+
+    def test_rejection_is_a_loss_if_the_senders_disk_was_not_full(self):
+        self.record(NEMESIS, "fault", kind="full", host="ann")
+        self.record(NEMESIS, "healed")
+        self.record(NEMESIS, "fault", kind="full", host="bob")
+        self.record(NEMESIS, "fault", kind="partition", host="ann")
+        self.send("ann", 1, archive=False)
+        self.record("ann", "rejected", n=1)
+        self.assert_lost()

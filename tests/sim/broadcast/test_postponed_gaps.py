@@ -9,18 +9,20 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.time_lapse import DAY, HOUR, Inbox, pass_time
 from twisted_p2p import LAN
+from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.grafts import GraftBatcher
 from twisted_p2p.core.broadcast.postponed_gaps import PostponedGaps
 from twisted_p2p.core.directory.reachability_format import Traits, encode_run
 from twisted_p2p.core.interfaces import COPIED_KEY
 from twisted_p2p.core.status_snapshot import state_of
 from twisted_p2p.nodes.joining.caught_up import AWAITED
+from twisted_p2p.sim.delivery_checks import agreement, awaited_ends
 from twisted_p2p.testing import MemoryNetwork
 
 
 class PostponedGapCase(SynchronousTestCase):
     def begin(self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None):
-        """Play the story until Bob has searched in vain. Dave gets the messages, and leaves before Alice."""
+        """Run the scenario until Bob's search has failed. Dave gets the messages, and leaves before Alice."""
         self.network = network = MemoryNetwork(config=config)
         self.inbox, self.sent = Inbox(), []
         self.alice, bob = network.node(), network.node()
@@ -203,3 +205,24 @@ class NoWaitTests(PostponedGapCase):
         self.patch(PostponedGaps, "__len__", lambda _: LAN.max_wants)
         self.begin()
         self.assert_outcome([], [2])
+
+
+class CheckerTests(PostponedGapCase):
+    """The simulator's checks accept a postponed gap only under the conditions that the manual states."""
+
+    def accepted(self):
+        return [*awaited_ends(self.network._peers[self.bob], self.network.world.honest)]
+
+    def test_wait_beyond_the_retention_is_not_accepted(self):
+        self.begin()
+        [stream] = self.accepted()
+        self.bob.shell.core.eager_push.postponed_gaps.get(stream).due += DAY
+        self.assertEqual(self.accepted(), [])
+
+    def test_wait_for_messages_that_a_running_member_holds_is_a_violation(self):
+        self.begin(has_dave=True)
+        self.patch(CatchUp, "is_known_to_lack", lambda *_: True)
+        self.patch(CatchUp, "review_postponed", lambda _: None)
+        self.bring_back(self.dave)
+        self.assertEqual(self.awaited, {self.alice.id: 2})
+        self.assertEqual(len(agreement(self.network.world, self.network.world.honest)), 1)
