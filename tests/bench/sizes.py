@@ -44,11 +44,11 @@ from tests.live.talk import LinePublisher
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.shell_interface import ApplicationEvent
-from twisted_p2p.core.wire import Record, record_bytes
+from twisted_p2p.core.wire import BATCH_OVERHEAD, Record, record_bytes
 from twisted_p2p.errors import MessageTooBig
 from twisted_p2p.net.link import LinkProtocol
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.nodes.codec.messages import GROUP_OVERHEAD, Prepared
+from twisted_p2p.nodes.codec.messages import Prepared
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Signer
@@ -350,7 +350,7 @@ WARM_UP = 3.0
 """Seconds of publishing before the reader is suspended, so that links and buffers reach a steady state."""
 ALLOWANCE = 8 * MIB
 """The allowed memory growth beyond the log: link buffers, the --events buffer, and noise."""
-MESSAGE = GROUP_OVERHEAD
+MESSAGE = BATCH_OVERHEAD
 """The log overhead in bytes per message, if no other message is broadcast in the same millisecond."""
 BUNDLE = 500
 """The log overhead in bytes per bundle: ids, a signature, field names, and Python objects."""

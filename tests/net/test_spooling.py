@@ -9,6 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from tests.net.memory import Net
+from tests.nodes.dictionary.test_durability import failing
 from tests.systems import skip_fsync
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.config import LAN
@@ -24,13 +25,6 @@ LARGE = "x" * 200_000
 
 class Killed(BaseException):
     """Ends a turn as a kill would."""
-
-
-def raising(error):
-    def fail(*_):
-        raise error
-
-    return fail
 
 
 class SpoolCase(SynchronousTestCase):
@@ -101,7 +95,7 @@ class KillTests(SpoolCase):
     def test_kill_right_before_or_after_the_commit_leaves_each_message_once(self):
         for number, step in enumerate(("record_in", "release")):
             self.put(number)
-            patch = self.patch(spool.Spool, step, lambda *_, **__: raising(Killed)())
+            patch = self.patch(spool.Spool, step, lambda *_, **__: failing(Killed)())
             self.assertRaises(Killed, self.net.run, 0.1)
             patch.restore()
             self.restart()
@@ -175,7 +169,7 @@ class SizeTests(SpoolCase):
 class DiskFailureTests(SpoolCase):
     def test_message_that_was_reported_as_not_sent_is_not_replayed(self):
         rejected = self.put("rejected")
-        patch = self.patch(SqliteLog, "commit", raising(LogError("The disk is full.")))
+        patch = self.patch(SqliteLog, "commit", failing(LogError("The disk is full.")))
         self.net.run(0.1)
         self.failureResultOf(rejected, LogError)
         patch.restore()
@@ -184,7 +178,7 @@ class DiskFailureTests(SpoolCase):
         self.assertEqual(self.values(), ["later"])
 
     def test_call_fails_if_the_spool_cannot_grow(self):
-        patch = self.patch(spool._MappedBlock, "open", raising(OSError(errno.ENOSPC, "No space left on device")))
+        patch = self.patch(spool._MappedBlock, "open", failing(OSError(errno.ENOSPC, "No space left on device")))
         self.assertIn("full", self.failureResultOf(self.put(LARGE), LogError).getErrorMessage())
         self.put("small")
         patch.restore()
@@ -194,7 +188,7 @@ class DiskFailureTests(SpoolCase):
     def test_start_that_cannot_commit_the_messages_fails_and_keeps_them(self):
         self.put("queued")
         self.kill()
-        patch = self.patch(SqliteLog, "append", raising(LogError("The disk is full.")))
+        patch = self.patch(SqliteLog, "append", failing(LogError("The disk is full.")))
         self.assertRaises(LogError, self.start)
         patch.restore()
         self.start()

@@ -10,6 +10,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from tests.logs import texts
 from tests.nodes.test_resumption import ResumptionCase
 from twisted_p2p import ConsumerInfo, NotRunning
+from twisted_p2p.core.actions import MessageGap
 from twisted_p2p.nodes import reader
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.pubsub import first_cursors
@@ -96,6 +97,18 @@ class AcknowledgementTests(ResumptionCase):
         self.results()
         self.restart().subscribe("a", self.record)
         self.assertEqual((self.results(), [gap.reason for gap in self.gaps]), (["2 again"], ["mismatched", "failed"]))
+
+    def test_gap_is_finished_together_with_the_open_message_before_it(self):
+        self.restart([0, 1])
+        jobs = self.subscribe(on_gap=self.gaps.append)
+        first, second = self.next_of(jobs), self.next_of(jobs)
+        jobs.ack(second)
+        position, gap = jobs._consumer.claim.position, MessageGap("", 0, 1, 1, position=second.cursor + 5)
+        jobs._consumer.queue.put([gap])
+        jobs._consumer.poll()
+        self.assertEqual((self.gaps, position.cursor), ([gap], first.cursor - 1))
+        jobs.ack(first)
+        self.assertEqual(position.cursor, gap.cursor)
 
     def test_paused_iteration_ends_at_its_timeout(self):
         self.patch(reader, "BATCH_BYTES", 1)

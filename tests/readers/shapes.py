@@ -11,7 +11,6 @@ import os
 import signal
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 from twisted.internet.defer import Deferred
@@ -53,7 +52,7 @@ def begin(job):
 
 def work(job):
     if begin(job):
-        time.sleep(3600)
+        threading.Event().wait()
     record("end", job.value)
 
 
@@ -90,6 +89,13 @@ async def consume_async(peer):
         await work_async(job)
 
 
+async def serve_async(callback):
+    async with AsyncNetwork(data_dir=folder) as peer:
+        peer.on_message(callback, TOPIC)
+        await peer.join_network(*address)
+        await asyncio.Event().wait()
+
+
 @shape("kill", "Ctrl-C", "exception")
 def loop_before_the_join():
     with Network(data_dir=folder) as peer:
@@ -116,13 +122,7 @@ def loop_after_the_join():
 
 @shape("kill", "Ctrl-C")
 def coroutine_before_the_join():
-    async def main():
-        async with AsyncNetwork(data_dir=folder) as peer:
-            peer.on_message(work_async, TOPIC)
-            await peer.join_network(*address)
-            await asyncio.Event().wait()
-
-    asyncio.run(main())
+    asyncio.run(serve_async(work_async))
 
 
 @shape("kill")
@@ -209,11 +209,21 @@ def coroutine_that_exits_with_an_error():
         except RuntimeError:
             sys.exit(1)
 
+    asyncio.run(serve_async(handle))
+
+
+@shape("kill")
+def tasks_with_acknowledgements():
+    async def run(jobs, job, turn):
+        async with turn:
+            await work_async(job)
+        jobs.ack(job)
+
     async def main():
-        async with AsyncNetwork(data_dir=folder) as peer:
-            peer.on_message(handle, TOPIC)
-            await peer.join_network(*address)
-            await asyncio.Event().wait()
+        async with joined_async() as peer, asyncio.TaskGroup() as tasks:
+            jobs, turn = peer.subscribe(TOPIC, auto_ack=False, max_messages=4), asyncio.Lock()
+            async for job in jobs:
+                tasks.create_task(run(jobs, job, turn))
 
     asyncio.run(main())
 

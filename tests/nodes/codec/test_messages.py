@@ -21,9 +21,9 @@ from tests.logs import logged, texts
 from tests.nodes.codec.test_typed import RAW, Order
 from twisted_p2p import LAN, AskError, Direct, InvalidMessage, Message, MessageTooBig, NotJSON, TypeMismatch
 from twisted_p2p.core.actions import CURSOR_BITS, ENTRY_END, Bundle
-from twisted_p2p.core.wire import LARGEST_MESSAGE, MESSAGES_MAX
+from twisted_p2p.core.wire import BATCH_OVERHEAD, LARGEST_MESSAGE, MESSAGES_MAX
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.codec.messages import GROUP_OVERHEAD, MessageEncoder, decode, decode_value, encode_marked
+from twisted_p2p.nodes.codec.messages import MessageEncoder, decode, decode_value, encode_marked
 from twisted_p2p.nodes.codec.plain_json import MAX_NESTING_DEPTH
 from twisted_p2p.nodes.direct_messaging import EncodedValue
 from twisted_p2p.nodes.event_json import events_of
@@ -129,7 +129,7 @@ class EncodeTests(SynchronousTestCase):
             self.assertRegex(identity, r"^[0-9a-f]{64}\Z")
 
     def test_largest_message_is_accepted_and_one_more_byte_reports_size_and_limit(self) -> None:
-        room = LIMIT - GROUP_OVERHEAD - len(b'""')
+        room = LIMIT - BATCH_OVERHEAD - len(b'""')
         [group] = self.encoder.groups([self.encoder.prepare("x" * room, 1617555967.123)])
         self.assertTrue(LIMIT - 20 < len(group) <= LIMIT, len(group))
         error = self.assertRaises(MessageTooBig, self.encoder.prepare, "x" * (room + 1), 1.5)
@@ -141,7 +141,7 @@ class EncodeTests(SynchronousTestCase):
     def test_group_overhead_is_bounded_for_any_timestamp(self) -> None:
         for time in (0.0, 1617555967.123, -1.7976931348623157e308, 5e-324):
             [group] = self.encoder.groups([self.encoder.prepare("x", time)])
-            self.assertLessEqual(len(group), GROUP_OVERHEAD + len(b'"x"'))
+            self.assertLessEqual(len(group), BATCH_OVERHEAD + len(b'"x"'))
 
     def test_size_limit_counts_bytes_not_characters(self) -> None:
         self.assertRaises(MessageTooBig, self.encoder.prepare, "€" * (LIMIT // 2), 1.5)
