@@ -237,6 +237,19 @@ class UnfinishedWorkTests(ResumptionCase):
         self.bob.subscribe("a", self.record)
         self.assertEqual(self.results(), [1])
 
+    def test_callback_that_joins_a_stop_does_not_wait_for_itself(self):
+        async def work(job):
+            await gate
+            await self.bob.stopService()
+
+        gate = Deferred()
+        self.restart([0]).subscribe("a", work)
+        self.results()
+        stopped = self.bob.stopService()
+        gate.callback(None)
+        self.network.advance(DELIVER_TIMEOUT / 2)
+        self.successResultOf(stopped)
+
     def test_stop_cancels_a_call_at_its_timeout(self):
         for timeout, seconds in (0, 0), (None, DELIVER_TIMEOUT):
             self.restart([0]).subscribe("a", lambda _: Deferred())
@@ -399,6 +412,15 @@ class StatusTests(ResumptionCase):
         self.assertIn("(x: not open, 1 waiting)", warning)
         self.bob.delete_consumer("x")
         self.assertEqual(self.bob.consumers(), [])
+
+    def test_stop_cancels_the_timers_of_the_consumers(self):
+        self.restart().subscribe("a", self.hang_at(0))
+        self.publish(0)
+        parts = internals_of(self.bob)
+        timers = parts.consumer_monitor._timer, parts.resumptions._idle_timer
+        self.bob.stopService(timeout=0)
+        self.network.advance(0.05)
+        self.assertEqual([each.active() for each in timers], [False, False])
 
     def test_printed_message_shows_its_value_and_marks(self):
         self.restart(["tea"]).subscribe("a", self.hang_at("tea"))

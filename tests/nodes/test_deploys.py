@@ -6,6 +6,7 @@ from twisted.internet.defer import Deferred
 from tests.nodes.test_resumption import ResumptionCase
 from twisted_p2p import LAN
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.pubsub.resumption import MAX_ENDED
 from twisted_p2p.nodes.pubsub.succession import KEPT_RUNS
 from twisted_p2p.store import delivery_positions
 from twisted_p2p.store.delivery_positions import MemoryPositions
@@ -219,6 +220,82 @@ class SuccessionTests(ResumptionCase):
             for each in [self.bob.subscribe(f"device.{number}") for number in range(150)]:
                 each.close()
         self.assertEqual((self.positions(), [each for each in self.warnings() if "over" in each]), (150, []))
+
+    def leftovers(self):
+        """Return the sizes of the tables that must not outgrow the positions."""
+        resumptions = internals_of(self.bob).resumptions
+        directory = resumptions._directory
+        tables = resumptions._claims, resumptions._new, resumptions._replaced, directory._equal, directory._next_numbers
+        opened = [each for equal in directory._equal.values() for each in equal.open]
+        return max(map(len, [*tables, directory._known, directory._records.by_key, opened]))
+
+    def test_deleted_positions_leave_no_state(self):
+        self.restart()
+        for number in range(3 * MAX_ENDED):
+            self.bob.subscribe(f"reply.{number}").close()
+            self.bob.subscribe(f"reply.{number}", lambda _: None).close()
+            self.bob.subscribe(f"named.{number}", name="x").close()
+            self.bob.delete_consumer("x")
+        self.assertLessEqual(self.leftovers(), self.positions())
+        self.assertLessEqual(self.positions(), MAX_ENDED + 2)
+
+    def test_reopened_position_is_not_deleted_among_the_positions_of_requests(self):
+        self.restart()
+        for number in range(3 * MAX_ENDED):
+            self.bob.subscribe(f"reply.{number}").close()
+            if number == MAX_ENDED - 10:
+                self.subscribe().close()
+                jobs = self.subscribe()
+        self.publish(0)
+        self.next_of(jobs)
+        self.restart()
+        self.next_of(self.subscribe())
+        self.assertEqual(self.got, ["0 again"])
+
+    def test_closed_consumer_is_no_twin_of_the_next(self):
+        self.restart()
+        self.subscribe().close()
+        self.bob.subscribe("b")
+        self.assertEqual(
+            [len(each.open) for each in internals_of(self.bob).resumptions._directory._equal.values()], [0, 1]
+        )
+
+    def test_name_leaves_no_entry_for_its_former_topics(self):
+        self.restart()
+        for pattern in "a", "*":
+            self.bob.subscribe(pattern, name="x").close()
+        self.bob.delete_consumer("x")
+        self.assertEqual(internals_of(self.bob).resumptions._directory._index.overlapping(">"), set())
+
+    def test_replaced_twins_leave_no_state(self):
+        self.restart(range(40))
+        jobs = self.subscribe()
+        for _ in range(20):
+            previous, jobs = jobs, self.subscribe()
+            previous.close()
+            self.next_of(jobs)
+            self.next_of(jobs)
+            self.publish("other", topic="b")
+            self.network.advance(2)
+        self.assertEqual((self.positions(), self.leftovers()), (1, 1))
+        self.bob.consumers()
+        self.assertFalse(internals_of(self.bob).resumptions._lock._is_owned(), "Another thread could not subscribe.")
+
+    def test_position_that_is_declared_later_outlasts_the_positions_of_requests(self):
+        def subscribe(resume):
+            return self.bob.subscribe("a", self.record, resume=resume)
+
+        self.restart()
+        for number in range(3 * MAX_ENDED):
+            self.bob.subscribe(f"reply.{number}").close()
+            if number == MAX_ENDED - 10:
+                subscribe(None).close()
+                subscribe(True).close()
+        self.restart(["missed"])
+        self.results()
+        self.restart()
+        subscribe(True)
+        self.assertEqual(self.results(), ["missed"])
 
     def test_full_file_reuses_only_the_long_unused_positions_without_a_name(self):
         self.patch(delivery_positions, "_CHUNK_BYTES", 4 * 64)

@@ -132,6 +132,8 @@ class DispatcherTests(SynchronousTestCase):
         values = self.listen()
         self.dispatcher.replay()
         self.assertEqual(values, [*range(MAX_HELD)])
+        self.listen()
+        self.dispatcher.replay()
         [warning] = texts(log)
         self.assertIn("3 messages arrived before on_message", warning)
 
