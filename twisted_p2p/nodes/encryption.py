@@ -17,37 +17,40 @@ from twisted_p2p.nodes.signatures import is_peer_id, real_key
 from twisted_p2p.store.identity import Ed25519Signer
 
 _FORMAT = b"\x01"
+_SIMULATED_SECRET = bytes(32)
+"""Stands for the key exchange of a simulated peer, which has no private key, so that tests can use posts."""
 
 
 def encrypt_with(signer: ISigner, recipient: str, data: bytes | str) -> bytes:
     """Encrypt and authenticate data for `recipient`. See `Network.encrypt`."""
-    secret = _shared_secret(real_key(signer), recipient)
-    return _FORMAT + _box(secret, signer.peer, recipient).encrypt(_plain_bytes(data))
+    return _FORMAT + pair_box(real_key(signer), "encrypt", signer.peer, recipient).encrypt(_plain_bytes(data))
 
 
 def decrypt_with(signer: ISigner, sender: str, data: bytes) -> bytes:
     """Return the data that `sender` has encrypted for `signer`. See `Network.decrypt`."""
-    secret = _shared_secret(real_key(signer), sender)
+    box = pair_box(real_key(signer), "encrypt", sender, signer.peer)
     if not isinstance(data, bytes | bytearray | memoryview):
         raise EncryptionError(f"Cannot decrypt a value of type {type(data).__name__}. Pass the bytes from encrypt().")
     encrypted = bytes(data)
     if not encrypted.startswith(_FORMAT):
         raise EncryptionError("Cannot decrypt the data: it is not a result of encrypt(), or it has a newer format.")
     try:
-        return _box(secret, sender, signer.peer).decrypt(encrypted.removeprefix(_FORMAT))
+        return box.decrypt(encrypted.removeprefix(_FORMAT))
     except CryptoError:
         raise EncryptionError(
             f"Cannot decrypt the data: it is damaged, or the peer {sender[:8]} has not encrypted it for this peer."
         ) from None
 
 
-def _box(secret: bytes, sender: str, recipient: str) -> SecretBox:
-    """Return the cipher for one direction between two peers.
+def pair_box(signer: ISigner, purpose: str, sender: str, recipient: str) -> SecretBox:
+    """Return the cipher for one purpose and direction between `signer` and another peer. Raises EncryptionError.
 
     The shared secret is the same in both directions, and relayed messages use it too. A derived key keeps data from
     being reflected to its author, and from passing for a relayed message or the reverse.
     """
-    return SecretBox(hmac.digest(secret, f"p2p encrypt\n{sender}\n{recipient}".encode(), "sha256"))
+    other = recipient if sender == signer.peer else sender
+    secret = _shared_secret(signer, other) if isinstance(signer, Ed25519Signer) else _SIMULATED_SECRET
+    return SecretBox(hmac.digest(secret, f"p2p {purpose}\n{sender}\n{recipient}".encode(), "sha256"))
 
 
 def _shared_secret(key: Ed25519Signer, peer: object) -> bytes:

@@ -34,7 +34,7 @@ REFUSED = {
     **dict.fromkeys(("accept_member_list", "all_messages", "invite", "join_network", "messages", "open_page"), ()),
     **dict.fromkeys(("reload", "unsent", "when_caught_up", "when_idle", "when_port_mapped", "when_written"), ()),
     **dict.fromkeys(("ask_all", "ask_any", "ask_any_stream", "broadcast", "expel", "group"), ("x",)),
-    **dict.fromkeys(("ask", "ask_stream", "send"), (OTHER, 1)),
+    **dict.fromkeys(("ask", "ask_stream", "send", "post"), (OTHER, 1)),
     **dict.fromkeys(("ban", "fetch", "lift", "unshare"), (OTHER,)),
     "delete_consumer": ("x",),
     "broadcast_all": ([1],),

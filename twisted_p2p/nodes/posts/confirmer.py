@@ -1,0 +1,194 @@
+"""Broadcasts a receipt for each post that this peer has stored.
+
+The log records up to which entry that is done. After a crash, the later posts are confirmed again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Sequence
+from itertools import batched
+
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+
+from twisted_p2p.core import queries
+from twisted_p2p.core.actions import CURSOR_BITS, Gap
+from twisted_p2p.core.directory.metadata import POST_MARKER, POST_TOPIC
+from twisted_p2p.core.wire.line_limits import LARGEST_MESSAGE
+from twisted_p2p.errors import LogError
+from twisted_p2p.nodes.codec.messages import Message, MessageEncoder
+from twisted_p2p.nodes.posts.envelopes import is_post, post_name, read_envelopes, recipient_of
+from twisted_p2p.nodes.posts.ledger import PostLedger
+from twisted_p2p.nodes.posts.sealing import Posts
+from twisted_p2p.nodes.reader import READ_RETRY_DELAY, Item, LogWaiters
+
+RECEIPT_DELAY = 0.05
+"""Seconds for which a receipt waits for further posts, and for a reply whose bundle it can share."""
+MARK_ENTRIES = 10_000
+"""The position is stored again after this many log entries, and at a stop."""
+_ANSWERS_PER_RECEIPT = 1_000
+_SINCE, _CONFIRMED, _OPEN = "since", "confirmed", "open"
+"""The marks: the log's end when this peer could first open posts, the position, and `PostLedger.first_needed`."""
+
+_log = Logger(namespace="p2p")
+
+
+class PostConfirmer:
+    """Answers the posts of other peers, and tells the ledger where this peer's own posts and their receipts are.
+
+    Args:
+        publish: commits encoded batches to the log. Raises LogError.
+        on_published: called after receipts were published on their own.
+    """
+
+    def __init__(
+        self,
+        readers: LogWaiters,
+        posts: Posts,
+        ledger: PostLedger,
+        date: Callable[[], float],
+        publish: Callable[[Sequence[bytes]], object],
+        on_published: Callable[[], object],
+    ) -> None:
+        self._readers, self._shell, self._posts, self._ledger = readers, readers.shell, posts, ledger
+        self._date, self._publish, self._on_published = date, publish, on_published
+        # Receipts are sent even if the application has lowered `message_max`.
+        self._encoder = MessageEncoder(LARGEST_MESSAGE, self._shell.core.config.bundle_bytes)
+        self._due: dict[str, dict[bytes, bool]] = {}
+        """The answers that have not been broadcast yet, by the sender of the posts."""
+        self._read = self._start = self._since = 0
+        """The entries between `_read` and `_start` are from earlier runs, and may have unconfirmed posts."""
+        self._unopened: tuple[int, int] | None = None
+        """The number of posts that an earlier release has stored, and the cursor before the first."""
+        self._marks: dict[str, int | None] | None = None
+        """The stored marks; None without a data directory."""
+        self._next_mark = 0
+        self._timer: IDelayedCall | None = None
+        self._is_running = False
+
+    def start(self) -> None:
+        """Confirm the posts that an earlier run has stored, but may not have confirmed."""
+        self._is_running = True
+        self._read = self._start = first_open = self._readers.log.last
+        if self._shell.delivered is not None:
+            marks = queries.stored_post_marks(self._shell.core)
+            self._marks, self._since, self._read = {**marks}, marks.get(_SINCE, self._start), marks.get(_CONFIRMED, 0)
+            self._store({_SINCE: self._since})
+            first_open = marks.get(_OPEN, max(self._read, self._since))
+        self._next_mark = self._start + MARK_ENTRIES
+        self._ledger.start(first_open)
+        if self._read < self._start:
+            self._schedule(0.0)
+
+    def end(self) -> None:
+        """Send the last receipts. The next run confirms the posts that arrive during the stop."""
+        if self._is_running:
+            self._is_running = False
+            if self._timer is not None:
+                self._timer.cancel()
+            with contextlib.suppress(LogError):  # reported by the shell
+                self._flush()
+                if not self._shell.is_in_turn:  # The turn may have further posts.
+                    self._store_position()
+            self._ledger.end()
+
+    def on_log_grown(self) -> None:
+        """Store the position now and then."""
+        if self._readers.log.last > self._next_mark:
+            self._schedule(RECEIPT_DELAY)
+
+    def on_received(self, messages: list[Message], items: Sequence[Item]) -> None:
+        """Handle the envelopes among other peers' messages. `items` is the result of `Posts.select` for those."""
+        own, rejected = self._shell.peer, {each.cursor for each in items if isinstance(each, Gap)}
+        envelopes = [each for each in messages if recipient_of(each) == own]
+        for each in filter(is_post, envelopes):
+            self._due.setdefault(each.origin, {})[post_name(each.id)] = each.cursor not in rejected
+        if self._due:
+            self._schedule(RECEIPT_DELAY)
+        if (receipt := next((each for each in envelopes if not is_post(each)), None)) is not None:
+            self._ledger.on_envelopes((receipt.cursor >> CURSOR_BITS) - 1)
+
+    def publish(self, batches: Sequence[bytes]) -> None:
+        """Commit the application's batches, together with the receipts that are due. Raises LogError."""
+        if not (self._due or self._posts.has_posted):
+            self._publish(batches)
+            return
+        due, self._due, before = self._due, {}, self._readers.log.last
+        try:
+            self._publish([*batches, *self._encode(due)])
+        except LogError:
+            self._due = due
+            raise
+        if any(POST_MARKER in each for each in batches):
+            self._ledger.on_envelopes(before)
+
+    def _encode(self, due: dict[str, dict[bytes, bool]]) -> list[bytes]:
+        now = round(self._date(), 3)
+        return self._encoder.groups(
+            self._encoder.prepare(self._posts.envelopes.seal_receipt(sender, dict(part)), now, POST_TOPIC)
+            for sender, answers in due.items()
+            for part in batched(answers.items(), _ANSWERS_PER_RECEIPT, strict=False)
+        )
+
+    # --- background work
+
+    def _schedule(self, delay: float) -> None:
+        if self._timer is None and self._is_running:
+            self._timer = self._shell.clock.callLater(delay, self._on_timer)
+
+    def _on_timer(self) -> None:
+        try:
+            if is_behind := self._read < self._start:
+                self._confirm_earlier()
+            self._flush()
+            if is_behind or self._readers.log.last > self._next_mark:
+                self._store_position()
+        except LogError as error:
+            self._readers.on_background_error(error)
+            delay = READ_RETRY_DELAY
+        else:
+            delay = 0.0
+        self._timer = None
+        if self._due or self._read < self._start:
+            self._schedule(delay)
+
+    def _flush(self) -> None:
+        if self._due:
+            self.publish([])
+            self._on_published()
+
+    def _confirm_earlier(self) -> None:
+        envelopes, self._read = read_envelopes(self._readers.log, self._read, self._shell.peer, has_own=False)
+        hidden = queries.hidden_from(self._shell.core)
+        for each in filter(is_post, envelopes):
+            number = each.cursor >> CURSOR_BITS
+            if number > self._start or (each.replayed and number >= hidden):
+                continue
+            if number > self._since:
+                self.on_received([each], self._posts.select([each]))
+            else:
+                count, cursor = self._unopened or (0, each.cursor - 1)
+                self._unopened = count + 1, cursor
+
+    def _store_position(self) -> None:
+        """Record that all posts in the log are confirmed, if that is so. Raises LogError."""
+        last = self._readers.log.last
+        self._next_mark = last + MARK_ENTRIES
+        if self._read < self._start or self._due:
+            return
+        if self._unopened is not None:
+            (count, cursor), self._unopened = self._unopened, None
+            _log.warn(
+                "Posts that have arrived while this peer ran an older release: {count}. Its consumers may have passed "
+                "them, and their senders get no receipt. Read them with messages(after={cursor}).",
+                count=count,
+                cursor=cursor,
+            )
+        self._store({_CONFIRMED: last, _OPEN: self._ledger.first_needed})
+
+    def _store(self, marks: dict[str, int | None]) -> None:
+        if self._marks is not None and any(self._marks.get(name) != value for name, value in marks.items()):
+            with contextlib.suppress(LogError):  # reported by the shell
+                self._shell.run(lambda core, now: core.store_post_marks(marks, now))
+                self._marks |= marks
