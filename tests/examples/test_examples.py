@@ -65,7 +65,7 @@ class RecipeTests(SynchronousTestCase):
             for name in re.findall(r"]\(\.\./examples/(\w+\.py)\)", text):
                 shown[name] = (EXAMPLES / name).read_text(encoding="utf-8") in blocks
         names = "cache.py", "collector.py", "durable_jobs.py", "jobs.py", "leader.py", "sensor.py"
-        self.assertEqual(shown, dict.fromkeys((*names, "consensus.py", "office.py", "till.py"), True))
+        self.assertEqual(shown, dict.fromkeys((*names, "consensus.py", "fleet.py", "office.py", "till.py"), True))
 
 
 class LeaderTests(SynchronousTestCase):

@@ -13,6 +13,7 @@ from tests.fuzz.compressed import fuzz_deflated, fuzz_zstd
 from tests.fuzz.core import fuzz_core
 from tests.fuzz.decoding import fuzz_decoding
 from tests.fuzz.dictionary import fuzz_dictionary
+from tests.fuzz.envelopes import fuzz_envelope
 from tests.fuzz.files import fuzz_access_files, fuzz_bans_file, fuzz_data_dir, fuzz_events_file
 from tests.fuzz.folder import fuzz_folder
 from tests.fuzz.framing import fuzz_chunks, fuzz_framing
@@ -70,6 +71,7 @@ TARGETS = {
         Target("folder", fuzz_folder, 512),
         Target("archive", fuzz_archive, 512),
         Target("dictionary", fuzz_dictionary, 512),
+        Target("envelope", fuzz_envelope, 256),
         Target("data-dir", fuzz_data_dir, 512),
         Target("access-files", fuzz_access_files, 512),
         Target("bans-file", fuzz_bans_file, 256),

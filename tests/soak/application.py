@@ -14,6 +14,7 @@ import socket
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -45,6 +46,7 @@ TICK = 0.5
 WRITE_TIMEOUT, REQUEST_TIMEOUT, WAIT_TIMEOUT, FETCH_TIMEOUT, JOIN_TIMEOUT = 30.0, 3.0, 15.0, 20.0, 30.0
 KEYS_PER_WRITER = 300
 LAST_BURST = 50
+POST_SHARE = 0.3
 LEAVE_DELAY = 5.0
 """Seconds in which a leaving member still reads its group. After a long absence, the unread messages would be gone."""
 
@@ -127,6 +129,7 @@ class Messaging:
                     epoch=item.epoch,
                     seq=item.seq,
                     cursor=item.cursor,
+                    private=bool(item.to),
                 )
             self._cursor = item.cursor
 
@@ -184,6 +187,8 @@ class Application(Messaging):
         self.disk = disk
         self._turns = itertools.count()
         self._folder_version = 0
+        self._recipients: dict[str, str] = {}
+        self._posts: deque[tuple[int, str]] = deque()
         self.peer = Network(
             lan=True,
             genesis=name == FOUNDER,
@@ -254,6 +259,29 @@ class Application(Messaging):
         ) is signal.SIG_DFL:
             self._end_after_burst(int(request.read_text(encoding="utf-8")))
         super().broadcast()
+        if random.random() < POST_SHARE:  # in this thread, so that the numbers give the order of both kinds
+            self._post()
+
+    def _post(self) -> None:
+        """Post to a peer that was online at some time in this run, and ask for the receipt of the previous post."""
+        with contextlib.suppress(PeerAway):
+            self._recipients |= {name: peer_id for peer_id, name in self._partners()}
+        if not self._recipients:
+            return
+        name, peer_id = random.choice([*self._recipients.items()])
+
+        def post(number: int) -> str:
+            sent = self.peer.post(peer_id, {"from": self.name, "n": number}, topic=self._topic)
+            self._posts.append((number, sent))
+            return sent
+
+        self._write("post", post, to=name)
+        if len(self._posts) > 1:
+            number, sent = self._posts.popleft()
+            with self.watchdog.watch("who_has", 0):
+                receipt = self.peer.who_has(sent, timeout=0)
+            if receipt.has or receipt.lost:
+                self.history.record("receipt", n=number, correct=not receipt.lost)
 
     def _end_after_burst(self, signal_number: int) -> None:
         """Write, and end at once. The signal shows that all calls have returned, so no record need delay it."""

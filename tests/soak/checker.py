@@ -16,6 +16,7 @@ requirements are:
 - Secrecy: The messages, dictionary values, `about` and a shared file in `staff` have a marker. It is in no outsider's
   history, log or data directory, and `bob` and `dan` search their decrypted traffic for it. `dan` keeps asking for the
   file by its id, in the main network and in the namesake. Only `dan` stores values of the namesake.
+- Posts: The same rules apply, but only the recipient reads a post, and it rejects none.
 - Requests: Replies are correct, and no request is handled twice. A tunnel delivers its whole reply, or a reset.
 - Dictionary: All copies converge, and no returned write to a key with one writer is lost.
 - Folder: All copies equal the source, without conflict copies, even after power failures and restores.
@@ -141,9 +142,14 @@ class Checker:
             for name, record in self._select_all("read")
             if not self._may_be_lost_before_spreading(name, record["t"])
         }
-        broadcasts = {write for write in self._durable if self._attempts[write]["kind"] == "broadcast"}
-        self._due = broadcasts | (read & self._attempts.keys())
-        """The messages that every member must deliver, by Validity and by Agreement."""
+        broadcasts = {write for write in self._durable if self._attempts[write]["kind"] in ("broadcast", "post")}
+        confirmed = {
+            (name, record["n"])
+            for name, record in self._select_all("receipt")
+            if not self._may_be_lost_before_spreading(name, record["t"])
+        }
+        self._due = broadcasts | confirmed | (read & self._attempts.keys())
+        """The messages that every member must deliver, by Validity and by Agreement; a post only its recipient."""
 
     def check(self) -> Report:
         self._check_processes()
@@ -156,7 +162,7 @@ class Checker:
             self._check_folder(name, history)
         self._check_dictionaries()
         self._check_archive()
-        for op in ("ack", "read", "ask", "stream", "tunnel", "wait", "folder"):
+        for op in ("ack", "read", "receipt", "ask", "stream", "tunnel", "wait", "folder"):
             self._report.counts[op] = len(self._select_all(op))
         return self._report
 
@@ -211,6 +217,9 @@ class Checker:
         changes = [record for record in self._admissions if record["name"] == name and record["t"] < when]
         return float(changes[-1]["t"]) if changes and changes[-1]["op"] == "expelled" else math.inf
 
+    def _due_at(self, name: str) -> set[Write]:
+        return {write for write in self._due if self._attempts[write].get("to", name) == name}
+
     def _sent_at(self, write: Write) -> float:
         return float(self._attempts[write]["t"])
 
@@ -246,6 +255,13 @@ class Checker:
         messages = {message for message, _ in reads}
         self._add("duplicate", name, [message for (message, _), count in reads.items() if count > 1])
         self._add("never sent", name, messages - self._attempts.keys())
+        misdelivered = [
+            message
+            for record in select(history, "read")
+            if (attempt := self._attempts.get(message := (record["sender"], record["n"])))
+            and attempt.get("to") != (name if record.get("private") else None)
+        ]
+        self._add("post misdelivered", name, misdelivered)
         # The messages of a peer that is admitted again may arrive then, so only the last expulsion is final.
         expelled = {record["name"]: record["t"] for record in select(self._nemesis, "expelled")}
         self._add(
@@ -318,14 +334,17 @@ class Checker:
         self._add("gap", name, [(gap["origin"], gap["epoch"], gap["first"], gap["last"]) for gap in gaps])
         if name not in self._replaced:
             joined = min((record["t"] for record in select(history, "joined")), default=-math.inf)
-            unread = self._due - {(record["sender"], record["n"]) for record in select(history, "read")}
+            unread = self._due_at(name) - {(record["sender"], record["n"]) for record in select(history, "read")}
             self._add("lost", name, [lost for lost in unread if lost[0] != name and self._sent_at(lost) > joined])
 
     def _check_archive(self) -> None:
         """The archive has each due message since the network was first complete, once."""
         archived = Counter((sender, number) for sender, number in self._snapshot.archived)
         ready = select(self._nemesis, "ready")[0]["t"]
-        self._add("lost", ARCHIVE, [lost for lost in self._due - archived.keys() if self._sent_at(lost) > ready])
+        self._add(
+            "lost", ARCHIVE, [each for each in self._due_at(ARCHIVE) - archived.keys() if self._sent_at(each) > ready]
+        )
+        self._add("post misdelivered", ARCHIVE, [each for each in archived if "to" in self._attempts.get(each, ())])
         self._add("duplicate", ARCHIVE, [message for message, count in archived.items() if count > 1])
         self._add("gap", ARCHIVE, self._snapshot.archive_gaps)
         self._report.counts["archived"] = len(archived)

@@ -404,3 +404,31 @@ class ReturnedCallTests(CheckerTestCase):
         self.send("ann", 1, archive=False)
         self.record("ann", "rejected", n=1)
         self.assert_lost()
+
+
+class PostTests(CheckerTestCase):
+    def post(self, ack=True):
+        self.record("ann", "try", kind="post", n=1, to="bob")
+        if ack:
+            self.record("ann", "ack", n=1)
+
+    def read_post(self, name, private=True):
+        self.record(name, "read", sender="ann", n=1, late=False, epoch=1, private=private)
+
+    def test_post_is_due_only_at_its_recipient(self):
+        self.post()
+        self.assert_violations(("lost", "bob", ("ann", 1)))
+        self.read_post("bob")
+        self.assert_violations()
+
+    def test_confirmed_post_is_due(self):
+        self.post(ack=False)
+        self.record("ann", "receipt", n=1, correct=True)
+        self.assert_violations(("lost", "bob", ("ann", 1)))
+
+    def test_post_must_have_its_mark_and_reach_no_other_peer(self):
+        self.post()
+        self.read_post("bob", private=False)
+        self.read_post("cat")
+        self.archived.append(["ann", 1])
+        self.assert_violations(*(("post misdelivered", name, ("ann", 1)) for name in ("bob", "cat", "arc")))

@@ -52,6 +52,7 @@ RUNS = {
     "durable_jobs": ExampleRun("", "0 pending", log="^No other peer"),
     "exactly_once": ExampleRun("ledger.db {address}", "Joined.", signal.SIGINT, "ledger"),
     "files": ExampleRun("folder {address}", "Publishing 1 files", signal.SIGINT, "p2p"),
+    "fleet": ExampleRun("server {address}", "0 outstanding", network="fleet", typed="?"),
     "hello": ExampleRun("", "carol received"),
     "indexer": ExampleRun("index.db {address}", "Joined.", signal.SIGINT, "indexed"),
     "jobs": ExampleRun("submit {address}", "[1, 1, 1,", network="jobs"),

@@ -18,6 +18,7 @@ import sqlite3
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import psutil
@@ -141,6 +142,53 @@ def test_office_counts_each_sale_once_although_both_ends_are_killed(peers: Peers
     office = start(peers, run_office)
     office.wait_output(f"Total: {sum(cents for _, cents in sales('front'))}\n")
     assert "Gap" not in office.stdout
+
+
+def test_device_gets_its_commands_through_kills_although_the_server_is_never_up_with_it(peers: Peers) -> None:
+    run_carrier, run_server, run_device = shown("commands", "fleet.py").replace("5050", str(free_port())).splitlines()
+
+    def run(line: str) -> tuple[Process, str]:
+        program = start(peers, line)
+        program.wait_output("This is")
+        return program, program.stdout.split()[2]
+
+    def has_sent_all(folder: Path) -> bool:
+        status = json.loads(finish(start(peers, f"p2p status --json --data-dir {folder}")))
+        is_idle = [(each["waiting"], each["running_for"], each["more_in_log"]) for each in status["consumers"]]
+        return is_idle == [(0, None, False)] and not status["unsent"]
+
+    def wait_until_listed(server: Process, text: str) -> None:
+        def is_listed() -> bool:
+            before = len(server.stdout)
+            server.say("?")
+            server.wait_for(lambda: "outstanding" in server.stdout[before:], "the list")
+            return text in server.stdout[before:]
+
+        wait_until(is_listed, text)
+
+    carrier = start(peers, run_carrier)
+    server, server_id = run(run_server)
+    server.stop(signal.SIGKILL)
+    run_device = run_device.replace("SERVER_ID", server_id)
+    device, device_id = run(run_device)
+    device.stop(signal.SIGKILL)
+    for command in "valve open", "valve closed":
+        server, _ = run(run_server)
+        server.say(f"{device_id} {command}")
+        wait_until_listed(server, f"{command} - 0 of 1 have it, 1 waiting, 1 others have it\n1 outstanding")
+        server.stop(signal.SIGKILL)
+        device, _ = run(run_device)
+        device.wait_output(f"Executing {command}")
+        device.stop(signal.SIGKILL)
+        # The kill may have preceded the result, which the next run then sends.
+        device, _ = run(run_device)
+        wait_until(lambda: has_sent_all(peers.folder / "pump"), "the result at the carrier")
+        device.stop(signal.SIGKILL)
+        server, _ = run(run_server)
+        server.wait_output(f"Result from {device_id[:8]} done")
+        wait_until_listed(server, "0 outstanding")
+        server.stop(signal.SIGKILL)
+    assert "valve" not in carrier.output
 
 
 def test_candidates_agree_on_the_lowest_id_and_replace_a_killed_leader(peers: Peers) -> None:

@@ -180,8 +180,8 @@ class PostConfirmer:
         if self._unopened is not None:
             (count, cursor), self._unopened = self._unopened, None
             _log.warn(
-                "Posts that have arrived while this peer ran an older release: {count}. Its consumers may have passed "
-                "them, and their senders get no receipt. Read them with messages(after={cursor}).",
+                "This peer has stored posts while it ran an older release ({count} in all). Its consumers may have "
+                "passed them, and their senders get no receipt. Read them with messages(after={cursor}).",
                 count=count,
                 cursor=cursor,
             )

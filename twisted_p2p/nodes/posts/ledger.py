@@ -82,7 +82,7 @@ class PostLedger:
         self._searches: dict[str, tuple[Generator[None], list[PostWatch]]] = {}
         """By recipient, a search of its streams, and the calls that wait for its end."""
         self._timer: IDelayedCall | None = None
-        self._is_running = False
+        self._due, self._is_running = 0.0, False
 
     def start(self, after: int) -> None:
         """Read the log from an entry that precedes all open posts."""
@@ -157,10 +157,11 @@ class PostLedger:
     # --- reading the log
 
     def _schedule(self, delay: float) -> None:
-        if self._timer is None and self._is_running:
-            self._timer = self._shell.clock.callLater(delay, self._step)
-        elif self._timer is not None and not delay:
-            self._timer.reset(0)
+        due = self._shell.clock.seconds() + delay
+        if self._is_running and (self._timer is None or due < self._due):
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._due = self._shell.clock.callLater(delay, self._step), due
 
     def _step(self) -> None:
         """Read one batch, and schedule the next."""
