@@ -84,6 +84,10 @@ class CorpusTests(SynchronousTestCase):
         self.patch(messages, "_log", messages.Logger(observer=LogPublisher()))
         self.run_target("messages")
 
+    def test_envelope(self) -> None:
+        """Any envelope opens to what was sealed, or raises BadEnvelope."""
+        self.run_target("envelope")
+
     def test_core(self) -> None:
         """The core survives any peer behaviour, keeps its state bounded, and never busy-loops."""
         self.run_target("core")

@@ -7,6 +7,7 @@ receipt must then be `has`, or `lost` for a value that the validators reject, an
 
 from __future__ import annotations
 
+import logging
 import random
 import sys
 from collections import Counter
@@ -127,4 +128,5 @@ def play(plan: FaultPlan) -> FuzzResult:
 
 
 if __name__ == "__main__":
+    logging.disable(logging.WARNING)  # Each invalid post causes a warning.
     sys.exit(run_seeds("tests.sim.post_fuzz", __doc__, generate_plan, play))

@@ -1,4 +1,4 @@
-"""Time dictionaries, log readers, the HTTP API, commands, archives, values, folders and returning peers.
+"""Time dictionaries, log readers, the HTTP API, commands, archives, values, posts, folders and returning peers.
 
     python -m tests.bench.operations [--before VERSION] [--rivals] [--rows dict log ...] [--rounds 1] [--scale 1]
 

@@ -11,7 +11,17 @@ from collections.abc import Callable
 
 import attrs
 
-from tests.bench.operations import archiving, copying, dictionaries, reading, returning, sending, startup, values
+from tests.bench.operations import (
+    archiving,
+    copying,
+    dictionaries,
+    posting,
+    reading,
+    returning,
+    sending,
+    startup,
+    values,
+)
 from tests.bench.operations.trial import Trial
 
 
@@ -34,6 +44,7 @@ AREAS = {
     "start": Area(startup.measure, startup.measure_rival, "a redis-py script"),
     "archive": Area(archiving.measure, archiving.measure_rival, "sqlite3 alone"),
     "values": Area(values.measure, values.measure_rival, "NATS or PyNaCl"),
+    "posts": Area(posting.measure),
     "folder": Area(copying.measure, copying.measure_rival, "rsync"),
     "resume": Area(returning.measure),
 }

@@ -155,7 +155,7 @@ def test_device_gets_its_commands_through_kills_although_the_server_is_never_up_
     def has_sent_all(folder: Path) -> bool:
         status = json.loads(finish(start(peers, f"p2p status --json --data-dir {folder}")))
         is_idle = [(each["waiting"], each["running_for"], each["more_in_log"]) for each in status["consumers"]]
-        return is_idle == [(0, None, False)] and not status["unsent"]
+        return is_idle == [(0, None, False)] and not status["unsent"]["messages"]
 
     def wait_until_listed(server: Process, text: str) -> None:
         def is_listed() -> bool:

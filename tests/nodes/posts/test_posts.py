@@ -120,6 +120,7 @@ class DeliveryTests(PostCase):
     def test_post_works_in_a_group_and_stays_there(self):
         ann, bob = (node.group("team") for node in (self.ann, self.bob))
         for group in ann, bob:
+            group.startService()
             self.network.result(group.join_network())
         inside, outside = self.listen(bob), self.listen(self.bob)
         receipt = self.network.result(ann.who_has(self.network.result(ann.post(bob.id, "tea"))))

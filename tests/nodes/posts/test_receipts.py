@@ -4,7 +4,7 @@ import attrs
 
 from tests.nodes.archive.test_offsets import OffsetCase
 from tests.nodes.posts.test_posts import PostCase, shown
-from twisted_p2p import LAN, CannotPost, Receipt, UnknownMessage
+from twisted_p2p import LAN, CannotPost, Checkpoint, Receipt, UnknownMessage
 from twisted_p2p.core.directory import membership
 from twisted_p2p.core.directory.metadata import POST_TOPIC
 from twisted_p2p.errors import LogError
@@ -62,6 +62,7 @@ class ReceiptTests(ReceiptCase):
         arrived = []
         self.assertEqual(self.network.result(call).has, (self.bob.id,))
         self.assertLess(self.network.world.now - arrived[0], 0.5)
+        self.network.advance(0.1)
         self.assertEqual((self.ledger._watches, self.ann.shell.core.receipts._by_caller), ({}, {}))
 
     def test_broadcast_in_the_bundle_of_a_post_has_an_ordinary_receipt(self):
@@ -154,6 +155,7 @@ class ConfirmerTests(ReceiptCase):
     def test_stop_sends_the_receipt_and_the_next_run_does_not_repeat_it(self):
         self.patch(confirmer, "RECEIPT_DELAY", 3)
         sent = self.post()
+        self.bob.shell.is_in_turn = False  # as in a real peer that is stopped from outside a callback
         self.stop(self.bob)
         self.assertEqual(self.state(sent), "has")
         self.bob = self.restart(self.bob)
@@ -205,18 +207,22 @@ class ExpiryTests(ReceiptCase):
 
 
 class ArchiveTests(OffsetCase):
+    def read(self, node, handled):
+        return [each for each in self.rest(handled, node, topic="mail") if not isinstance(each, Checkpoint)]
+
     def test_reader_gets_posts_and_their_gaps_from_an_archive_once(self):
-        reader, sender = self.network.node(start=False), self.network.node()
+        reader, sender = self.network.node(start=False), self.sender
         self.network.settle()
         parts = internals_of(sender)
         good = parts.posts.envelopes.seal_post(reader.id, "mail", b'"tea"', False)
         self.network.result(
             sender.broadcast_prepared([parts.encoder.prepare(each, 1.0, POST_TOPIC) for each in (good[:-1], good)])
         )
-        self.network.settle()
+        self.store()
+        self.send(10)  # The logs drop the posts.
         self.mock()
         reader.startService()
         self.network.settle()
-        items = self.drain(reader.all_messages(after={}))
+        items = self.read(reader, [])
         self.assertEqual((shown(items), items[1].to), (["rejected", "tea"], reader.id))
-        self.assertEqual(shown(self.drain(reader.all_messages(after={items[0].stream: items[0].offset}))), ["tea"])
+        self.assertEqual(shown(self.read(reader, items[:1])), ["tea"])
