@@ -56,6 +56,9 @@ class LocalNode(Protocol):
     def on_change(self, callback: Callable[[Changed], object]) -> None:
         """Subscribe to membership changes."""
 
+    def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
+        """Unsubscribe a callback."""
+
     def prepare(self, value: Any, topic: str = "", validates: bool = True) -> Prepared:
         """Encode a value as a message."""
 

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 
 from twisted.logger import Logger
 from twisted.python import usage
+from twisted.python.failure import Failure
 
 from twisted_p2p.core.directory.metadata import write_about
 from twisted_p2p.core.queries import compresses_together
 from twisted_p2p.core.trunks.naming import network_of
 from twisted_p2p.core.wire import History
-from twisted_p2p.errors import DataDirError
+from twisted_p2p.errors import DataDirError, JoinError
 from twisted_p2p.nodes.archive.damage import DamageLog
 from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, open_database, open_sqlite
 from twisted_p2p.nodes.archive.database_thread import DatabaseWorker
@@ -29,6 +32,7 @@ from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.run.startup_signals import hold_signals
 from twisted_p2p.run.twistd_service import Options, PeerProcess
+from twisted_p2p.store.datadir import GROUPS_FOLDER
 from twisted_p2p.store.path_validation import BadPath
 from twisted_p2p.web.monitor.groups import group_nodes
 from twisted_p2p.web.monitor.warnings import Finding
@@ -77,31 +81,103 @@ def archive(words: Sequence[str]) -> int:
             reactor.stop()
 
         for group, database in databases.items():
-            node = group_nodes(process.node).get(group) if group else process.node
-            if node is None:
-                reactor.callWhenRunning(give_up, f"Cannot archive the group {group}, which could not be opened.")
+            # History queries use their own connection and thread, so that readers never delay the writer.
+            for_readers = _open_archive_database(addresses, options, group)
+            file = None if addresses else _default_file(options, group)
+            each = _Archive(process, group, database, for_readers, file, give_up)
+            if not each.start():
                 return
             if group and process.groups is not None:
-                process.groups.archived.add(group)
-            worker, reading = DatabaseWorker(reactor), DatabaseWorker(reactor)
-            writer = ArchiveWriter(node, database, reactor, worker.call, give_up)
-            writer.start()
-            process.findings.extra_checks.append(partial(_warnings, writer))
-            # History queries use their own connection and thread, so that readers never delay the writer.
-            pages = PageServer(
-                _open_archive_database(addresses, options, group),
-                reading.call,
-                writer.is_withheld,
-                progress_of=writer.progress_of,
-                on_suspect=DamageLog(node).check,
-                compresses=partial(_compresses_pages, node),
-            )
-            node.directs.set_internal_handler(TOPIC, pages.answer)
-            for end in (writer.stop, worker.stop, reading.stop):
-                reactor.addSystemEventTrigger("before", "shutdown", end)
+                process.groups.archives[group] = each
+            process.findings.extra_checks.append(each.warnings)
+            reactor.addSystemEventTrigger("before", "shutdown", each.stop)
 
     code = run_peer(options, is_plain=True, attach=attach)
     return EXIT_FAILURE if failed else code
+
+
+class _Archive:
+    """Writes and serves the history of the main network, or of one group. Implements `GroupArchive`.
+
+    Args:
+        group: "" for the main network.
+        file: The path of the default database; None if the user has chosen the database.
+    """
+
+    _writer: ArchiveWriter
+
+    def __init__(
+        self,
+        process: PeerProcess,
+        group: str,
+        database: ArchiveDatabase,
+        for_readers: ArchiveDatabase,
+        file: Path | None,
+        give_up: Callable[[str], object],
+    ) -> None:
+        self._process, self._group, self._file, self._give_up = process, group, file, give_up
+        self._database, self._for_readers = database, for_readers
+        self._writing, self._reading = DatabaseWorker(process.reactor), DatabaseWorker(process.reactor)
+
+    def start(self) -> bool:
+        """Start archiving, and return True, or give up."""
+        process = self._process
+        node = group_nodes(process.node).get(self._group) if self._group else process.node
+        if node is None:
+            why = f"Cannot archive the group {self._group}, which could not be opened."
+            process.reactor.callWhenRunning(self._give_up, why)
+            return False
+        writer = self._writer = ArchiveWriter(node, self._database, process.reactor, self._writing.call, self._give_up)
+        writer.start()
+        pages = PageServer(
+            self._for_readers,
+            self._reading.call,
+            writer.is_withheld,
+            progress_of=writer.progress_of,
+            on_suspect=DamageLog(node).check,
+            compresses=partial(_compresses_pages, node),
+        )
+        node.directs.set_internal_handler(TOPIC, pages.answer)
+        return True
+
+    def stop(self) -> None:
+        """Stop archiving, because the process ends."""
+        for each in self._writer, self._writing, self._reading:
+            each.stop()
+
+    def warnings(self) -> list[Finding]:
+        """Return the warnings for `p2p status` and `p2p doctor`."""
+        return _warnings(self._writer)
+
+    async def prepare_replacement(self) -> None:
+        """Stop archiving a public group. Raises DatabaseUnavailable, or JoinError if its history cannot be moved."""
+        if self._file is None:
+            stored = await self._writing.call(partial(self._database.audience, self._process.node.peer))
+            if not stored.is_empty:
+                raise JoinError(
+                    f"The database {self._database.name} has the history of the public group {self._group}, which "
+                    f"must not mix with that of the private one. Restart the archive with another database and "
+                    f"--group {self._group}:private, and join again. The invitation was not used."
+                )
+        self._writer.stop()
+
+    def resume(self, kept: str) -> None:
+        """Archive the group that is open now, after moving a default database to the replaced group's data."""
+
+        def on_failure(failure: Failure) -> None:
+            self._give_up(f"Cannot set aside the archive of the public group {self._group}: {failure.value}")
+
+        closed = self._reading.call(self._for_readers.close)
+        closed.addCallback(lambda _: self._writing.call(partial(self._set_aside, kept)))
+        closed.addCallbacks(lambda _: self._process.node.running and self.start(), on_failure)
+
+    def _set_aside(self, kept: str) -> None:
+        self._database.close()
+        if kept and self._file is not None:
+            # SQLite's own files remain while another program has the database open.
+            for name in (self._file.name + suffix for suffix in ("-wal", "-shm", "")):
+                with contextlib.suppress(FileNotFoundError):
+                    os.rename(self._file.with_name(name), self._file.parent / GROUPS_FOLDER / kept / name)
 
 
 def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
@@ -177,5 +253,8 @@ def _open_archive_database(addresses: Sequence[str], options: Options, group: st
     network = network_of(group) if group else options["network"]
     if addresses:
         return open_database(addresses[0], network)
-    file = f"archive-{group}.sqlite" if group else DEFAULT_DATABASE_FILE
-    return open_sqlite(os.path.join(options["data-dir"], file), network)
+    return open_sqlite(os.fspath(_default_file(options, group)), network)
+
+
+def _default_file(options: Options, group: str) -> Path:
+    return Path(options["data-dir"], f"archive-{group}.sqlite" if group else DEFAULT_DATABASE_FILE)

@@ -68,11 +68,13 @@ def test_upgraded_founder_keeps_data_and_members_and_stays_apart_from_a_namesake
             founder.dictionary("pay")["new"] = "secret"
             wait_until(lambda: member.dictionary("pay").get("new") == "secret", "the new write")
             wait_until(lambda: "secret" in str(member.about(upgraded.id)), "the founder's metadata")
-        for invitation in (founder.invite(), founder.invite(name="dan")):
-            with pytest.raises(JoinError, match="must not mix"):
-                public.join_network(invitation)
+        with pytest.raises(JoinError, match="admits only invited peers"):
+            public.join_network(founder.invite())
         assert dict(founder.dictionary("pay")) == {"account": "secret", "new": "secret"}
         assert "secret" not in str((public.peers, dict(public.dictionary("pay"))))
+        public.join_network(founder.invite(name="dan"), timeout=TIMEOUT)
+        public.dictionary("pay").when_complete(timeout=TIMEOUT)
+        assert dict(public.dictionary("pay")) == {"account": "secret", "new": "secret"}
 
 
 def test_moved_archive_of_the_release_creates_no_public_group(peers: Peers, tmp_path: Path) -> None:

@@ -36,27 +36,35 @@ class PublicNamesakeTests(NamesakeCase):
         self.leave(self.join(self.ann, private=True))
         self.outsider = self.join(self.cat, "video:public")
 
-    def test_member_of_the_namesake_cannot_use_an_invitation(self) -> None:
+    def test_member_of_the_namesake_leaves_it_with_a_plain_invitation_only_if_it_is_listed(self) -> None:
         member, founder = self.join(self.bob), self.join(self.ann)
-        for line in (founder.invite(name="bob"), founder.invite()):
-            self.assertIn("must not mix", str(self.assertRaises(JoinError, member.join_network, line)))
+        self.assertIn("admits only invited peers", self.join_error(member, founder.invite()))
+        self.network.advance(5)
         self.assertEqual((member.info.private, member.info.members), (False, 2))
 
-    def assert_outsiders_write_blocks_an_invitation(self, member) -> None:
+    def test_accept_cannot_replace_the_namesake(self) -> None:
+        member, founder = self.join(self.bob), self.join(self.ann)
+        self.assertIn("must not mix", str(self.assertRaises(JoinError, member.accept, founder.invite(name="bob"))))
+
+    def assert_outsiders_write_is_set_aside(self, member) -> None:
         self.outsider.dictionary("pay")["account"] = "the outsider's"
         self.network.advance(3)
         self.leave(member)
         disk = self.disk_of(self.bob)
         disk.log = MemoryLog(disk.config)
-        self.assertRaises(JoinError, self.open(self.bob).join_network, self.join(self.ann).invite(name="bob"))
+        founder = self.join(self.ann)
+        copies = [each.dictionary("pay") for each in (founder, self.join(self.bob, line=founder.invite(name="bob")))]
+        self.network.advance(40)
+        self.assertEqual([*map(dict, copies)], [{}, {}])
+        self.assertIs(self.network._peers[self.bob].groups["video.public-1"], disk)
 
-    def test_dictionary_of_the_namesake_blocks_an_invitation_even_without_its_log(self) -> None:
+    def test_dictionary_of_the_namesake_is_set_aside_even_without_its_log(self) -> None:
         member = self.join(self.bob)
         member.dictionary("pay")
-        self.assert_outsiders_write_blocks_an_invitation(member)
+        self.assert_outsiders_write_is_set_aside(member)
 
-    def test_never_opened_dictionary_of_the_namesake_blocks_an_invitation_too(self) -> None:
-        self.assert_outsiders_write_blocks_an_invitation(self.join(self.bob))
+    def test_never_opened_dictionary_of_the_namesake_is_set_aside_too(self) -> None:
+        self.assert_outsiders_write_is_set_aside(self.join(self.bob))
 
     def test_outsider_receives_neither_metadata_nor_member_names(self) -> None:
         written, write = list[bytes](), Channel.write
@@ -165,14 +173,16 @@ class EvidenceTests(NamesakeCase):
 
 
 class InvitationTests(NamesakeCase):
-    def test_lone_creator_of_a_public_group_can_be_invited_unless_it_has_broadcast(self) -> None:
+    def test_lone_creator_of_a_public_group_keeps_its_data_apart_only_if_it_has_broadcast(self) -> None:
         self.leave(self.join(self.bob))
         talker = self.join(self.cat)
         talker.broadcast("public")
         self.leave(talker)
         founder = self.join(self.ann, private=True)
         self.assertEqual(self.join(self.bob, line=founder.invite(name="bob")).info.members, 2)
-        self.assertRaises(JoinError, self.open(self.cat).join_network, founder.invite(name="cat"))
+        self.assertEqual(self.join(self.cat, line=founder.invite(name="cat")).info.members, 3)
+        stored = [sorted(self.network._peers[node].groups) for node in (self.bob, self.cat)]
+        self.assertEqual((stored, self.received[founder]), ([["video"], ["video", "video.public-1"]], []))
 
     def test_newcomer_is_announced_with_its_metadata(self) -> None:
         founder, seen = self.join(self.ann, private=True), list[dict[str, str]]()

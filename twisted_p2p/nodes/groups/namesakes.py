@@ -5,16 +5,11 @@ Both have one network name, so each accepts the other's signatures. The handshak
 
 No message, dictionary write, file or metadata passes between the two. Members resume their group after an absence of
 any length, and list the namesake's peers in `unreachable`. A peer that has met members of a namesake, or has broadcast
-in one, refuses an invitation until that data is set aside. `p2p group join` does so itself for a public namesake.
+in one, cannot use an invitation until that data is set aside. `replacement` does that for a public namesake.
 """
 
 from __future__ import annotations
 
-import contextlib
-import os
-import shutil
-from collections.abc import Iterator
-from itertools import count
 from pathlib import Path
 
 import attrs
@@ -58,6 +53,13 @@ class PrivateMarker:
                 write_file(self.path, "", 0o600)
             self._is_in_memory = False
 
+    def remove(self) -> None:
+        """Delete the mark. Raises DataDirError."""
+        self._is_in_memory = False
+        if self.path is not None:
+            with data_dir_errors(self.path.parent):
+                self.path.unlink(missing_ok=True)
+
 
 def _has_been_member(core: PeerCore) -> bool:
     return queries.is_founder(core) or join_view.has_met_peers(core)
@@ -96,27 +98,6 @@ def check_invitation(shell: IPeerShell, invitation: Invitation) -> None:
     """Raise JoinError if an invitation would take this peer's data from a private group to a namesake, or back."""
     if has_other_data(shell, invitation):
         raise JoinError(_OTHER_GROUP.format(name=group_of(shell.core.network)))
-
-
-@contextlib.contextmanager
-def setting_aside(directory: Path, marker: Path) -> Iterator[Path]:
-    """Rename the directory of a stopped public group, and yield its new path. Raises DataDirError.
-
-    If the block fails, it must have stopped the group that it has opened. The public one then gets its place back.
-    """
-    names = (directory.with_name(f"{directory.name}.public-{number}") for number in count(1))
-    kept = next(each for each in names if not os.path.lexists(each))
-    with data_dir_errors(directory):
-        os.rename(directory, kept)
-    try:
-        yield kept
-    except Exception:
-        with data_dir_errors(directory):
-            with contextlib.suppress(FileNotFoundError):
-                shutil.rmtree(directory)
-            marker.unlink(missing_ok=True)
-            os.rename(kept, directory)
-        raise
 
 
 def _is_same_group(core: PeerCore, invitation: Invitation) -> bool:
