@@ -7,6 +7,7 @@ from typing import Any
 from tests.net.machines import HOME, INTERNET, MachinesCase
 from twisted_p2p import JoinError, Node
 from twisted_p2p.core.address_parsing import DEFAULT_ADDRESS
+from twisted_p2p.core.joining.view import lacks_consent
 from twisted_p2p.net.exposure import Exposure
 from twisted_p2p.nodes.node import internals_of
 
@@ -171,6 +172,97 @@ class PublicClientTests(ConsentCase):
         stranger = self.start(far, interface=far.host, genesis=True, open=True, join=[joining.address])
         self.net.run(30)
         self.assertFalse(self.knows(joining, stranger))
+
+
+class ForwarderTests(ConsentCase):
+    """A TCP proxy passes the connections from a public address to a genesis on loopback, and hides their source."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        connect = self.net.connect
+
+        def forward() -> None:
+            dials = self.net.reactor.tcpClients
+            dials[:] = [(self.server, "127.0.0.1", 5050, each[3]) if each[2] == 443 else each for each in dials]
+            connect()
+
+        self.net.connect = forward
+
+    def admits_through(self, host: str, **settings: Any) -> bool:
+        self.serve(genesis=True, interface="127.0.0.1", **settings)
+        return self.join(self.start(self.machine(INTERNET)), host, 443, seconds=2)
+
+    def test_stranger_that_has_dialled_a_public_address_is_refused(self) -> None:
+        self.assertFalse(self.admits_through(self.server.host))
+        self.assert_logged("or that peer once with --open")
+
+    def test_open_admits_it(self) -> None:
+        self.assertTrue(self.admits_through(self.server.host, open=True))
+
+    def test_forwarder_at_a_private_address_needs_no_consent(self) -> None:
+        self.assertTrue(self.admits_through("10.0.0.5"))
+
+
+class EarlierMemberTests(ConsentCase):
+    """A member has no consent, because it has joined under release 2.0.0, or before the network was opened."""
+
+    def restart_member(self, first: Node, through: str, **settings: Any) -> Node:
+        machine, data = self.server if through == "127.0.0.1" else self.machine(INTERNET), self.folder()
+        settings |= {"interface": "0.0.0.0", "advertise": machine.host, "port": 6000, "data_dir": data}
+        member = self.start(machine, **settings)
+        self.assertTrue(self.join(member, through, first.port, seconds=2))
+        internals_of(member).shell.core.log.keep("unopened", 1)
+        self.stop(member)
+        member = self.start(machine, **settings)
+        self.net.run(10)
+        return member
+
+    def serve_openly(self, **settings: Any) -> Node:
+        return self.serve(interface="0.0.0.0", advertise=self.server.host, open=True, **{"genesis": True} | settings)
+
+    def test_it_inherits_from_the_genesis_that_it_reaches_over_the_internet(self) -> None:
+        self.assertTrue(self.admits_stranger(self.restart_member(self.serve_openly(), self.server.host)))
+
+    def test_it_inherits_nothing_from_a_genesis_that_it_reaches_at_a_private_address(self) -> None:
+        genesis = self.serve(genesis=True, open=True, interface="127.0.0.1")
+        self.assertFalse(self.admits_stranger(self.restart_member(genesis, "127.0.0.1")))
+
+    def test_it_inherits_from_a_neighbour_that_is_no_genesis_only_when_it_joins_there(self) -> None:
+        first = self.serve_openly(genesis=False)
+        self.assertTrue(self.join(first, seconds=10))
+        member = self.restart_member(first, self.server.host)
+        self.assertFalse(self.admits_stranger(member))
+        self.assertTrue(self.join(member, *first.address, seconds=2))
+        self.assertTrue(self.admits_stranger(member))
+
+    def test_it_inherits_nothing_if_the_network_has_a_second_genesis(self) -> None:
+        first, other = self.serve_openly(), self.start(self.server, genesis=True)
+        self.assertTrue(self.join(other, "127.0.0.1", first.port, seconds=2))
+        self.assertFalse(self.admits_stranger(self.restart_member(first, self.server.host)))
+
+    def test_it_inherits_nothing_from_a_genesis_that_states_nothing(self) -> None:
+        genesis = self.serve_openly()
+        internals_of(genesis).shell.core.screening.needs_consent = False
+        self.assertFalse(self.admits_stranger(self.restart_member(genesis, self.server.host)))
+
+
+class RemedyTests(ConsentCase):
+    """A server on a LAN is replaced by one with another path."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.server, laptop, data = self.machine(HOME), self.machine(HOME), self.folder()
+        old, member = self.serve(genesis=True), self.start(laptop, interface=laptop.host, data_dir=data)
+        self.assertTrue(self.join(member, *old.address, seconds=2))
+        self.stop(old)
+        self.member, self.new = member, self.serve(genesis=True, data_dir=self.folder())
+        self.net.run(60)
+        self.assert_apart([member], [self.new])
+
+    def test_new_server_that_joins_a_member_needs_and_gains_no_consent(self) -> None:
+        self.join(self.new, *self.member.address)
+        self.assert_delivers(self.new, self.member)
+        self.assertTrue(all(lacks_consent(each.shell.core) for each in (self.new, self.member)))
 
 
 class LostKeyTests(ConsentCase):
