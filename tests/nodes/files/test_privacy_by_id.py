@@ -1,5 +1,6 @@
 """The holders of a private file keep its copy private if the downloader has only the id."""
 
+import os
 import sys
 
 from twisted.trial.unittest import SkipTest
@@ -54,3 +55,33 @@ class PrivacyByIdTests(FolderCase):
         descriptor = self.offer("page", 0o600)
         del descriptor["private"]
         self.assertEqual(self.privacy(self.bob, descriptor, "page"), self.default)
+
+    def fetch_with_strict_umask(self, file, name):
+        """Make Bob the only holder, with a private copy, as a systemd unit with `UMask=0077` has."""
+        umask = os.umask(0o077)
+        try:
+            self.assertEqual(self.privacy(self.bob, file, name), 0o077)
+        finally:
+            os.umask(umask)
+        self.ann.unshare(file)
+
+    def test_umask_of_a_holder_makes_no_file_private_also_after_its_restart(self):
+        public, private = self.offer("page", 0o644)["file"], self.offer("pay", 0o600)["file"]
+        self.fetch_with_strict_umask(public, "held page")
+        self.fetch_with_strict_umask(private, "held pay")
+        for run in "first", "second":
+            reader = self.join()
+            self.assertEqual(self.privacy(reader, public, f"{run} page"), self.default)
+            self.assertEqual(self.privacy(reader, private, f"{run} pay"), 0o077)
+            self.network.kill(reader)
+            self.network.kill(self.bob)
+            self.bob = self.network.restart(self.bob)
+            self.network.advance(60)
+
+    def test_fetched_copy_that_is_shared_has_its_own_privacy_also_after_a_restart(self):
+        file = self.offer("page", 0o644)["file"]
+        self.fetch_with_strict_umask(file, "held")
+        self.network.result(self.bob.share(self.root / "held"))
+        self.network.kill(self.bob)
+        self.network.restart(self.bob)
+        self.assertEqual(self.privacy(self.join(), file, "copy"), 0o077)
