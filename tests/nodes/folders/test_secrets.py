@@ -111,6 +111,16 @@ class SecretTests(FolderCase):
         self.fetch(self.share(exclude=self.choices()[1]))
         self.assert_equal_trees()
 
+    def test_backups_and_folders_of_invitations_are_searched_too(self) -> None:
+        secrets = "peer.toml.bak", "peer.toml~", "invite.v2.txt", "invitations/bob", "invitations/bob.txt"
+        write_tree(self.source, dict.fromkeys((*secrets, "invitations/card.png"), INVITATION.encode()))
+        self.assertEqual(self.published() & {*secrets, "invitations/card.png"}, {"invitations/card.png"})
+
+    def test_single_file_is_searched_for_an_invitation_whatever_its_name(self) -> None:
+        write_tree(self.root, {"bob.txt": INVITATION.encode()})
+        self.source = self.root / "bob.txt"
+        self.assertIn("!bob.txt", self.refusal())
+
     def test_folder_that_is_itself_a_secret_needs_its_pattern(self) -> None:
         self.source = self.source.rename(self.root / ".ssh")
         self.assertRegex(self.refusal(), "--exclude .?!.ssh")
