@@ -30,6 +30,22 @@ class ForwardingCase(TunnelTestCase):
         return sock
 
 
+class WebPortTests(ForwardingCase):
+    def setUp(self):
+        super().setUp()
+        self.manager = self.manager_of(self.ann)
+        internals_of(self.ann).owner_ports.add(("127.0.0.1", 8080))
+
+    def test_every_address_of_a_web_port_without_a_token_is_refused(self):
+        for host in "localhost", "127.0.0.1", "[::ffff:127.0.0.1]", "0.0.0.0", "[::]":
+            error = self.assertRaises(CannotListen, ServedTunnel, self.manager, "web", f"{host}:8080", [self.bob.id])
+            self.assertIn("--web-token-file", str(error))
+
+    def test_other_ports_and_machines_are_served(self):
+        for name, target in ("port", "127.0.0.1:8081"), ("host", "10.0.0.5:8080"), ("name", "printer:8080"):
+            ServedTunnel(self.manager, name, target, [self.bob.id])
+
+
 class ServedTunnelTests(ForwardingCase):
     def setUp(self):
         super().setUp()
