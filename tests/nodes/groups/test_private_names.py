@@ -71,6 +71,14 @@ class RecordedNameTests(NamesakeCase):
         self.found()
         self.assert_not_created(self.network.restart(self.bob))
 
+    def test_wait_for_silent_members_does_not_outlast_a_short_timeout(self):
+        self.network.kill(self.ann)
+        for node in self.bob, self.cat:
+            self.network.freeze(node)
+        ann = self.network.restart(self.ann)
+        for timeout in 0.5, 3:
+            self.network.result(self.open(ann, f"chat{int(timeout)}").join_network(timeout=timeout))
+
     def test_refused_peer_can_still_use_an_invitation(self):
         line = (founder := self.join(self.ann, private=True)).invite(name="bob")
         self.leave(founder)
