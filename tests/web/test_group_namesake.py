@@ -5,7 +5,7 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 
 from tests.net.machines import MachinesCase
-from twisted_p2p import JoinError
+from twisted_p2p import JoinError, MembershipError
 from twisted_p2p.web.group_keeper import RETRY_INTERVAL, GroupKeeper
 from twisted_p2p.web.monitor.groups import group_nodes
 from twisted_p2p.web.monitor.overview import NodeOverview
@@ -68,3 +68,7 @@ class PublicNamesakeTests(MachinesCase):
         self.open_private()
         self.successResultOf(self.request("staff", self.line))
         self.assertTrue(self.group.info.private)
+
+    def test_public_group_is_not_made_private_without_an_invitation(self):
+        self.create_namesake()
+        self.failureResultOf(Deferred.fromCoroutine(self.keeper.join("staff", True, False, None, 4)), MembershipError)

@@ -8,6 +8,7 @@ from tests.net.machines import HOME, INTERNET, MachinesCase
 from twisted_p2p import JoinError, Node
 from twisted_p2p.core.address_parsing import DEFAULT_ADDRESS
 from twisted_p2p.core.joining.view import lacks_consent
+from twisted_p2p.core.links import link_manager
 from twisted_p2p.net.exposure import Exposure
 from twisted_p2p.nodes.node import internals_of
 
@@ -124,6 +125,12 @@ class PublicClientTests(ConsentCase):
     def test_stranger_in_the_same_public_subnet_is_refused(self) -> None:
         genesis, neighbour = self.serve(genesis=True), self.machine(INTERNET)
         self.assertFalse(self.join(self.start(neighbour), *genesis.address, seconds=2))
+
+    def test_client_that_does_not_state_what_it_has_dialled_is_judged_by_its_address(self) -> None:
+        self.patch(link_manager, "HOST_PATTERN", "never")
+        genesis = self.serve_everywhere()
+        self.add_member(genesis)
+        self.assertFalse(self.admits_stranger(genesis))
 
     def test_private_advertised_address_is_no_consent(self) -> None:
         self.serve(genesis=True, data_dir=None, interface="0.0.0.0", advertise="10.0.0.5")
@@ -244,6 +251,39 @@ class EarlierMemberTests(ConsentCase):
         genesis = self.serve_openly()
         internals_of(genesis).shell.core.screening.needs_consent = False
         self.assertFalse(self.admits_stranger(self.restart_member(genesis, self.server.host)))
+
+
+class InheritanceTests(ConsentCase):
+    """A new peer at a public address dials a listener that gives it no consent."""
+
+    def assert_inherits_nothing(self, listener: Node, **settings: Any) -> None:
+        far = self.machine(INTERNET)
+        node = self.start(far, interface=far.host, **settings)
+        self.join(node, *listener.address, seconds=2)
+        self.assertTrue(node.shell.core.consent._is_unopened)
+
+    def test_open_peer_with_an_allow_list(self) -> None:
+        (allowed := self.folder()).write_text("198.51.100.0/24\n", encoding="ascii")
+        self.assert_inherits_nothing(self.serve(genesis=True, open=True, allow_file=allowed))
+
+    def test_open_peer_that_has_not_joined(self) -> None:
+        self.assert_inherits_nothing(self.serve(open=True, join=[("10.9.9.9", 5050)]))
+
+    def test_peer_that_has_lost_its_key_and_knows_the_dialler(self) -> None:
+        genesis, data = self.serve(genesis=True, interface="127.0.0.1"), self.folder()
+        member = self.start(self.server, data_dir=data)
+        self.assertTrue(self.join(member, *genesis.address, seconds=2))
+        self.stop(member)
+        internals_of(genesis).shell.core.log.keep("unopened", None)  # as if its first run had had a key
+        internals_of(genesis).shell.core.restart_state.note_key()
+        self.stop(genesis)
+        self.assert_inherits_nothing(self.serve(genesis=True), data_dir=data)
+
+    def test_open_peer_keeps_its_consent_when_it_joins_a_network_without(self) -> None:
+        genesis = self.serve(genesis=True, interface="127.0.0.1")
+        node = self.start(self.server, open=True)
+        self.assertTrue(self.join(node, *genesis.address, seconds=2))
+        self.assertEqual([lacks_consent(each.shell.core) for each in (genesis, node)], [True, False])
 
 
 class RemedyTests(ConsentCase):

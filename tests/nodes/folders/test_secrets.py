@@ -13,6 +13,7 @@ from tests.nodes.folders.trees import read_files, write_tree
 from twisted_p2p import FileError
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.store.folders.scanning import FolderScan
 from twisted_p2p.web.folder_routes import check_folders
 from twisted_p2p.web.monitor.overview import NodeOverview
 
@@ -127,6 +128,14 @@ class SecretTests(FolderCase):
         self.assertIn(".ssh may hold secrets", self.share(dry_run=True)["warnings"][0])
         self.assertNotIn("warnings", self.share(exclude=["!.ssh"]))
 
+    def test_secret_root_that_an_earlier_release_has_published_continues(self) -> None:
+        self.source = self.source.rename(self.root / ".ssh")
+        unchecked = self.patch(FolderScan, "_check_root", lambda scan: None)
+        self.share()
+        unchecked.restore()
+        write_tree(self.source, {"new": b"1"})
+        self.assertIn("folder", self.share())
+
     def test_single_secret_file_needs_its_pattern(self) -> None:
         files = dict.fromkeys(("network.key", ".env", ".ssh/id", "peer/key", "token"), b"1")
         write_tree(self.root, files | {"a.toml": INVITATION.encode(), "peer/version": b"", "peer/messages.sqlite": b""})
@@ -139,9 +148,9 @@ class SecretTests(FolderCase):
 
     def test_public_key_and_an_applications_file_in_a_data_directory_are_no_secrets(self) -> None:
         write_tree(
-            self.root, dict.fromkeys((".ssh/id.pub", "d/key", "d/version", "d/messages.sqlite", "d/report"), b"")
+            self.root, dict.fromkeys((".ssh/id.pub", "d/key", "d/version", "d/messages.sqlite", "d/report", "key"), b"")
         )
-        for path in ".ssh/id.pub", "d/report":
+        for path in ".ssh/id.pub", "d/report", "key":
             self.assertIn("file", self.network.result(self.ann.share(self.root / path)))
 
     def test_withheld_secret_is_a_problem_at_both_ends_until_the_user_has_chosen(self) -> None:

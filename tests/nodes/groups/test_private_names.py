@@ -79,6 +79,11 @@ class RecordedNameTests(NamesakeCase):
         for timeout in 0.5, 3:
             self.network.result(self.open(ann, f"chat{int(timeout)}").join_network(timeout=timeout))
 
+    def test_linked_peer_creates_a_public_group_at_once(self):
+        joined = self.open(self.bob).join_network()
+        self.network.advance(1.5)
+        self.successResultOf(joined)
+
     def test_refused_peer_can_still_use_an_invitation(self):
         line = (founder := self.join(self.ann, private=True)).invite(name="bob")
         self.leave(founder)

@@ -7,6 +7,7 @@ from tests.logs import logged, texts
 from tests.nodes.groups.test_namesakes import NamesakeCase
 from twisted_p2p import BadAddress, Gap, JoinError, NotRunning
 from twisted_p2p.core.invitation import read_invitation
+from twisted_p2p.core.memberlist.roster import Roster
 from twisted_p2p.nodes.node import internals_of
 
 
@@ -64,6 +65,11 @@ class CommonTests:
         self.assertEqual(self.group.info.ephemeral, bool(self.options))
         self.switch()
         self.assertEqual((self.group.info.private, self.group.info.members), (True, 2))
+
+    def test_invitation_to_the_public_group_replaces_nothing(self):
+        stopped = self.group.when_stopped()
+        self.network.result(self.group.join_network(self.outsider.invite()))
+        self.assertFalse(stopped.called)
 
     def test_unread_public_messages_are_not_read_as_private_ones(self):
         gaps = list[Gap]()
@@ -146,6 +152,20 @@ class StoredTests(CommonTests, ReplacementCase):
         stopped = self.group.when_stopped()
         self.assertRaises(BadAddress, self.group.join_network, expired)
         self.assertFalse(stopped.called)
+
+    def test_data_under_a_name_that_is_marked_as_private_is_not_taken_for_public(self) -> None:
+        self.group.joiner.mark_private()
+        self.assertIn("must not mix", str(self.assertRaises(JoinError, self.group.join_network, self.line)))
+
+    def test_data_of_a_private_group_without_its_list_and_marker_is_not_taken_for_public(self) -> None:
+        self.switch()
+        self.leave(self.group, self.founder, self.outsider)
+        disk = self.disk_of(self.bob)
+        disk.roster = Roster(disk.peer, disk.verifier)
+        del self.network._peers[self.cat].groups["video"]
+        line = self.join(self.cat, private=True).invite(name="bob")
+        group = self.open(self.move(self.bob))
+        self.assertIn("must not mix", str(self.assertRaises(JoinError, group.join_network, line)))
 
     def test_callbacks_of_the_library_end_with_their_run(self) -> None:
         callbacks = internals_of(self.group).callbacks
