@@ -13,6 +13,7 @@ from tests.nodes.folders.trees import read_files, write_tree
 from twisted_p2p import FileError
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.store.folders.scanning import FolderScan
 from twisted_p2p.web.folder_routes import check_folders
 from twisted_p2p.web.monitor.overview import NodeOverview
 
@@ -111,11 +112,29 @@ class SecretTests(FolderCase):
         self.fetch(self.share(exclude=self.choices()[1]))
         self.assert_equal_trees()
 
+    def test_backups_and_folders_of_invitations_are_searched_too(self) -> None:
+        secrets = "peer.toml.bak", "peer.toml~", "invite.v2.txt", "invitations/bob", "invitations/bob.txt"
+        write_tree(self.source, dict.fromkeys((*secrets, "invitations/card.png"), INVITATION.encode()))
+        self.assertEqual(self.published() & {*secrets, "invitations/card.png"}, {"invitations/card.png"})
+
+    def test_single_file_is_searched_for_an_invitation_whatever_its_name(self) -> None:
+        write_tree(self.root, {"bob.txt": INVITATION.encode()})
+        self.source = self.root / "bob.txt"
+        self.assertIn("!bob.txt", self.refusal())
+
     def test_folder_that_is_itself_a_secret_needs_its_pattern(self) -> None:
         self.source = self.source.rename(self.root / ".ssh")
         self.assertRegex(self.refusal(), "--exclude .?!.ssh")
         self.assertIn(".ssh may hold secrets", self.share(dry_run=True)["warnings"][0])
         self.assertNotIn("warnings", self.share(exclude=["!.ssh"]))
+
+    def test_secret_root_that_an_earlier_release_has_published_continues(self) -> None:
+        self.source = self.source.rename(self.root / ".ssh")
+        unchecked = self.patch(FolderScan, "_check_root", lambda scan: None)
+        self.share()
+        unchecked.restore()
+        write_tree(self.source, {"new": b"1"})
+        self.assertIn("folder", self.share())
 
     def test_single_secret_file_needs_its_pattern(self) -> None:
         files = dict.fromkeys(("network.key", ".env", ".ssh/id", "peer/key", "token"), b"1")
@@ -129,9 +148,9 @@ class SecretTests(FolderCase):
 
     def test_public_key_and_an_applications_file_in_a_data_directory_are_no_secrets(self) -> None:
         write_tree(
-            self.root, dict.fromkeys((".ssh/id.pub", "d/key", "d/version", "d/messages.sqlite", "d/report"), b"")
+            self.root, dict.fromkeys((".ssh/id.pub", "d/key", "d/version", "d/messages.sqlite", "d/report", "key"), b"")
         )
-        for path in ".ssh/id.pub", "d/report":
+        for path in ".ssh/id.pub", "d/report", "key":
             self.assertIn("file", self.network.result(self.ann.share(self.root / path)))
 
     def test_withheld_secret_is_a_problem_at_both_ends_until_the_user_has_chosen(self) -> None:
