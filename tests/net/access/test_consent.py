@@ -7,6 +7,8 @@ from typing import Any
 from tests.net.machines import HOME, INTERNET, MachinesCase
 from twisted_p2p import JoinError, Node
 from twisted_p2p.core.address_parsing import DEFAULT_ADDRESS
+from twisted_p2p.core.joining.view import lacks_consent
+from twisted_p2p.core.links import link_manager
 from twisted_p2p.net.exposure import Exposure
 from twisted_p2p.nodes.node import internals_of
 
@@ -124,6 +126,12 @@ class PublicClientTests(ConsentCase):
         genesis, neighbour = self.serve(genesis=True), self.machine(INTERNET)
         self.assertFalse(self.join(self.start(neighbour), *genesis.address, seconds=2))
 
+    def test_client_that_does_not_state_what_it_has_dialled_is_judged_by_its_address(self) -> None:
+        self.patch(link_manager, "HOST_PATTERN", "never")
+        genesis = self.serve_everywhere()
+        self.add_member(genesis)
+        self.assertFalse(self.admits_stranger(genesis))
+
     def test_private_advertised_address_is_no_consent(self) -> None:
         self.serve(genesis=True, data_dir=None, interface="0.0.0.0", advertise="10.0.0.5")
         self.assertFalse(self.join(self.start(self.machine(INTERNET)), self.server.host, 5050, seconds=2))
@@ -171,6 +179,130 @@ class PublicClientTests(ConsentCase):
         stranger = self.start(far, interface=far.host, genesis=True, open=True, join=[joining.address])
         self.net.run(30)
         self.assertFalse(self.knows(joining, stranger))
+
+
+class ForwarderTests(ConsentCase):
+    """A TCP proxy passes the connections from a public address to a genesis on loopback, and hides their source."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        connect = self.net.connect
+
+        def forward() -> None:
+            dials = self.net.reactor.tcpClients
+            dials[:] = [(self.server, "127.0.0.1", 5050, each[3]) if each[2] == 443 else each for each in dials]
+            connect()
+
+        self.net.connect = forward
+
+    def admits_through(self, host: str, **settings: Any) -> bool:
+        self.serve(genesis=True, interface="127.0.0.1", **settings)
+        return self.join(self.start(self.machine(INTERNET)), host, 443, seconds=2)
+
+    def test_stranger_that_has_dialled_a_public_address_is_refused(self) -> None:
+        self.assertFalse(self.admits_through(self.server.host))
+        self.assert_logged("or that peer once with --open")
+
+    def test_open_admits_it(self) -> None:
+        self.assertTrue(self.admits_through(self.server.host, open=True))
+
+    def test_forwarder_at_a_private_address_needs_no_consent(self) -> None:
+        self.assertTrue(self.admits_through("10.0.0.5"))
+
+
+class EarlierMemberTests(ConsentCase):
+    """A member has no consent, because it has joined under release 2.0.0, or before the network was opened."""
+
+    def restart_member(self, first: Node, through: str, **settings: Any) -> Node:
+        machine, data = self.server if through == "127.0.0.1" else self.machine(INTERNET), self.folder()
+        settings |= {"interface": "0.0.0.0", "advertise": machine.host, "port": 6000, "data_dir": data}
+        member = self.start(machine, **settings)
+        self.assertTrue(self.join(member, through, first.port, seconds=2))
+        internals_of(member).shell.core.log.keep("unopened", 1)
+        self.stop(member)
+        member = self.start(machine, **settings)
+        self.net.run(10)
+        return member
+
+    def serve_openly(self, **settings: Any) -> Node:
+        return self.serve(interface="0.0.0.0", advertise=self.server.host, open=True, **{"genesis": True} | settings)
+
+    def test_it_inherits_from_the_genesis_that_it_reaches_over_the_internet(self) -> None:
+        self.assertTrue(self.admits_stranger(self.restart_member(self.serve_openly(), self.server.host)))
+
+    def test_it_inherits_nothing_from_a_genesis_that_it_reaches_at_a_private_address(self) -> None:
+        genesis = self.serve(genesis=True, open=True, interface="127.0.0.1")
+        self.assertFalse(self.admits_stranger(self.restart_member(genesis, "127.0.0.1")))
+
+    def test_it_inherits_from_a_neighbour_that_is_no_genesis_only_when_it_joins_there(self) -> None:
+        first = self.serve_openly(genesis=False)
+        self.assertTrue(self.join(first, seconds=10))
+        member = self.restart_member(first, self.server.host)
+        self.assertFalse(self.admits_stranger(member))
+        self.assertTrue(self.join(member, *first.address, seconds=2))
+        self.assertTrue(self.admits_stranger(member))
+
+    def test_it_inherits_nothing_if_the_network_has_a_second_genesis(self) -> None:
+        first, other = self.serve_openly(), self.start(self.server, genesis=True)
+        self.assertTrue(self.join(other, "127.0.0.1", first.port, seconds=2))
+        self.assertFalse(self.admits_stranger(self.restart_member(first, self.server.host)))
+
+    def test_it_inherits_nothing_from_a_genesis_that_states_nothing(self) -> None:
+        genesis = self.serve_openly()
+        internals_of(genesis).shell.core.screening.needs_consent = False
+        self.assertFalse(self.admits_stranger(self.restart_member(genesis, self.server.host)))
+
+
+class InheritanceTests(ConsentCase):
+    """A new peer at a public address dials a listener that gives it no consent."""
+
+    def assert_inherits_nothing(self, listener: Node, **settings: Any) -> None:
+        far = self.machine(INTERNET)
+        node = self.start(far, interface=far.host, **settings)
+        self.join(node, *listener.address, seconds=2)
+        self.assertTrue(node.shell.core.consent._is_unopened)
+
+    def test_open_peer_with_an_allow_list(self) -> None:
+        (allowed := self.folder()).write_text("198.51.100.0/24\n", encoding="ascii")
+        self.assert_inherits_nothing(self.serve(genesis=True, open=True, allow_file=allowed))
+
+    def test_open_peer_that_has_not_joined(self) -> None:
+        self.assert_inherits_nothing(self.serve(open=True, join=[("10.9.9.9", 5050)]))
+
+    def test_peer_that_has_lost_its_key_and_knows_the_dialler(self) -> None:
+        genesis, data = self.serve(genesis=True, interface="127.0.0.1"), self.folder()
+        member = self.start(self.server, data_dir=data)
+        self.assertTrue(self.join(member, *genesis.address, seconds=2))
+        self.stop(member)
+        internals_of(genesis).shell.core.log.keep("unopened", None)  # as if its first run had had a key
+        internals_of(genesis).shell.core.restart_state.note_key()
+        self.stop(genesis)
+        self.assert_inherits_nothing(self.serve(genesis=True), data_dir=data)
+
+    def test_open_peer_keeps_its_consent_when_it_joins_a_network_without(self) -> None:
+        genesis = self.serve(genesis=True, interface="127.0.0.1")
+        node = self.start(self.server, open=True)
+        self.assertTrue(self.join(node, *genesis.address, seconds=2))
+        self.assertEqual([lacks_consent(each.shell.core) for each in (genesis, node)], [True, False])
+
+
+class RemedyTests(ConsentCase):
+    """A server on a LAN is replaced by one with another path."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.server, laptop, data = self.machine(HOME), self.machine(HOME), self.folder()
+        old, member = self.serve(genesis=True), self.start(laptop, interface=laptop.host, data_dir=data)
+        self.assertTrue(self.join(member, *old.address, seconds=2))
+        self.stop(old)
+        self.member, self.new = member, self.serve(genesis=True, data_dir=self.folder())
+        self.net.run(60)
+        self.assert_apart([member], [self.new])
+
+    def test_new_server_that_joins_a_member_needs_and_gains_no_consent(self) -> None:
+        self.join(self.new, *self.member.address)
+        self.assert_delivers(self.new, self.member)
+        self.assertTrue(all(lacks_consent(each.shell.core) for each in (self.new, self.member)))
 
 
 class LostKeyTests(ConsentCase):
