@@ -6,6 +6,7 @@ An *envelope* is a bytes value on `POST_TOPIC`: its kind, the recipient's 32-byt
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache, partial
 from typing import Any
 
 import msgspec
@@ -29,6 +30,7 @@ _FIRST_NOTICE = b"\x80"
 _HEAD_BYTES = 33
 """The kind and the recipient. This is a multiple of 3, so their base64 text does not depend on the rest."""
 _ANSWER_BYTES = 13
+_CACHED_CIPHERS = 256
 _decode_json = msgspec.json.Decoder().decode
 
 
@@ -86,10 +88,11 @@ class Envelopes:
 
     def __init__(self, signer: ISigner) -> None:
         self._signer = signer
+        self._pair_box = lru_cache(_CACHED_CIPHERS)(partial(pair_box, signer))
 
     def _box(self, kind: bytes, sender: str, recipient: str) -> SecretBox:
         """Return the cipher for one kind and direction. The signature of the bundle covers the network."""
-        return pair_box(self._signer, f"post\n{kind.hex()}", sender, recipient)
+        return self._pair_box(f"post\n{kind.hex()}", sender, recipient)
 
     def _seal(self, kind: bytes, recipient: str, content: bytes) -> bytes:
         box = self._box(kind, self._signer.peer, recipient).encrypt(content)
