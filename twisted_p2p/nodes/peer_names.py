@@ -25,6 +25,14 @@ def short_name(peer: str, nick: str) -> str:
     return (name if len(name) <= _MAX_NICK_LENGTH else f"{name[: _MAX_NICK_LENGTH - 1]}…") or peer[:8]
 
 
+def check_name_length(word: str) -> None:
+    """Raise PeerLookupError if `word` is too long for any name. Normalising such a text could take very long."""
+    from twisted_p2p.core.wire.fields import MORE_MAX  # imported lazily: the `p2p` command must start quickly
+
+    if len(word) > MORE_MAX:
+        raise PeerLookupError(f"The name has {len(word):,} characters. No peer's name has more than {MORE_MAX}.")
+
+
 def find_peer(word: str, peers: Sequence[Mapping[str, str]]) -> str:
     """Return the id of the peer that `word` identifies.
 
@@ -34,10 +42,7 @@ def find_peer(word: str, peers: Sequence[Mapping[str, str]]) -> str:
     Raises:
         PeerLookupError: `word` matches no peer, or several.
     """
-    from twisted_p2p.core.wire.fields import MORE_MAX  # imported lazily: the `p2p` command must start quickly
-
-    if len(word) > MORE_MAX:
-        raise PeerLookupError(f"The name has {len(word):,} characters. No peer's name has more than {MORE_MAX}.")
+    check_name_length(word)
     word = normalise_name(word)
     wanted = word.lower()
     is_digits = len(wanted) >= _MIN_ID_PREFIX and not wanted.strip("0123456789abcdef")

@@ -17,6 +17,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import (
     AskError,
+    CannotPost,
     JoinError,
     LogError,
     MembershipError,
@@ -71,6 +72,7 @@ _STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
     (MembershipError, 409),
     (NotAMember, 409),
     (TopicTaken, 409),
+    (CannotPost, 422),
     (MessageTooBig, 413),
     (RequestLimitExceeded, 413),
     (Overloaded, 503),
