@@ -21,6 +21,15 @@ function explain(error, to) {
   return plain(to ? error.message.replaceAll(to.id, () => to.name) : error.message);
 }
 
+/** Return the tag of a message that has one recipient. */
+export const describeRecipient = ({ name, isPost }) => `${isPost ? "private post" : "direct"} to ${name}`;
+
+/** Return the recipient of posts. Its label begins with the id, because any peer can take a nickname. */
+function postRecipient(id, name) {
+  const label = name ? `${id.slice(0, 16)} (${name})` : id.slice(0, 16);
+  return { id, name: label, fullName: label, isPost: true };
+}
+
 export class Composer {
   to = null;
   /** Resolves when the peer has responded to the latest broadcast. */
@@ -28,6 +37,7 @@ export class Composer {
   /** Called with an outdated history entry or null, and with the entry that takes its place. */
   onEntry = () => {};
   #queues = new Map(); // the latest request for each recipient
+  #memberNames = new Map(); // by id, for the recipients that were chosen from the member list
 
   constructor(form, network, receipts) {
     Object.assign(this, { network, receipts, fields: form.elements });
@@ -41,8 +51,20 @@ export class Composer {
   address(peer) {
     this.to = peer;
     this.fields.to.hidden = !peer;
-    this.fields.to.textContent = peer ? `direct to ${peer.name} ×` : "";
+    this.fields.to.textContent = peer ? `${describeRecipient(peer)} ×` : "";
     this.fields.text.focus();
+  }
+
+  /** Return the recipient of posts that has this id. `memberName` is its name on the member list, if that is known. */
+  postRecipient(id, memberName) {
+    if (memberName) this.#memberNames.set(id, memberName);
+    return postRecipient(id, this.#memberNames.get(id) ?? this.network.peers.get(id)?.nick);
+  }
+
+  /** Offer a post while the recipient of direct messages is offline. Only the user switches, since a post is stored. */
+  updateOffer() {
+    const { to } = this;
+    this.fields.store.hidden = !to || Boolean(to.isPost || this.network.peers.get(to.id)?.isOnline);
   }
 
   #submit(text) {
@@ -70,9 +92,10 @@ export class Composer {
   async #send(entry, text) {
     const { to, topic, source } = entry;
     try {
-      const { id } = await post("messages", `{"value":${source},${JSON.stringify({ topic, to: to?.id }).slice(1)}`);
-      if (to) return { ...entry, state: "delivered" };
-      this.receipts.add(id, this.network.shown.filter(peer => !peer.isOnline).length);
+      const others = JSON.stringify({ topic, to: to?.id, store: to?.isPost });
+      const { id } = await post("messages", `{"value":${source},${others.slice(1)}`);
+      if (to && !to.isPost) return { ...entry, state: "delivered" };
+      this.receipts.add(id, this.network.shown.filter(peer => !peer.isOnline).length, Boolean(to));
       return { ...entry, kind: "message", id };
     } catch (error) {
       const cause = explain(error, to);

@@ -23,11 +23,11 @@ function excess(entries, weigh, limit) {
   return found;
 }
 
-const isBroadcast = ({ kind }) => kind === "message";
+const isLogged = ({ kind }) => kind === "message";
 
 /**
- * Each entry has {kind, topic, time, source}. The kind is "message" (a broadcast), "direct", "sent" or "note".
- * A broadcast also has an id and, once the peer has streamed it, a cursor.
+ * Each entry has {kind, topic, time, source}. The kind is "message" (a broadcast or a post), "direct", "sent" or
+ * "note". A "message" also has an id and, once the peer has streamed it, a cursor. A private entry has `to`.
  */
 export class History {
   entries = [];
@@ -43,7 +43,7 @@ export class History {
 
   /** Add entries, and return those that are new. After a change of the filter, the peer repeats some broadcasts. */
   add(incoming) {
-    const held = new Map(this.entries.filter(isBroadcast).map(entry => [entry.id, entry]));
+    const held = new Map(this.entries.filter(isLogged).map(entry => [entry.id, entry]));
     const fresh = incoming.filter(({ id }) => !held.get(id)?.cursor);
     for (const entry of fresh) {
       this.remove(held.get(entry.id));
@@ -68,7 +68,7 @@ export class History {
 
   /** Prepare for broadcasts that are older than some of the entries. */
   expectOlder() {
-    this.#kept = new WeakSet(this.entries.filter(entry => !isBroadcast(entry)));
+    this.#kept = new WeakSet(this.entries.filter(entry => !isLogged(entry)));
   }
 
   /** Put all further broadcasts after the present ones, because their cursors belong to another log. */
@@ -83,9 +83,12 @@ export class History {
     return at;
   }
 
-  /** Broadcasts have their own limits, so that they cannot displace direct messages. So have those of the filter. */
+  /** Broadcasts have their own limits, so that they displace nothing private. So have posts, and the filter's. */
   #trim(weigh, limit) {
-    const groupOf = entry => (isBroadcast(entry) ? this.#isWanted(entry.topic) : "other");
+    const groupOf = entry => {
+      if (!isLogged(entry)) return "other";
+      return `${entry.to ? "post" : "broadcast"} ${this.#isWanted(entry.topic)}`;
+    };
     for (const group of Map.groupBy(this.entries, groupOf).values()) {
       const discarded = excess(group, weigh, limit);
       this.entries = this.entries.filter(entry => !discarded.has(entry));

@@ -26,15 +26,16 @@ const sleep = seconds => new Promise(resolve => setTimeout(resolve, seconds * 10
 
 const network = new Network();
 const graph = new NetworkGraph(find("picture"), network, new Waves(network));
-const peerList = new PeerList(find("people"), find("card"), network, select, setRecipient);
+const peerList = new PeerList(find("people"), find("card"), network, select, setRecipient, addressPost);
 const filter = new MessageFilter(find("filter"), network);
 const receipts = new Receipts();
 const composer = new Composer(find("say"), network, receipts);
 const messagePanel = new MessagePanel(find("talk"), network, graph, filter, composer, receipts);
 find("to").addEventListener("click", () => setRecipient(null));
+find("store").addEventListener("click", () => addressPost(composer.to.id));
 const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
 const filePanel = new FilePanel(find("files"), network);
-const memberPanel = new MemberPanel(find("members"), find("tab-members"));
+const memberPanel = new MemberPanel(find("members"), find("tab-members"), addressPost);
 const groupPanel = new GroupPanel(find("groups"), find("tab-groups"), find("back"));
 const tunnelPanel = makeTunnelPanel(find("tunnels"), find("tab-tunnels"));
 const consumerPanel = makeConsumerPanel(find("consumers"), find("tab-consumers"));
@@ -65,6 +66,11 @@ function setRecipient(peer) {
   render();
 }
 
+/** Send the following messages as posts to the peer with this id. */
+function addressPost(id, memberName) {
+  setRecipient(composer.postRecipient(id, memberName));
+}
+
 // --- status display
 
 /** Render the headline and the list of problems. */
@@ -90,6 +96,7 @@ function render() {
   const { here, me, rings } = network;
   setText(find("me"), status ? [me.nick, me.id.slice(0, 8), me.address].filter(Boolean).join(" · ") : "");
   find("text").disabled = !status; // it keeps the focus during an outage
+  composer.updateOffer();
   find("send").disabled = !status || isDown;
   find("text").placeholder = isDown ? "Sending is unavailable" : placeholderFor(here.length - 1);
   const overview = `${plural(here.length, "peer")} in ${plural(rings, "ring")} around this peer.`;
@@ -97,7 +104,7 @@ function render() {
 }
 
 function placeholderFor(others) {
-  if (composer.to) return `Send a message to ${composer.to.name}`;
+  if (composer.to) return `Send a ${composer.to.isPost ? "post" : "message"} to ${composer.to.name}`;
   return others < 1 ? "No other peer is online" : "Send a message to all peers";
 }
 

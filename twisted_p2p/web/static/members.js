@@ -1,7 +1,7 @@
-/** The Members tab: a read-only view of the network's member list. */
+/** The Members tab: a read-only view of the network's member list, which offers posts to offline members. */
 
 import { get } from "./api.js";
-import { formatInteger, line, make, plural } from "./words.js";
+import { button, formatInteger, line, make, plural } from "./words.js";
 
 const MAX_ROWS = 200;
 const MAX_NAME_LENGTH = 128; // in UTF-16 units, so no valid name is cut
@@ -13,9 +13,15 @@ function describe({ peer, kind, online, enforces }) {
   return (online ? "online" : "offline") + (enforces === false ? ", does not enforce the list" : "");
 }
 
-function row(entry) {
-  const name = make("td", "", make("span", "theirs", line(entry.name, MAX_NAME_LENGTH)));
-  return make("tr", "", name, make("td", "", describe(entry)), make("td", "", entry.peer.slice(0, 8)));
+function row(entry, addressPost) {
+  const name = line(entry.name, MAX_NAME_LENGTH);
+  const state = make("td", "", describe(entry));
+  if (entry.peer && !entry.online) {
+    const offer = button("Send a private post", () => addressPost(entry.peer, name));
+    offer.dataset.peer = entry.peer;
+    state.append(" ", offer);
+  }
+  return make("tr", "", make("td", "", make("span", "theirs", name)), state, make("td", "", entry.peer.slice(0, 8)));
 }
 
 export class MemberPanel {
@@ -24,8 +30,8 @@ export class MemberPanel {
   #entries = null;
   #fetchedAt = -Infinity;
 
-  constructor(box, tab) {
-    Object.assign(this, { box, tab });
+  constructor(box, tab, addressPost) {
+    Object.assign(this, { box, tab, addressPost });
     this.search = make("input");
     this.search.type = "search";
     this.search.placeholder = "Search by name or id";
@@ -67,10 +73,12 @@ export class MemberPanel {
     const word = this.search.value.trim().normalize().toLowerCase();
     const found = this.#entries.filter(entry => entry.text.includes(word));
     found.sort((a, b) => (b.enforces === false) - (a.enforces === false)); // these need attention
-    const rows = found.slice(0, MAX_ROWS).map(row);
+    const rows = found.slice(0, MAX_ROWS).map(entry => row(entry, this.addressPost));
     const omitted = found.length - MAX_ROWS;
     if (omitted > 0) rows.push(make("tr", "", make("td", "", `and ${formatInteger(omitted)} more`)));
     if (!found.length) rows.push(make("tr", "", make("td", "", "No matching members.")));
+    const focused = this.body.contains(document.activeElement) && document.activeElement.dataset.peer;
     this.body.replaceChildren(...rows);
+    if (focused) this.body.querySelector(`[data-peer="${CSS.escape(focused)}"]`)?.focus();
   }
 }

@@ -1,6 +1,7 @@
 /** The list of the Messages tab. */
 
 import { now } from "./api.js";
+import { describeRecipient } from "./composer.js";
 import { History } from "./history.js";
 import { MAX_NAME_LENGTH } from "./network.js";
 import { previewValue, showValue } from "./values.js";
@@ -59,7 +60,7 @@ export class MessagePanel {
   add(events) {
     let entries = [];
     for (const event of events) {
-      if (event.event === "message" || event.event === "direct") entries.push(entryOf(event));
+      if (event.event === "message" || event.event === "direct") entries.push(this.#entryOf(event));
       if (!noticeOf(event)) continue;
       this.#addEntries(entries);
       entries = [];
@@ -67,6 +68,15 @@ export class MessagePanel {
       this.note(plain(noticeOf(event)));
     }
     this.#addEntries(entries);
+  }
+
+  #entryOf(event) {
+    const entry = entryOf(event);
+    if (event.event === "direct") entry.to = { name: "you" };
+    // A peer receives only the posts to itself, and its own ones.
+    else if (event.to === this.network.me.id) entry.to = { name: "you", isPost: true };
+    else if (event.to) entry.to = this.composer.postRecipient(event.to);
+    return entry;
   }
 
   /** Add a note, unless it repeats the last entry. */
@@ -106,7 +116,7 @@ export class MessagePanel {
 
   #animate(entry) {
     const origin = this.network.peers.get(entry.peer);
-    if (!(entry.id && entry.isLive && origin?.isOnline)) return;
+    if (entry.to || !(entry.id && entry.isLive && origin?.isOnline)) return; // a wave depicts a broadcast
     const preview = () => line(entry.topic, MAX_PREVIEW) || previewValue(entry, MAX_PREVIEW);
     this.graph.waves.begin(origin, preview, this.receipts.confirmedBy(entry.id));
     this.graph.requestFrame();
@@ -180,8 +190,7 @@ export class MessagePanel {
     const sender = make("b", "theirs", peer === this.network.me ? "you" : name);
     sender.title = `${nick} ${entry.peer.slice(0, 16)}`.trim();
     const body = make("div", "body");
-    const recipient = entry.kind === "direct" ? "you" : entry.to?.name;
-    if (recipient) body.append(make("span", "direct theirs", `direct to ${recipient}`));
+    if (entry.to) body.append(make("span", "direct theirs", describeRecipient(entry.to)));
     if (entry.topic) {
       const topic = body.appendChild(button(plain(entry.topic), () => this.filter.select(entry.topic), "topic theirs"));
       topic.title = "Show only this topic";

@@ -22,8 +22,8 @@ function addressOf({ address }) {
 }
 
 export class PeerList {
-  constructor(box, card, network, select, address) {
-    Object.assign(this, { box, card, network, select, address });
+  constructor(box, card, network, select, address, addressPost) {
+    Object.assign(this, { box, card, network, select, address, addressPost });
     this.search = make("input");
     this.search.type = "search";
     this.search.placeholder = "Search by name, id, address or metadata";
@@ -83,6 +83,7 @@ export class PeerList {
     const content = [make("h2", "theirs", peer.fullName), close, list, ...(why ? [make("p", "", why)] : [])];
     const isOther = peer !== this.network.me && peer.isOnline;
     if (isOther) content.push(button("Send a direct message", () => this.address(peer)));
+    if (!peer.isOnline) content.push(button("Send a private post to this id", () => this.addressPost(peer.id)));
     // Preserve the keyboard focus.
     const focused = [...this.card.children].indexOf(document.activeElement);
     this.card.replaceChildren(...content);

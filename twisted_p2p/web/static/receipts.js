@@ -1,4 +1,4 @@
-/** Counts the peers that have the broadcasts of this page. It asks about one at a time, so it needs one connection. */
+/** Follows the receipts of this page's broadcasts and posts. It asks about one at a time, to need one connection. */
 
 import { events, now } from "./api.js";
 import { clock, formatInteger, plural } from "./words.js";
@@ -7,6 +7,7 @@ const MAX_RECEIPTS = 300;
 const FIRST_TURN = 1500; // ms for which a new broadcast has the connection
 const LATER_TURN = 5000; // ms; enough for a slow network
 const MAX_PAUSE = 30; // s between two turns of a broadcast; each turn queries all peers
+const MAX_POST_PAUSE = 300; // s; likewise for a post, whose recipient may be offline for days
 const MIN_PAUSE = 0.25; // s between any two turns; all peers and programs share one rate limit for receipt queries
 
 export class Receipts {
@@ -15,9 +16,9 @@ export class Receipts {
   #byId = new Map();
   #turn = new AbortController();
 
-  /** Follow a new broadcast. `offline` is the number of failed peers, which the peer's count omits. */
-  add(id, offline) {
-    this.#byId.set(id, { id, offline, has: 0, of: 0, confirmed: new Set(), countedAt: 0, turns: 0, due: 0 });
+  /** Follow a new broadcast or post. `offline` is the number of failed peers, which the peer's count omits. */
+  add(id, offline, isPost) {
+    this.#byId.set(id, { id, offline, isPost, has: 0, of: 0, confirmed: new Set(), countedAt: 0, turns: 0, due: 0 });
     if (this.#byId.size > MAX_RECEIPTS) this.#byId.delete(this.#byId.keys().next().value);
     this.#turn.abort();
   }
@@ -38,6 +39,7 @@ export class Receipts {
     if (!receipt) return "";
     const { has, of, offline, countedAt } = receipt;
     if (!countedAt) return "sent";
+    if (receipt.isPost) return describePost(receipt);
     const absent = offline ? `; ${formatInteger(offline)} more ${offline > 1 ? "were" : "was"} offline` : "";
     if (isComplete(receipt)) return `delivered to ${plural(has, "peer")}${absent}`;
     const count = of ? `${formatInteger(has)} of ${plural(of, "peer")}` : "no peer";
@@ -50,7 +52,7 @@ export class Receipts {
     if (!receipt || receipt.due > now()) return MIN_PAUSE;
     const turn = (this.#turn = new AbortController());
     const timer = setTimeout(() => turn.abort(), receipt.turns ? LATER_TURN : FIRST_TURN);
-    receipt.due = now() + Math.min(MAX_PAUSE, 2 ** receipt.turns++);
+    receipt.due = now() + Math.min(receipt.isPost ? MAX_POST_PAUSE : MAX_PAUSE, 2 ** receipt.turns++);
     try {
       for await (const batch of events(`receipts?id=${receipt.id}`, AbortSignal.any([signal, turn.signal]))) {
         for (const { data } of batch) if (!data.error) this.#update(receipt, data);
@@ -65,6 +67,7 @@ export class Receipts {
   #update(receipt, { has, of, waiting, new: peers }) {
     // Each turn counts from zero.
     Object.assign(receipt, { has: Math.max(has, receipt.has), of: Math.max(of, receipt.of), countedAt: now() });
+    receipt.waiting = waiting;
     for (const peer of peers) receipt.confirmed.add(peer);
     if (!of) receipt.offline = 0; // without any recipient, the peer counts those that come later
     if (!waiting) receipt.due = Number.MAX_VALUE;
@@ -72,4 +75,12 @@ export class Receipts {
   }
 }
 
-const isComplete = ({ has, of }) => of > 0 && has >= of;
+const isComplete = ({ has, of, isPost, confirmed }) => (isPost ? confirmed.size > 0 : of > 0 && has >= of);
+
+/** Only the recipient confirms a post by name. Until it does, `has` counts the peers that carry the post. */
+function describePost({ has, waiting, confirmed, countedAt }) {
+  if (confirmed.size) return "stored by the recipient";
+  if (!waiting) return "not delivered: the recipient has rejected it, is too old to open it, or was expelled";
+  const carriers = has ? `carried by ${plural(has, "other peer")}` : "no other peer has confirmed it";
+  return `waiting for the recipient as of ${clock(countedAt)}; ${carriers}`;
+}
