@@ -39,11 +39,13 @@ class NameTests(ResumptionCase):
         self.bob.on_messages(audit := lambda _: None, name="x")
         self.assertRaises(ValueError, self.bob.subscribe, "b", name="x")
         self.bob.remove_callback(audit)
-        self.bob.subscribe("b", name="x")
+        with self.bob.subscribe("b", name="x"):
+            internals_of(self.bob).subscriptions.release_name("x", first._consumer)  # as a late finaliser does
+            self.assertRaises(ValueError, self.bob.subscribe, "c", name="x")
         self.assertEqual(self.warnings(), [])
 
     def test_invalid_name_is_refused(self):
-        self.assertRaises(TypeError, self.bob.subscribe, "a", name=1)
+        self.assertIn("must be a string", str(self.assertRaises(TypeError, self.bob.subscribe, "a", name=b"x")))
         for name in "", "a\nb", "x" * 101:
             self.assertRaises(ValueError, self.bob.subscribe, "a", name=name)
         for options in {"resume": False}, {"latest": True}, {"after": 0}:
@@ -274,6 +276,27 @@ class UnfinishedWorkTests(ResumptionCase):
                     self.restart()
         self.assertEqual(self.gaps, [])
 
+    def test_runs_that_fail_in_the_same_message_skip_it_with_a_gap_and_an_error(self):
+        error = ValueError()
+        error.__context__ = error
+        self.restart([0, 1])
+        for _ in range(2):
+            with contextlib.suppress(ValueError), self.bob.subscribe("a", name="x") as jobs:
+                self.assertEqual(self.next_of(jobs).value, 0)
+                raise error
+            self.restart()
+        self.bob.subscribe("a", self.record, name="x")
+        self.assertEqual((self.results(), [gap.reason for gap in self.gaps]), ([1], ["failed"]))
+        self.assertEqual(sum("now skipped" in text for text in texts(self.log)), 1)
+
+    def test_error_at_the_stop_leaves_the_message_of_a_dropped_loop_unfinished(self):
+        for error, expected in (None, [1]), (ValueError(), ["0 again", 1]):
+            self.setUp()
+            self.next_of(self.restart([0, 1]).subscribe("a"))
+            self.bob.subscribe("other")
+            internals_of(self.bob).subscriptions.settle(error)
+            self.assertEqual(self.next_run(), expected)
+
     def test_restarts_while_a_callback_waits_for_its_database_skip_no_message(self):
         for run in range(6):
             self.restart([0] * (not run)).subscribe("a", self.fail_at(0, sqlite3.OperationalError()))
@@ -324,6 +347,15 @@ class CostTests(ResumptionCase):
                 self.results()
             self.assertEqual(len(reads), 1)
 
+    def test_late_consumer_gets_what_has_arrived_while_no_consumer_was_open(self):
+        with self.restart().subscribe("other"):
+            self.publish("indexed", topic="b")
+        self.publish("not indexed")
+        self.bob.subscribe("other", id)
+        self.publish("indexed", topic="b")
+        self.bob.subscribe("a", self.record)
+        self.assertEqual(self.results(), ["not indexed"])
+
     def test_late_consumer_gets_its_messages_beyond_a_full_index(self):
         self.patch(first_cursors, "MAX_TOPICS", 2)
         self.restart().subscribe("other", self.record)
@@ -341,6 +373,16 @@ class CostTests(ResumptionCase):
         self.publish("early", topic="reply.last")
         self.bob.subscribe("reply.last", self.record, resume=None), self.bob.subscribe("b", id, name="x")
         self.assertEqual((self.results(), urgent), (["early"], [True, *[False] * 2 * MAX_ENDED, True]))
+
+    def test_consumer_after_many_requests_still_continues_its_predecessor(self):
+        self.restart().subscribe("a", id, name="old")
+        self.restart(["missed"])
+        self.results()
+        self.restart()
+        for number in range(2 * MAX_ENDED):
+            self.bob.subscribe(f"reply.{number}").close()
+        self.bob.subscribe("a", self.record)
+        self.assertEqual(self.results(), ["missed"])
 
     def test_consumers_at_scattered_positions_share_one_pass(self):
         self.patch(reader, "BATCH_BYTES", 1)

@@ -134,6 +134,14 @@ class SuccessionTests(ResumptionCase):
             self.restart([number]).subscribe(pattern, callback)
             self.assertEqual(self.results(), [number])
 
+    def test_renamed_consumer_does_not_inherit_the_backlog_of_a_wider_one(self):
+        self.restart().subscribe("a", audit)
+        self.bob.subscribe("*", self.hang_at("old"))
+        self.publish("old")
+        self.network.advance(2)
+        self.restart(["new"]).subscribe("a", self.record)
+        self.assertEqual(self.results(), ["new"])
+
     def test_replaced_position_is_no_predecessor_in_later_runs(self):
         self.restart().subscribe("a", audit)
         for run in range(2):
