@@ -4,6 +4,8 @@ Bob is off while Alice broadcasts. Carol joins afterwards, so she knows Alice's 
 Alice then leaves, and Bob returns.
 """
 
+import itertools
+
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -21,13 +23,16 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class PostponedGapCase(SynchronousTestCase):
-    def begin(self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None):
+    def begin(
+        self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None, has_loner=False
+    ):
         """Run the scenario until Bob's search has failed. Dave gets the messages, and leaves before Alice."""
         self.network = network = MemoryNetwork(config=config)
         self.inbox, self.sent = Inbox(), []
         self.alice, bob = network.node(), network.node()
         self.dave = network.node() if has_dave else None
         network.settle()
+        self.loner = network.node(genesis=True) if has_loner else None
         self.alice.on_message(self.sent.append, own=True)
         if is_known:
             self.alice.broadcast(0)
@@ -41,7 +46,7 @@ class PostponedGapCase(SynchronousTestCase):
             network.result(self.dave.stopService())
         self.newcomers = [network.node() for _ in range(newcomers)]
         self.carol = self.newcomers[0]
-        network.settle()
+        network.advance(10) if has_loner else network.settle()
         if traits is not None:
             self.alice.shell.core.membership._run = encode_run(0, traits)
         network.kill(self.alice) if leave == "kill" else network.result(self.alice.stopService())
@@ -205,6 +210,46 @@ class NoWaitTests(PostponedGapCase):
         self.patch(PostponedGaps, "__len__", lambda _: LAN.max_wants)
         self.begin()
         self.assert_outcome([], [2])
+
+
+class NewcomerTests(PostponedGapCase):
+    """Erin is new, and gets her baseline from Bob while he waits."""
+
+    def add_erin(self, **options):
+        self.network.freeze(self.carol)
+        self.network.advance(60)
+        inbox = Inbox()
+        self.erin = inbox.start(self.network.node(start=False, join=[self.bob], **options))
+        self.network.advance(30)
+        self.network.thaw(self.carol)
+        self.network.advance(200)
+        return inbox
+
+    def test_newcomer_neither_awaits_nor_gets_messages_from_before_its_start(self):
+        for away, is_known in itertools.product((0, DAY + HOUR, 5 * DAY), (True, False)):
+            self.begin(away=away, is_known=is_known)
+            inbox = self.add_erin()
+            core = self.erin.shell.core
+            self.assertEqual(state_of(core).awaited, {}, (away, is_known))
+            [(stream, gap)] = self.bob.shell.core.eager_push.postponed_gaps.items()
+            found = core.positions.of(stream), core.positions.announces(stream)
+            self.assertEqual(found, (gap.end, self.carol.shell.core.positions.announces(stream)), (away, is_known))
+            self.network.result(self.bring_back(self.alice).broadcast(3))
+            self.network.advance(60)
+            self.assert_outcome([1, 2, 3])
+            self.assertEqual((inbox.values, inbox.gaps), ([3], []), (away, is_known))
+
+    def test_genesis_that_was_ready_before_the_messages_still_gets_them(self):
+        self.begin(has_loner=True)
+        inbox = Inbox()
+        self.loner.on_message(inbox.messages.append)
+        self.network.freeze(self.carol)
+        self.network.advance(60)
+        self.loner.shell.join([self.bob.address], genesis=True)
+        self.network.advance(30)
+        self.network.thaw(self.carol)
+        self.bring_back(self.alice)
+        self.assertEqual(inbox.values, [0, 1, 2])
 
 
 class CheckerTests(PostponedGapCase):

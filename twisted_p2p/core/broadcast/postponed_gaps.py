@@ -12,6 +12,7 @@ from math import inf
 
 import attrs
 
+from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.protected_bundles import Stream
 
@@ -37,6 +38,10 @@ class PostponedGap:
     floors: dict[int, int] = attrs.field(factory=dict)
     searched_at: float = -inf
     directory: str = ""
+
+    def idle_since(self, config: Config) -> float:
+        """Return the time at which the directory forgets the origin, so that the stream becomes idle."""
+        return self.due - config.retention_age + config.departed_keep
 
 
 @attrs.define(eq=False, repr=False)
