@@ -3,10 +3,15 @@
 import errno
 from types import SimpleNamespace
 
+from tests.contrib import test_channels
 from tests.contrib.fakes import KEY, FakeSite, in_loop, settled
 from tests.contrib.test_channels import LayerCase
 from twisted_p2p import NoAnswer
 from twisted_p2p.contrib import held_file, process_peer
+
+
+class Killed(Exception):
+    """Ends a call as a kill would."""
 
 
 class TakeOverTests(LayerCase):
@@ -74,6 +79,33 @@ class TakeOverTests(LayerCase):
             (await settled(self.send(2))).exception()
             self.restart()
             self.assertEqual(await self.received(), [])
+
+    @in_loop
+    async def test_holder_that_is_killed_while_a_send_looks_for_a_reader_loses_nothing(self):
+        def kill(*_):
+            self.kill()
+            raise Killed
+
+        await self.send(1, 2)
+        self.site.ask_any = kill
+        patch = self.patch(held_file.HeldFile, "restore", lambda *_: None)
+        await self.assert_fails(Killed, self.send(3))
+        patch.restore()
+        self.start_process()
+        self.assertEqual(await self.received(), [1, 2])
+
+    @in_loop
+    async def test_messages_of_several_holders_may_together_exceed_the_capacity(self):
+        holders = []
+        for tasks in (1, 2), (3, 4):
+            self.start_process(capacity=2)
+            await self.send(*tasks)
+            holders.append(self.layer._exchange().held._file)
+        for holder in holders:
+            holder._close()
+        self.start_process(capacity=2)
+        await self.assert_fails(test_channels.ChannelFull, self.send(5))
+        self.assertEqual(sorted(await self.received()), [1, 2, 3, 4])
 
     @in_loop
     async def test_flushed_and_expired_messages_are_not_taken_over(self):
