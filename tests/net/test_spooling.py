@@ -1,9 +1,14 @@
 """Queued broadcasts and the spool: kills, rejections, a full disk, restores and power failures."""
 
+import contextlib
 import errno
 import json
+import mmap
 import shutil
+import sqlite3
 from pathlib import Path
+from types import SimpleNamespace
+from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -17,7 +22,8 @@ from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.codec.messages import MessageEncoder, decode
 from twisted_p2p.nodes.outbox import Outbox
-from twisted_p2p.store.log import spool
+from twisted_p2p.store.log import numbering, spool
+from twisted_p2p.store.log.index import write_values
 from twisted_p2p.store.log.sqlite_log import SqliteLog
 
 LARGE = "x" * 200_000
@@ -119,6 +125,15 @@ class KillTests(SpoolCase):
         self.start()
         self.assertEqual(self.values(), ["whole"])
 
+    def test_kill_and_the_loss_of_the_index_lose_nothing(self):
+        self.put("logged")
+        self.net.run(0.1)
+        self.put("queued")
+        self.kill()
+        (self.folder / "messages.sqlite").unlink()
+        self.start()
+        self.assertEqual(self.values(), ["logged", "queued"])
+
     def test_kill_and_reboot_lose_nothing(self):
         self.put("queued")
         self.patch(SqliteLog, "_flush", lambda _: None)
@@ -195,6 +210,35 @@ class DiskFailureTests(SpoolCase):
         self.assertEqual(self.values(), ["queued"])
 
 
+class FileSystemTests(SpoolCase):
+    def test_peer_works_and_warns_if_files_cannot_be_mapped(self):
+        def map_only_memory(descriptor, size, **options):
+            if descriptor >= 0:
+                raise OSError(errno.ENODEV, "No such device")
+            return mmap.mmap(descriptor, size, **options)
+
+        self.put("queued")
+        self.kill()
+        self.patch(spool, "mmap", SimpleNamespace(mmap=map_only_memory))
+        self.start()
+        self.assertEqual(len([each for each in texts(self.log) if "memory-mapped" in each]), 1)
+        self.assertNotIn(b"queued", self.spool_files()[0].read_bytes())
+        self.put(LARGE)
+        self.net.run(0.1)
+        self.restart()
+        self.assertEqual(self.values(), ["queued", LARGE])
+
+    def test_other_failure_to_map_the_file_stops_the_start(self):
+        self.kill()
+        self.patch(spool.mmap, "mmap", failing(OSError(errno.EIO, "Input/output error")))
+        self.assertRaises(LogError, self.start)
+
+    @skipUnless(Path("/proc/self/fd").is_dir(), "The system does not list descriptors.")
+    def test_spool_holds_no_descriptor(self):
+        self.put(LARGE)
+        self.assertEqual([each for each in Path("/proc/self/fd").iterdir() if "spool" in each.resolve().name], [])
+
+
 class DoubtTests(SpoolCase):
     """Messages that other peers may have are saved, but not sent."""
 
@@ -205,6 +249,20 @@ class DoubtTests(SpoolCase):
         self.start()
         self.restart()
         self.assertEqual((self.values(), self.set_aside()), ([], ["queued"]))
+
+    def test_messages_do_not_follow_those_of_an_older_release_that_has_run_since(self):
+        self.put("queued")
+        self.kill()
+        marker = self.folder / "marker"
+        with contextlib.closing(sqlite3.connect(self.folder / "messages.sqlite")) as index, index:
+            write_values(index, {"marker": numbering._recreate(marker)})  # as a start of release 2.0.0 does
+        patch = self.patch(spool._MappedBlock, "open", failing(OSError(errno.ENOSPC, "No space left on device")))
+        self.assertRaises(LogError, self.start)
+        patch.restore()
+        self.start()
+        self.put("later")
+        self.restart()
+        self.assertEqual((self.values(), self.set_aside()), (["later"], ["queued"]))
 
     def test_spool_is_not_sent_into_a_new_log(self):
         self.put("queued")

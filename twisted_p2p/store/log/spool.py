@@ -7,12 +7,14 @@ Each message has a *serial*, and reaches the log in that order. The turn that co
 their serials in the log, so a kill at any moment neither loses a message nor repeats one.
 
 The spool is never synced. A power failure can therefore leave it and the log at different moments, and a restored copy
-may have been overtaken by its original. Its messages may then have been sent already, so they are only set aside.
+may have been overtaken by its original. Its messages may then have been sent already, so they are only set aside. So
+are those that a release without a spool has left in it, because they would follow the later messages of that run.
 """
 
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import mmap
 import os
@@ -44,7 +46,7 @@ MAX_SPARE_BYTES = 2**24
 """The size of the empty files that are kept for reuse. This exceeds what `Network` queues before its calls block."""
 
 _VERSION = 1
-_FORMAT, _CREATED, _RESTORES, _LOGGED, _COMMITTING, _DONE = range(6)
+_FORMAT, _CREATED, _RESTORES, _LOGGED, _COMMITTING, _DONE, _ROLLBACKS = range(7)
 """The cells of the header. The log's serial is from `_LOGGED` to `_COMMITTING`; `_DONE` also covers rejections."""
 _HEADER_BYTES = 64
 _SERIAL_MAX = 2**52
@@ -54,6 +56,8 @@ _PREFIX = struct.Struct("<QI")
 _PREFIX_BYTES = _PREFIX.size
 _CHECKSUM_STEP = 5_120
 """zlib releases the GIL for more bytes than this. The thread switches would cost more than the rest of the spool."""
+_NO_MAPPING = errno.ENODEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP
+"""The errors of file systems without shared, writable mappings, such as JFFS2 and some shared folders of VMs."""
 _ZEROS = memoryview(bytes(FIRST_BLOCK_BYTES))
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode  # The dependencies of a message are a subclass of bytes.
 _decode = msgspec.msgpack.Decoder(tuple[int, list[MessageFields]]).decode
@@ -61,7 +65,10 @@ _decode = msgspec.msgpack.Decoder(tuple[int, list[MessageFields]]).decode
 
 @attrs.define(eq=False, repr=False, on_setattr=attrs.setters.NO_OP)
 class _MappedBlock:
-    """One mapped file. Its records lie between `start` and `end`, and `last` is their highest serial."""
+    """One mapped file. Its records lie between `start` and `end`, and `last` is their highest serial.
+
+    If the file system cannot map files, `data` is only a copy in memory, and `is_mapped` is false.
+    """
 
     path: Path
     data: mmap.mmap
@@ -69,6 +76,7 @@ class _MappedBlock:
     start: int
     end: int
     last: int = 0
+    is_mapped: bool = True
 
     @classmethod
     def open(cls, path: Path, size: int, start: int = 0) -> _MappedBlock:
@@ -81,7 +89,14 @@ class _MappedBlock:
             for at in range(len(content), size, len(_ZEROS)):
                 file.write(_ZEROS[: size - at])
             file.flush()
-            return cls(path, mmap.mmap(file.fileno(), size), size, start, start)
+            try:
+                return cls(path, mmap.mmap(file.fileno(), size, trackfd=False), size, start, start)
+            except OSError as error:
+                if error.errno not in _NO_MAPPING:
+                    raise
+        data = mmap.mmap(-1, size)
+        data[: len(content)] = content
+        return cls(path, data, size, start, start, is_mapped=False)
 
     def erase(self) -> None:
         """Overwrite the records, so that no message outlasts the retention of the log."""
@@ -123,6 +138,7 @@ class Spool:
 
     Attributes:
         logged: The value of `SPOOLED_KEY`, which the log sets when it is loaded.
+        rollbacks: The same for the number of times that a release without a spool was found to have used the log.
         last: The serial of the newest message.
     """
 
@@ -134,7 +150,7 @@ class Spool:
         self._blocks: deque[_MappedBlock] = deque()
         """The blocks in use, oldest first. This is empty while the spool is closed."""
         self._spare: list[_MappedBlock] = []
-        self.logged = self.last = 0
+        self.logged = self.rollbacks = self.last = 0
         self.is_hosted = False
         """Whether a queue has called `host`."""
 
@@ -167,6 +183,7 @@ class Spool:
             serials = sorted(serial for serial in found if serial > done)
             batches = pack_batches(map(found.__getitem__, serials), batch_bytes)
             is_in_step = header[:_LOGGED].tolist() == identity and header[_LOGGED] <= self.logged <= header[_COMMITTING]
+            is_in_step &= self.rollbacks <= header[_ROLLBACKS]  # A rebuilt index counts from 0 again.
             if serials and not (is_in_step and len(serials) == self.last - done):
                 self._set_aside(batches, len(serials))
                 serials = []
@@ -176,12 +193,19 @@ class Spool:
             self.logged = self.last
         # `_DONE` comes first, so that a kill between these steps leaves nothing to send.
         header[_DONE], header[_LOGGED], header[_COMMITTING] = self.last, self.logged, self.logged
-        header[_FORMAT], header[_CREATED], header[_RESTORES] = identity
+        header[_FORMAT], header[_CREATED], header[_RESTORES], header[_ROLLBACKS] = *identity, self.rollbacks
         first.end = first.size
         first.erase()
         with log_errors(self._path):
             for path in others:
                 path.unlink()
+            if not first.is_mapped:
+                os.truncate(self._path, 0)
+                _log.warn(
+                    "The file system of {path} does not support memory-mapped files, so a kill loses the broadcasts "
+                    "that are still queued. Choose a data directory on a local disk.",
+                    path=str(self._path),
+                )
         self._blocks.append(first)
 
     def _set_aside(self, batches: list[bytes], count: int) -> None:
@@ -191,8 +215,8 @@ class Spool:
             file.flush()
             disk.sync(file.fileno())
         _log.warn(
-            "Broadcasts that were still queued when this data directory was copied or lost power: {n}. They may have "
-            "been sent since, so they are not sent now. They are saved in {path}.",
+            "Broadcasts that were still queued when this data directory was copied, lost power or was used by an older "
+            "release: {n}. They could arrive twice or out of order, so they are not sent. They are saved in {path}.",
             n=count,
             path=str(path),
         )
@@ -250,7 +274,7 @@ class Spool:
         block = spare.pop() if spare else None
         spare[:0] = unfit
         if block is None:
-            # Each mapping holds a descriptor, so a long queue gets larger blocks.
+            # A process may have only so many mappings, so a long queue gets larger blocks.
             size = max(size, _BLOCK_BYTES, sum(each.size for each in [*self._blocks]) // 16)
             block = self._create_block(1 << (size - 1).bit_length())
         if self._blocks:
