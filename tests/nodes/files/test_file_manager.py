@@ -319,6 +319,15 @@ class RestartTests(RestartCase):
         shared = [self.network.result(node.share(path)) | {"path": str(path)} for path in paths]
         self.assertEqual(self.restart(node).shared, shared)
 
+    def test_withdrawing_one_of_two_equal_files_twice_after_a_restart_leaves_the_other(self) -> None:
+        node, paths = self.start(), [self.folder.absolute() / name for name in "ab"]
+        for path in paths:
+            path.write_bytes(b"pay")
+        first, _ = [self.network.result(node.share(path)) for path in paths]
+        node = self.restart(node)
+        self.assertEqual([node.unshare(first) for _ in range(2)], [True, False])
+        self.assertEqual([each["name"] for each in self.restart(node).shared], ["b"])
+
     def test_shared_and_fetched_files_are_offered_after_a_restart_but_unshared_ones_are_not(self) -> None:
         self.film.chmod(0o600)
         node, theirs = self.start(), self.share()
@@ -381,6 +390,24 @@ class EqualContentTests(FileTestCase):
         self.share_both("ab")
         self.assertTrue(self.alice.unshare(self.network.result(self.alice.share(b"black"))))
         self.assertEqual([each["name"] for each in self.alice.shared], ["a", "b"])
+
+    def test_withdrawing_one_twice_leaves_the_other(self) -> None:
+        first, _ = self.share_both()
+        self.assertEqual([self.alice.unshare(first) for _ in range(2)], [True, False])
+        self.assertEqual([each["name"] for each in self.alice.shared], ["b"])
+
+    def test_descriptor_with_an_edited_name_withdraws_content_that_has_had_one_name(self) -> None:
+        self.alice.unshare(self.share_both()[0]["file"])
+        for source in self.folder / "a", b"black":
+            descriptor = [self.network.result(self.alice.share(source)) for _ in range(2)][-1]
+            self.assertEqual((self.alice.unshare(descriptor | {"name": "upload.png"}), self.alice.shared), (True, []))
+
+    def test_withdrawing_a_fetched_file_leaves_an_equal_shared_one(self) -> None:
+        (theirs, _), node = self.share_both(), self.others[0]
+        self.network.result(node.share(self.folder / "b"))
+        self.network.result(node.fetch(theirs, self.folder / "copy"))
+        self.assertEqual([node.unshare(theirs) for _ in range(2)], [True, False])
+        self.assertEqual([each["name"] for each in node.shared], ["b"])
 
     def test_id_withdraws_both(self) -> None:
         self.assertTrue(self.alice.unshare(self.share_both()[0]["file"]))
