@@ -5,12 +5,14 @@ Alice then leaves, and Bob returns.
 """
 
 import itertools
+from functools import partial
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.time_lapse import DAY, HOUR, Inbox, pass_time
 from twisted_p2p import LAN
+from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.grafts import GraftBatcher
 from twisted_p2p.core.broadcast.postponed_gaps import PostponedGaps
@@ -23,21 +25,25 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class PostponedGapCase(SynchronousTestCase):
-    def begin(
-        self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None, has_loner=False
-    ):
-        """Run the scenario until Bob's search has failed. Dave gets the messages, and leaves before Alice."""
+    def begin(self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None, others=()):
+        """Run the scenario until Bob's search has failed. Dave gets the messages, and leaves before Alice.
+
+        Args:
+            others: May name "frank", who is off together with Bob, and "loner", a genesis that has met no peer.
+        """
         self.network = network = MemoryNetwork(config=config)
         self.inbox, self.sent = Inbox(), []
         self.alice, bob = network.node(), network.node()
         self.dave = network.node() if has_dave else None
+        self.frank = network.node() if "frank" in others else None
         network.settle()
-        self.loner = network.node(genesis=True) if has_loner else None
+        self.loner = network.node(genesis=True) if "loner" in others else None
         self.alice.on_message(self.sent.append, own=True)
         if is_known:
             self.alice.broadcast(0)
         network.advance(30)
-        network.result(bob.stopService())
+        for node in filter(None, [bob, self.frank]):
+            network.result(node.stopService())
         self.backup = network.world.peers[0].snapshot()
         for number in 1, 2:
             self.alice.broadcast(number)
@@ -46,7 +52,7 @@ class PostponedGapCase(SynchronousTestCase):
             network.result(self.dave.stopService())
         self.newcomers = [network.node() for _ in range(newcomers)]
         self.carol = self.newcomers[0]
-        network.advance(10) if has_loner else network.settle()
+        network.advance(10) if self.loner else network.settle()
         if traits is not None:
             self.alice.shell.core.membership._run = encode_run(0, traits)
         network.kill(self.alice) if leave == "kill" else network.result(self.alice.stopService())
@@ -240,7 +246,7 @@ class NewcomerTests(PostponedGapCase):
             self.assertEqual((inbox.values, inbox.gaps), ([3], []), (away, is_known))
 
     def test_genesis_that_was_ready_before_the_messages_still_gets_them(self):
-        self.begin(has_loner=True)
+        self.begin(others=["loner"])
         inbox = Inbox()
         self.loner.on_message(inbox.messages.append)
         self.network.freeze(self.carol)
@@ -250,6 +256,61 @@ class NewcomerTests(PostponedGapCase):
         self.network.thaw(self.carol)
         self.bring_back(self.alice)
         self.assertEqual(inbox.values, [0, 1, 2])
+
+
+class IndirectTests(PostponedGapCase):
+    """Frank lacks the messages too, and reaches only Bob, as behind NAT. Bob's position does not reveal them."""
+
+    def bring_back_frank(self, **options):
+        self.begin(others=["frank"], **options)
+        self.network.world.relays_across_cuts = False
+        self.inbox, self.frank = Inbox(), self.network.restart(self.frank, start=False)
+        self.network.partition([self.frank], [self.carol])
+        self.network.result(self.inbox.start(self.frank).join_network(*self.bob.address))
+        self.newcomers.append(self.frank)
+        self.network.advance(100)
+
+    def test_neighbour_of_a_waiting_peer_waits_too_and_gets_the_gap(self):
+        for away, is_known in itertools.product((0, 5 * DAY), (True, False)):
+            self.bring_back_frank(away=away, is_known=is_known)
+            self.assertEqual([*state_of(self.frank.shell.core).awaited], [self.alice.id], (away, is_known))
+            self.wait(30 * DAY - away - HOUR)
+            self.assert_outcome([])
+            self.wait(HOUR)
+            self.assert_outcome([], [2])
+
+    def test_neighbour_of_a_waiting_peer_gets_the_messages_from_a_holder_that_returns(self):
+        self.bring_back_frank(has_dave=True)
+        self.network.partition([self.frank], [self.dave])
+        self.bring_back(self.dave)
+        self.assert_outcome([1, 2])
+
+    def report(self, *awaited):
+        """Let Carol report gaps to Bob, and return the further streams that he then awaits."""
+        core = self.carol.shell.core
+        frame = wire.Frontier([], awaited=[*awaited])
+        send = partial(core.links.send, core.overlay.active[self.bob.id], frame)
+        self.carol.shell.run(lambda core, now: core._run_turn(now, send))
+        self.network.advance(2)
+        return [stream for stream, _ in self.bob.shell.core.eager_push.postponed_gaps.items()][1:]
+
+    def test_report_about_a_live_sender_or_one_from_before_the_first_start_is_ignored(self):
+        self.begin()
+        self.assertEqual(self.report((self.carol.id, 5, 9, 0), (self.bob.id, 5, 9, 0), ("ab" * 32, 5, 9, HOUR)), [])
+
+    def test_invented_reports_are_limited(self):
+        self.begin(attrs.evolve(LAN, max_epochs=20))
+        self.assertEqual(len(self.report(*((self.alice.id, 2**42 + each, 9, 0) for each in range(50)))), 19)
+        self.assertLess(len(self.report(*((f"{number:064x}", 5, 9, 0) for number in range(2_000)))), 1_500)
+
+    def test_gap_is_reported_once_an_hour(self):
+        self.bring_back_frank()
+        reports = []
+        self.patch(CatchUp, "on_awaited", lambda *arguments: reports.append(arguments))
+        self.network.advance(600)
+        self.assertEqual(reports, [])
+        self.wait(HOUR)
+        self.assertIn(len(reports), (1, 2))
 
 
 class CheckerTests(PostponedGapCase):

@@ -31,6 +31,7 @@ class PostponedGap:
             stays true.
         searched_at: When the last search in this run ended.
         directory: The root hash of the directory at that time.
+        reported: When each link was last told of this gap, or has told us.
     """
 
     end: int
@@ -38,6 +39,7 @@ class PostponedGap:
     floors: dict[int, int] = attrs.field(factory=dict)
     searched_at: float = -inf
     directory: str = ""
+    reported: dict[int, float] = attrs.field(factory=dict)
 
     def idle_since(self, config: Config) -> float:
         """Return the time at which the directory forgets the origin, so that the stream becomes idle."""
