@@ -119,6 +119,25 @@ class TakeOverTests(LayerCase):
         self.assertEqual(await self.received(), [])
 
     @in_loop
+    async def test_message_that_is_flushed_during_a_failed_hand_over_does_not_return_to_the_file(self):
+        await self.send(1)
+        file = self.layer._exchange().held._file
+        batch = [*file._messages.values()]
+        file.remove(batch)
+        await self.layer.flush()
+        file.restore(batch)
+        self.assertEqual(self.files(), [])
+
+    @in_loop
+    async def test_holder_deletes_its_file_once_all_messages_have_expired(self):
+        self.layer._exchange().mailboxes._seconds = lambda: self.now
+        await self.send(1)
+        self.now, later = 61, held_file.time.time() + 61
+        self.patch(held_file, "time", SimpleNamespace(time=lambda: later))
+        self.site.run(self.site.timers.pop()).result(0)
+        self.assertEqual(self.files(), [])
+
+    @in_loop
     async def test_file_is_encrypted_and_useless_for_another_prefix_or_boot(self):
         await self.send("a secret")
         [path] = self.files()

@@ -19,7 +19,7 @@ from tests.systems import skip_fsync
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import read_bundle
-from twisted_p2p.errors import LogError
+from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.codec.messages import MessageEncoder, decode
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.store.log import numbering, spool
@@ -134,6 +134,21 @@ class KillTests(SpoolCase):
         self.start()
         self.assertEqual(self.values(), ["logged", "queued"])
 
+    def test_start_syncs_the_messages_that_it_takes_from_the_spool(self):
+        self.put("queued")
+        self.kill()
+        calls = []
+        for name in "append", "require_sync", "commit":
+            real = getattr(SqliteLog, name)
+            self.patch(SqliteLog, name, lambda *args, name=name, real=real: calls.append(name) or real(*args))
+        self.start()
+        turn = calls[calls.index("append") :]
+        self.assertIn("require_sync", turn[: turn.index("commit")])
+
+    def test_closed_spool_accepts_nothing(self):
+        self.kill()
+        self.assertRaises(NotRunning, self.put, "late")
+
     def test_kill_and_reboot_lose_nothing(self):
         self.put("queued")
         self.patch(SqliteLog, "_flush", lambda _: None)
@@ -164,6 +179,15 @@ class SizeTests(SpoolCase):
             self.outbox._flush()
             self.assertEqual(self.outbox.waiting, 5)
         self.assertLessEqual(len(self.spool_files()), 4)
+
+    def test_message_that_exceeds_the_spare_blocks_leaves_them_for_reuse(self):
+        for sizes in [1] * 12, [12], [1] * 12, [12]:
+            for size in sizes:
+                self.put(*[LARGE] * size)
+            self.net.run(1)
+        self.assertEqual(len(self.spool_files()), 5)
+        self.kill()
+        self.assertEqual(len(self.spool_files()), 1)
 
     def test_space_of_a_burst_is_returned(self):
         self.patch(spool, "MAX_SPARE_BYTES", 2**21)

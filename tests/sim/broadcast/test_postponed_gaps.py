@@ -187,6 +187,12 @@ class NoWaitTests(PostponedGapCase):
         self.network.advance(100)
         self.assert_outcome([], [2])
 
+    def test_ban_ends_the_wait_without_a_gap(self):
+        self.begin()
+        self.bob.ban(self.alice.id)
+        self.network.advance(100)
+        self.assertEqual((self.awaited, self.inbox.gaps), ({}, []))
+
     def test_reply_to_a_missing_message_ends_the_wait(self):
         self.begin()
         self.wait(HOUR)
@@ -297,6 +303,23 @@ class IndirectTests(PostponedGapCase):
     def test_report_about_a_live_sender_or_one_from_before_the_first_start_is_ignored(self):
         self.begin()
         self.assertEqual(self.report((self.carol.id, 5, 9, 0), (self.bob.id, 5, 9, 0), ("ab" * 32, 5, 9, HOUR)), [])
+
+    def test_later_end_replaces_the_stored_one(self):
+        self.begin()
+        [(stream, gap)] = self.bob.shell.core.eager_push.postponed_gaps.items()
+        self.report((*stream, gap.end + 1, 0))
+        self.network.result(self.bob.stopService())
+        self.restart_bob()
+        gaps = self.bob.shell.core.eager_push.postponed_gaps
+        self.assertEqual((len(gaps), gaps.get(stream).end), (1, gap.end + 1))
+
+    def test_invented_end_causes_no_gap_if_the_sender_returns(self):
+        self.begin()
+        [(stream, gap)] = self.bob.shell.core.eager_push.postponed_gaps.items()
+        self.report((*stream, gap.end + 5, 0), (stream[0], stream[1] + 1, 5, 0))
+        self.bring_back(self.alice)
+        self.assert_outcome([1, 2])
+        self.assertEqual(len(self.bob.shell.core.eager_push.postponed_gaps), 0)
 
     def test_invented_reports_are_limited(self):
         self.begin(attrs.evolve(LAN, max_epochs=20))
