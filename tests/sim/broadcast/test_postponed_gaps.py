@@ -146,6 +146,12 @@ class WaitTests(PostponedGapCase):
         self.wait(HOUR)
         self.assert_outcome([1, 2])
 
+    def test_gap_is_postponed_only_after_a_search(self):
+        self.begin(attrs.evolve(LAN, gap_patience=60.0))
+        self.assertEqual(self.awaited, {})
+        self.network.advance(40)
+        self.assertEqual(self.awaited, {self.alice.id: 2})
+
     def test_wait_causes_no_requests_and_no_peer_suspects_a_partition(self):
         self.begin(attrs.evolve(LAN, active_max=3), newcomers=7)
         self.network.advance(60)
@@ -325,6 +331,11 @@ class IndirectTests(PostponedGapCase):
         self.begin(attrs.evolve(LAN, max_epochs=20))
         self.assertEqual(len(self.report(*((self.alice.id, 2**42 + each, 9, 0) for each in range(50)))), 19)
         self.assertLess(len(self.report(*((f"{number:064x}", 5, 9, 0) for number in range(2_000)))), 1_500)
+
+    def test_report_is_ignored_if_the_table_is_full(self):
+        self.begin()
+        self.patch(PostponedGaps, "__len__", lambda _: LAN.max_wants)
+        self.assertEqual(self.report((self.alice.id, 2**42, 9, 0)), [])
 
     def test_gap_is_reported_once_an_hour(self):
         self.bring_back_frank()
