@@ -3,10 +3,15 @@
 import errno
 from types import SimpleNamespace
 
+from tests.contrib import test_channels
 from tests.contrib.fakes import KEY, FakeSite, in_loop, settled
 from tests.contrib.test_channels import LayerCase
 from twisted_p2p import NoAnswer
 from twisted_p2p.contrib import held_file, process_peer
+
+
+class Killed(Exception):
+    """Ends a call as a kill would."""
 
 
 class TakeOverTests(LayerCase):
@@ -76,6 +81,33 @@ class TakeOverTests(LayerCase):
             self.assertEqual(await self.received(), [])
 
     @in_loop
+    async def test_holder_that_is_killed_while_a_send_looks_for_a_reader_loses_nothing(self):
+        def kill(*_):
+            self.kill()
+            raise Killed
+
+        await self.send(1, 2)
+        self.site.ask_any = kill
+        patch = self.patch(held_file.HeldFile, "restore", lambda *_: None)
+        await self.assert_fails(Killed, self.send(3))
+        patch.restore()
+        self.start_process()
+        self.assertEqual(await self.received(), [1, 2])
+
+    @in_loop
+    async def test_messages_of_several_holders_may_together_exceed_the_capacity(self):
+        holders = []
+        for tasks in (1, 2), (3, 4):
+            self.start_process(capacity=2)
+            await self.send(*tasks)
+            holders.append(self.layer._exchange().held._file)
+        for holder in holders:
+            holder._close()
+        self.start_process(capacity=2)
+        await self.assert_fails(test_channels.ChannelFull, self.send(5))
+        self.assertEqual(sorted(await self.received()), [1, 2, 3, 4])
+
+    @in_loop
     async def test_flushed_and_expired_messages_are_not_taken_over(self):
         await self.send(1)
         await self.layer.flush()
@@ -85,6 +117,25 @@ class TakeOverTests(LayerCase):
         later = held_file.time.time() + 61
         self.patch(held_file, "time", SimpleNamespace(time=lambda: later))
         self.assertEqual(await self.received(), [])
+
+    @in_loop
+    async def test_message_that_is_flushed_during_a_failed_hand_over_does_not_return_to_the_file(self):
+        await self.send(1)
+        file = self.layer._exchange().held._file
+        batch = [*file._messages.values()]
+        file.remove(batch)
+        await self.layer.flush()
+        file.restore(batch)
+        self.assertEqual(self.files(), [])
+
+    @in_loop
+    async def test_holder_deletes_its_file_once_all_messages_have_expired(self):
+        self.layer._exchange().mailboxes._seconds = lambda: self.now
+        await self.send(1)
+        self.now, later = 61, held_file.time.time() + 61
+        self.patch(held_file, "time", SimpleNamespace(time=lambda: later))
+        self.site.run(self.site.timers.pop()).result(0)
+        self.assertEqual(self.files(), [])
 
     @in_loop
     async def test_file_is_encrypted_and_useless_for_another_prefix_or_boot(self):

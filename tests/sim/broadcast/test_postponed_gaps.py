@@ -4,11 +4,15 @@ Bob is off while Alice broadcasts. Carol joins afterwards, so she knows Alice's 
 Alice then leaves, and Bob returns.
 """
 
+import itertools
+from functools import partial
+
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.sim.time_lapse import DAY, HOUR, Inbox, pass_time
 from twisted_p2p import LAN
+from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.catchup import CatchUp
 from twisted_p2p.core.broadcast.grafts import GraftBatcher
 from twisted_p2p.core.broadcast.postponed_gaps import PostponedGaps
@@ -21,18 +25,25 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class PostponedGapCase(SynchronousTestCase):
-    def begin(self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None):
-        """Run the scenario until Bob's search has failed. Dave gets the messages, and leaves before Alice."""
+    def begin(self, config=LAN, away=0, newcomers=1, has_dave=False, is_known=True, traits=None, leave=None, others=()):
+        """Run the scenario until Bob's search has failed. Dave gets the messages, and leaves before Alice.
+
+        Args:
+            others: May name "frank", who is off together with Bob, and "loner", a genesis that has met no peer.
+        """
         self.network = network = MemoryNetwork(config=config)
         self.inbox, self.sent = Inbox(), []
         self.alice, bob = network.node(), network.node()
         self.dave = network.node() if has_dave else None
+        self.frank = network.node() if "frank" in others else None
         network.settle()
+        self.loner = network.node(genesis=True) if "loner" in others else None
         self.alice.on_message(self.sent.append, own=True)
         if is_known:
             self.alice.broadcast(0)
         network.advance(30)
-        network.result(bob.stopService())
+        for node in filter(None, [bob, self.frank]):
+            network.result(node.stopService())
         self.backup = network.world.peers[0].snapshot()
         for number in 1, 2:
             self.alice.broadcast(number)
@@ -41,7 +52,7 @@ class PostponedGapCase(SynchronousTestCase):
             network.result(self.dave.stopService())
         self.newcomers = [network.node() for _ in range(newcomers)]
         self.carol = self.newcomers[0]
-        network.settle()
+        network.advance(10) if self.loner else network.settle()
         if traits is not None:
             self.alice.shell.core.membership._run = encode_run(0, traits)
         network.kill(self.alice) if leave == "kill" else network.result(self.alice.stopService())
@@ -135,6 +146,12 @@ class WaitTests(PostponedGapCase):
         self.wait(HOUR)
         self.assert_outcome([1, 2])
 
+    def test_gap_is_postponed_only_after_a_search(self):
+        self.begin(attrs.evolve(LAN, gap_patience=60.0))
+        self.assertEqual(self.awaited, {})
+        self.network.advance(40)
+        self.assertEqual(self.awaited, {self.alice.id: 2})
+
     def test_wait_causes_no_requests_and_no_peer_suspects_a_partition(self):
         self.begin(attrs.evolve(LAN, active_max=3), newcomers=7)
         self.network.advance(60)
@@ -176,6 +193,12 @@ class NoWaitTests(PostponedGapCase):
         self.network.advance(100)
         self.assert_outcome([], [2])
 
+    def test_ban_ends_the_wait_without_a_gap(self):
+        self.begin()
+        self.bob.ban(self.alice.id)
+        self.network.advance(100)
+        self.assertEqual((self.awaited, self.inbox.gaps), ({}, []))
+
     def test_reply_to_a_missing_message_ends_the_wait(self):
         self.begin()
         self.wait(HOUR)
@@ -205,6 +228,123 @@ class NoWaitTests(PostponedGapCase):
         self.patch(PostponedGaps, "__len__", lambda _: LAN.max_wants)
         self.begin()
         self.assert_outcome([], [2])
+
+
+class NewcomerTests(PostponedGapCase):
+    """Erin is new, and gets her baseline from Bob while he waits."""
+
+    def add_erin(self, **options):
+        self.network.freeze(self.carol)
+        self.network.advance(60)
+        inbox = Inbox()
+        self.erin = inbox.start(self.network.node(start=False, join=[self.bob], **options))
+        self.network.advance(30)
+        self.network.thaw(self.carol)
+        self.network.advance(200)
+        return inbox
+
+    def test_newcomer_neither_awaits_nor_gets_messages_from_before_its_start(self):
+        for away, is_known in itertools.product((0, DAY + HOUR, 5 * DAY), (True, False)):
+            self.begin(away=away, is_known=is_known)
+            inbox = self.add_erin()
+            core = self.erin.shell.core
+            self.assertEqual(state_of(core).awaited, {}, (away, is_known))
+            [(stream, gap)] = self.bob.shell.core.eager_push.postponed_gaps.items()
+            found = core.positions.of(stream), core.positions.announces(stream)
+            self.assertEqual(found, (gap.end, self.carol.shell.core.positions.announces(stream)), (away, is_known))
+            self.network.result(self.bring_back(self.alice).broadcast(3))
+            self.network.advance(60)
+            self.assert_outcome([1, 2, 3])
+            self.assertEqual((inbox.values, inbox.gaps), ([3], []), (away, is_known))
+
+    def test_genesis_that_was_ready_before_the_messages_still_gets_them(self):
+        self.begin(others=["loner"])
+        inbox = Inbox()
+        self.loner.on_message(inbox.messages.append)
+        self.network.freeze(self.carol)
+        self.network.advance(60)
+        self.loner.shell.join([self.bob.address], genesis=True)
+        self.network.advance(30)
+        self.network.thaw(self.carol)
+        self.bring_back(self.alice)
+        self.assertEqual(inbox.values, [0, 1, 2])
+
+
+class IndirectTests(PostponedGapCase):
+    """Frank lacks the messages too, and reaches only Bob, as behind NAT. Bob's position does not reveal them."""
+
+    def bring_back_frank(self, **options):
+        self.begin(others=["frank"], **options)
+        self.network.world.relays_across_cuts = False
+        self.inbox, self.frank = Inbox(), self.network.restart(self.frank, start=False)
+        self.network.partition([self.frank], [self.carol])
+        self.network.result(self.inbox.start(self.frank).join_network(*self.bob.address))
+        self.newcomers.append(self.frank)
+        self.network.advance(100)
+
+    def test_neighbour_of_a_waiting_peer_waits_too_and_gets_the_gap(self):
+        for away, is_known in itertools.product((0, 5 * DAY), (True, False)):
+            self.bring_back_frank(away=away, is_known=is_known)
+            self.assertEqual([*state_of(self.frank.shell.core).awaited], [self.alice.id], (away, is_known))
+            self.wait(30 * DAY - away - HOUR)
+            self.assert_outcome([])
+            self.wait(HOUR)
+            self.assert_outcome([], [2])
+
+    def test_neighbour_of_a_waiting_peer_gets_the_messages_from_a_holder_that_returns(self):
+        self.bring_back_frank(has_dave=True)
+        self.network.partition([self.frank], [self.dave])
+        self.bring_back(self.dave)
+        self.assert_outcome([1, 2])
+
+    def report(self, *awaited):
+        """Let Carol report gaps to Bob, and return the further streams that he then awaits."""
+        core = self.carol.shell.core
+        frame = wire.Frontier([], awaited=[*awaited])
+        send = partial(core.links.send, core.overlay.active[self.bob.id], frame)
+        self.carol.shell.run(lambda core, now: core._run_turn(now, send))
+        self.network.advance(2)
+        return [stream for stream, _ in self.bob.shell.core.eager_push.postponed_gaps.items()][1:]
+
+    def test_report_about_a_live_sender_or_one_from_before_the_first_start_is_ignored(self):
+        self.begin()
+        self.assertEqual(self.report((self.carol.id, 5, 9, 0), (self.bob.id, 5, 9, 0), ("ab" * 32, 5, 9, HOUR)), [])
+
+    def test_later_end_replaces_the_stored_one(self):
+        self.begin()
+        [(stream, gap)] = self.bob.shell.core.eager_push.postponed_gaps.items()
+        self.report((*stream, gap.end + 1, 0))
+        self.network.result(self.bob.stopService())
+        self.restart_bob()
+        gaps = self.bob.shell.core.eager_push.postponed_gaps
+        self.assertEqual((len(gaps), gaps.get(stream).end), (1, gap.end + 1))
+
+    def test_invented_end_causes_no_gap_if_the_sender_returns(self):
+        self.begin()
+        [(stream, gap)] = self.bob.shell.core.eager_push.postponed_gaps.items()
+        self.report((*stream, gap.end + 5, 0), (stream[0], stream[1] + 1, 5, 0))
+        self.bring_back(self.alice)
+        self.assert_outcome([1, 2])
+        self.assertEqual(len(self.bob.shell.core.eager_push.postponed_gaps), 0)
+
+    def test_invented_reports_are_limited(self):
+        self.begin(attrs.evolve(LAN, max_epochs=20))
+        self.assertEqual(len(self.report(*((self.alice.id, 2**42 + each, 9, 0) for each in range(50)))), 19)
+        self.assertLess(len(self.report(*((f"{number:064x}", 5, 9, 0) for number in range(2_000)))), 1_500)
+
+    def test_report_is_ignored_if_the_table_is_full(self):
+        self.begin()
+        self.patch(PostponedGaps, "__len__", lambda _: LAN.max_wants)
+        self.assertEqual(self.report((self.alice.id, 2**42, 9, 0)), [])
+
+    def test_gap_is_reported_once_an_hour(self):
+        self.bring_back_frank()
+        reports = []
+        self.patch(CatchUp, "on_awaited", lambda *arguments: reports.append(arguments))
+        self.network.advance(600)
+        self.assertEqual(reports, [])
+        self.wait(HOUR)
+        self.assertIn(len(reports), (1, 2))
 
 
 class CheckerTests(PostponedGapCase):

@@ -12,6 +12,7 @@ from math import inf
 
 import attrs
 
+from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.protected_bundles import Stream
 
@@ -30,6 +31,7 @@ class PostponedGap:
             stays true.
         searched_at: When the last search in this run ended.
         directory: The root hash of the directory at that time.
+        reported: When each link was last told of this gap, or has told us.
     """
 
     end: int
@@ -37,6 +39,11 @@ class PostponedGap:
     floors: dict[int, int] = attrs.field(factory=dict)
     searched_at: float = -inf
     directory: str = ""
+    reported: dict[int, float] = attrs.field(factory=dict)
+
+    def idle_since(self, config: Config) -> float:
+        """Return the time at which the directory forgets the origin, so that the stream becomes idle."""
+        return self.due - config.retention_age + config.departed_keep
 
 
 @attrs.define(eq=False, repr=False)
