@@ -2,6 +2,7 @@
 
 import pickle
 import re
+import sys
 from pathlib import Path
 
 import attrs
@@ -229,6 +230,21 @@ class BadEnvelopeTests(PostCase):
         self.bob.subscribe("mail", items.append, on_gap=items.append)
         self.network.advance(1)
         self.assertEqual((shown(items), self.bob.bans), (["rejected", "tea"], []))
+
+    def test_validator_that_exits_rejects_only_its_post(self):
+        self.bob.validate(lambda message: message.value == "tea" or sys.exit(1), "mail")
+        items = self.listen(self.bob)
+        self.send_raw(self.ann, self.seal(b'"tea"'), self.seal(b'"coffee"'), self.seal(b'"tea"'))
+        self.assertEqual((shown(items), len(self.flushLoggedErrors(SystemExit))), (["tea", "rejected", "tea"], 1))
+
+    def test_sender_whose_key_allows_no_key_exchange_blocks_no_broadcast_or_receipt(self):
+        """An Ed25519 key outside the prime-order subgroup can sign bundles, but libsodium does not convert it."""
+        box, envelope, items = Ed25519Signer._box, self.seal(node=self.cat), self.listen(self.ann)
+        self.patch(Ed25519Signer, "_box", lambda signer, peer: None if peer == self.cat.id else box(signer, peer))
+        self.bob.on_gap(lambda _: self.bob.broadcast("news"))
+        self.send_raw(self.cat, envelope)
+        receipt = self.network.result(self.ann.who_has(self.post(), 1))
+        self.assertEqual((shown(items), receipt.has), (["news"], (self.bob.id,)))
 
 
 class FormatTests(SynchronousTestCase):

@@ -16,7 +16,7 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.actions import CURSOR_BITS, Gap
 from twisted_p2p.core.directory.metadata import POST_MARKER, POST_TOPIC
 from twisted_p2p.core.wire.line_limits import LARGEST_MESSAGE
-from twisted_p2p.errors import LogError
+from twisted_p2p.errors import EncryptionError, LogError
 from twisted_p2p.nodes.codec.messages import Message, MessageEncoder
 from twisted_p2p.nodes.posts.envelopes import is_post, post_name, read_envelopes, recipient_of
 from twisted_p2p.nodes.posts.ledger import PostLedger
@@ -116,7 +116,8 @@ class PostConfirmer:
             return
         due, self._due, before = self._due, {}, self._readers.log.last
         try:
-            self._publish([*batches, *self._encode(due)])
+            if encoded := [*batches, *self._encode(due)]:
+                self._publish(encoded)
         except LogError:
             self._due = due
             raise
@@ -124,12 +125,13 @@ class PostConfirmer:
             self._ledger.on_envelopes(before)
 
     def _encode(self, due: dict[str, dict[bytes, bool]]) -> list[bytes]:
-        now = round(self._date(), 3)
-        return self._encoder.groups(
-            self._encoder.prepare(self._posts.envelopes.seal_receipt(sender, dict(part)), now, POST_TOPIC)
-            for sender, answers in due.items()
-            for part in batched(answers.items(), _ANSWERS_PER_RECEIPT, strict=False)
-        )
+        now, receipts = round(self._date(), 3), list[bytes]()
+        for sender, answers in due.items():
+            # A crafted key can sign bundles although it allows no key exchange. Its owner gets no receipt.
+            with contextlib.suppress(EncryptionError):
+                parts = batched(answers.items(), _ANSWERS_PER_RECEIPT, strict=False)
+                receipts += (self._posts.envelopes.seal_receipt(sender, dict(part)) for part in parts)
+        return self._encoder.groups(self._encoder.prepare(each, now, POST_TOPIC) for each in receipts)
 
     # --- background work
 
