@@ -112,6 +112,15 @@ class ReceiptTests(ReceiptCase):
         self.assertIn("expelled", str(self.assertRaises(CannotPost, self.post)))
 
     def test_older_recipient_is_silent_and_is_told_after_its_upgrade(self):
+        self.bob.shell.core.log.saved.values.pop("posts since")
+        self.check_run_of_older_release()
+
+    def test_recipient_is_told_of_the_posts_that_arrived_during_a_rollback(self):
+        answered = self.post()
+        self.check_run_of_older_release()
+        self.assertEqual(self.state(answered), "has")
+
+    def check_run_of_older_release(self):
         self.network.kill(self.bob)
         faults = [
             self.patch(membership, "OPENS_POSTS", ""),
@@ -119,7 +128,6 @@ class ReceiptTests(ReceiptCase):
             self.patch(PostConfirmer, "_store", lambda *_: None),
         ]
         sent = self.post()
-        self.bob.shell.core.log.saved.values.pop("posts since")
         self.bob = self.restart(self.bob)
         self.network.kill(self.ann)
         self.ann = self.restart(self.ann)
@@ -129,7 +137,7 @@ class ReceiptTests(ReceiptCase):
         for _ in range(2):
             self.bob = self.restart(self.bob)
         [warning] = self.warnings("older release")
-        self.assertIn(f"messages(after={self.read(self.bob)[0].cursor - 1})", warning)
+        self.assertIn(f"messages(after={self.read(self.bob)[-1].cursor - 1})", warning)
 
     def test_unreadable_log_leaves_the_post_waiting_until_it_can_be_read(self):
         def fail(*_, **__):
@@ -151,6 +159,13 @@ class ConfirmerTests(ReceiptCase):
         self.assertEqual(self.state(sent), "waiting")
         self.bob = self.restart(self.bob)
         self.assertEqual(self.state(sent), "has")
+
+    def test_kill_after_the_receipt_neither_repeats_nor_changes_it(self):
+        self.patch(envelopes, "BATCH_BYTES", 1)
+        self.bob.validate(lambda message: message.value == "tea")
+        sent = self.post("coffee")
+        self.bob = self.restart(self.bob)  # without the validator
+        self.assertEqual((self.state(sent), self.bundles_of(self.bob)), ("lost", 1))
 
     def test_stop_sends_the_receipt_and_the_next_run_does_not_repeat_it(self):
         self.patch(confirmer, "RECEIPT_DELAY", 3)

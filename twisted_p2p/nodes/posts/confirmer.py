@@ -1,6 +1,7 @@
 """Broadcasts a receipt for each post that this peer has stored.
 
-The log records up to which entry that is done. After a crash, the later posts are confirmed again.
+The log records up to which entry that is done. After a crash, the later entries are searched for posts that have no
+receipt in the log.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from twisted.logger import Logger
 from twisted_p2p.core import queries
 from twisted_p2p.core.actions import CURSOR_BITS, Gap
 from twisted_p2p.core.directory.metadata import POST_MARKER, POST_TOPIC
+from twisted_p2p.core.joining.restart_state import POSTS_SINCE
 from twisted_p2p.core.wire.line_limits import LARGEST_MESSAGE
 from twisted_p2p.errors import EncryptionError, LogError
 from twisted_p2p.nodes.codec.messages import Message, MessageEncoder
-from twisted_p2p.nodes.posts.envelopes import is_post, post_name, read_envelopes, recipient_of
+from twisted_p2p.nodes.posts.envelopes import BadEnvelope, PostKey, is_post, post_name, read_envelopes, recipient_of
 from twisted_p2p.nodes.posts.ledger import PostLedger
 from twisted_p2p.nodes.posts.sealing import Posts
 from twisted_p2p.nodes.reader import READ_RETRY_DELAY, Item, LogWaiters
@@ -28,8 +30,8 @@ RECEIPT_DELAY = 0.05
 MARK_ENTRIES = 10_000
 """The position is stored again after this many log entries, and at a stop."""
 _ANSWERS_PER_RECEIPT = 1_000
-_SINCE, _CONFIRMED, _OPEN = "since", "confirmed", "open"
-"""The marks: the log's end when this peer could first open posts, the position, and `PostLedger.first_needed`."""
+_CONFIRMED, _OPEN = "confirmed", "open"
+"""The marks beside `POSTS_SINCE`: the position, and `PostLedger.first_needed`."""
 
 _log = Logger(namespace="p2p")
 
@@ -59,8 +61,10 @@ class PostConfirmer:
         """The answers that have not been broadcast yet, by the sender of the posts."""
         self._read = self._start = self._since = 0
         """The entries between `_read` and `_start` are from earlier runs, and may have unconfirmed posts."""
-        self._unopened: tuple[int, int] | None = None
-        """The number of posts that an earlier release has stored, and the cursor before the first."""
+        self._unanswered: dict[PostKey, bool] = {}
+        """The answers to the posts before `_read` for which the log has shown no receipt so far."""
+        self._unopened: dict[PostKey, int] = {}
+        """Likewise, the cursors of the posts that an older release has stored."""
         self._marks: dict[str, int | None] | None = None
         """The stored marks; None without a data directory."""
         self._next_mark = 0
@@ -73,9 +77,10 @@ class PostConfirmer:
         self._read = self._start = first_open = self._readers.log.last
         if self._shell.delivered is not None:
             marks = queries.stored_post_marks(self._shell.core)
-            self._marks, self._since, self._read = {**marks}, marks.get(_SINCE, self._start), marks.get(_CONFIRMED, 0)
-            self._store({_SINCE: self._since})
-            first_open = marks.get(_OPEN, max(self._read, self._since))
+            self._marks, self._read = {**marks}, marks.get(_CONFIRMED, 0)
+            self._since = marks.get(POSTS_SINCE, self._start)
+            self._store({POSTS_SINCE: self._since})
+            first_open = marks.get(_OPEN, self._read or self._since)
         self._next_mark = self._start + MARK_ENTRIES
         self._ledger.start(first_open)
         if self._read < self._start:
@@ -161,17 +166,30 @@ class PostConfirmer:
             self._on_published()
 
     def _confirm_earlier(self) -> None:
-        envelopes, self._read = read_envelopes(self._readers.log, self._read, self._shell.peer, has_own=False)
-        hidden = queries.hidden_from(self._shell.core)
-        for each in filter(is_post, envelopes):
-            number = each.cursor >> CURSOR_BITS
-            if number > self._start or (each.replayed and number >= hidden):
+        """Read a batch of the earlier runs' entries. A second answer to a post could contradict the first."""
+        own, hidden = self._shell.peer, queries.hidden_from(self._shell.core)
+        envelopes, self._read = read_envelopes(self._readers.log, self._read, own, has_own=True)
+        for each in envelopes:
+            number, key = each.cursor >> CURSOR_BITS, (each.origin, post_name(each.id))
+            if each.origin == own:
+                self._forget_answered(each)
+            elif not is_post(each) or number > self._start or (each.replayed and number >= hidden):
                 continue
-            if number > self._since:
-                self.on_received([each], self._posts.select([each]))
+            elif number > self._since:
+                self._unanswered[key] = not isinstance(self._posts.select([each])[0], Gap)
             else:
-                count, cursor = self._unopened or (0, each.cursor - 1)
-                self._unopened = count + 1, cursor
+                self._unopened[key] = each.cursor
+        if self._read >= self._start:
+            for (sender, name), is_accepted in self._unanswered.items():
+                self._due.setdefault(sender, {})[name] = is_accepted
+            self._unanswered = {}
+
+    def _forget_answered(self, own_envelope: Message[bytes]) -> None:
+        with contextlib.suppress(BadEnvelope):  # also for a post
+            sender = recipient_of(own_envelope)
+            for name in self._posts.envelopes.open_receipt(own_envelope):
+                self._unanswered.pop((sender, name), None)
+                self._unopened.pop((sender, name), None)
 
     def _store_position(self) -> None:
         """Record that all posts in the log are confirmed, if that is so. Raises LogError."""
@@ -179,14 +197,14 @@ class PostConfirmer:
         self._next_mark = last + MARK_ENTRIES
         if self._read < self._start or self._due:
             return
-        if self._unopened is not None:
-            (count, cursor), self._unopened = self._unopened, None
+        if self._unopened:
             _log.warn(
                 "This peer has stored posts while it ran an older release ({count} in all). Its consumers may have "
                 "passed them, and their senders get no receipt. Read them with messages(after={cursor}).",
-                count=count,
-                cursor=cursor,
+                count=len(self._unopened),
+                cursor=min(self._unopened.values()) - 1,
             )
+            self._unopened = {}
         self._store({_CONFIRMED: last, _OPEN: self._ledger.first_needed})
 
     def _store(self, marks: dict[str, int | None]) -> None:

@@ -33,6 +33,9 @@ _ANSWER_BYTES = 13
 _CACHED_CIPHERS = 256
 _decode_json = msgspec.json.Decoder().decode
 
+type PostKey = tuple[str, bytes]
+"""The peer at the other end of a post, and its `post_name`."""
+
 
 class BadEnvelope(Exception):
     """An envelope cannot be opened. The text continues a sentence after "because"."""
@@ -127,7 +130,7 @@ class Envelopes:
         return self._seal(RECEIPT, recipient, b"".join(bytes([is_ok]) + name for name, is_ok in answers.items()))
 
     def open_receipt(self, envelope: Message[bytes]) -> dict[bytes, bool]:
-        """Return the answers in a receipt for this peer. Raises BadEnvelope."""
+        """Return the answers in a receipt from or to this peer. Raises BadEnvelope."""
         content = self._open(RECEIPT, envelope)
         starts = range(0, len(content) - _ANSWER_BYTES + 1, _ANSWER_BYTES)
         return {content[at + 1 : at + _ANSWER_BYTES]: content[at] == 1 for at in starts}

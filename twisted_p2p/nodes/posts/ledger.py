@@ -20,6 +20,7 @@ from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.posts.envelopes import (
     BadEnvelope,
     Envelopes,
+    PostKey,
     address_text,
     envelopes_in,
     is_post,
@@ -35,9 +36,6 @@ READ_DELAY = 1.0
 """Seconds until new envelopes are read, unless a call waits for them."""
 EXPULSION_CHECK_INTERVAL = 5.0
 """Seconds between two checks of the member list while a call waits. No event reports its changes."""
-
-type _Key = tuple[str, bytes]
-"""The recipient of a post, and its `post_name`."""
 
 
 class _Place(NamedTuple):
@@ -58,7 +56,7 @@ class PostWatch:
         is_accepted: the recipient's answer, or None.
     """
 
-    key: _Key
+    key: PostKey
     on_change: Callable[[], object]
     is_ready: bool = False
     is_accepted: bool | None = None
@@ -69,14 +67,14 @@ class PostLedger:
 
     def __init__(self, readers: LogWaiters, envelopes: Envelopes) -> None:
         self._readers, self._shell, self._envelopes = readers, readers.shell, envelopes
-        self._open = OrderedDict[_Key, _Place]()
+        self._open = OrderedDict[PostKey, _Place]()
         self._counts = Counter[str]()
         """The number of open posts for each recipient."""
-        self._answers = OrderedDict[_Key, bool]()
+        self._answers = OrderedDict[PostKey, bool]()
         self._read = self._until = 0
         """The log entries between these two may have envelopes that were not read yet."""
         self._start = self._recovered = self._list_version = 0
-        self._watches: dict[_Key, list[PostWatch]] = {}
+        self._watches: dict[PostKey, list[PostWatch]] = {}
         self._unready: dict[PostWatch, int] = {}
         """The calls that wait until the log has been read up to an entry."""
         self._searches: dict[str, tuple[Generator[None], list[PostWatch]]] = {}
@@ -201,7 +199,7 @@ class PostLedger:
             self._open[key] = _Place(post.cursor >> CURSOR_BITS, post.epoch, post.seq)
             self._counts[key[0]] += 1
 
-    def _close(self, key: _Key) -> None:
+    def _close(self, key: PostKey) -> None:
         if self._open.pop(key, None) is not None:
             self._counts[key[0]] -= 1
             if not self._counts[key[0]]:
