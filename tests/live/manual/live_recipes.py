@@ -175,7 +175,7 @@ def test_device_gets_its_commands_through_kills_although_the_server_is_never_up_
     for command in "valve open", "valve closed":
         server, _ = run(run_server)
         server.say(f"{device_id} {command}")
-        wait_until_listed(server, f"{command} - 0 of 1 have it, 1 waiting, 1 others have it\n1 outstanding")
+        wait_until_listed(server, f"{command} - 0 of 1 have it, 1 waiting, 1 other has it\n1 outstanding")
         server.stop(signal.SIGKILL)
         device, _ = run(run_device)
         device.wait_output(f"Executing {command}")

@@ -169,6 +169,7 @@ class RefusalTests(PostCase):
         for peer, cause in (self.ann.id, "itself"), ("00" * 32, "not a public key"), (old.id, "release 2.0"):
             self.assertIn(cause, str(self.assertRaises(CannotPost, self.ann.post, peer, 1)))
         self.assertRaises(ValueError, self.ann.post, "bob", 1)
+        self.assertIn("lower-case", str(self.assertRaises(ValueError, self.ann.post, self.bob.id.upper(), 1)))
         self.assertRaises(TypeError, self.ann.post, None, 1)
         self.assertRaises(ValueError, self.ann.post, self.bob.id, 1, "p2p.dictionary.d")
         self.assertEqual(self.ann.said, 0)

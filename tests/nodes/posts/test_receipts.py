@@ -45,6 +45,7 @@ class ReceiptTests(ReceiptCase):
         self.stop(self.bob)
         sent = self.post()
         self.assertEqual((self.receipt(sent), self.count_open()), (Receipt(waiting=(self.bob.id,), others=1), 1))
+        self.assertEqual(str(self.receipt(sent)), "0 of 1 have it, 1 waiting, 1 other has it")
         self.stop(self.ann)
         self.bob = self.restart(self.bob)
         self.stop(self.bob)
