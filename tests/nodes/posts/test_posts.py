@@ -10,6 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from twisted_p2p import LAN, CannotPost, Gap, InvalidMessage, MessageTooBig, NotRunning
+from twisted_p2p.core.actions import MessageGap
 from twisted_p2p.core.directory import membership
 from twisted_p2p.core.directory.metadata import POST_TOPIC
 from twisted_p2p.nodes.codec.messages import as_early, as_repeated, with_offset
@@ -231,6 +232,15 @@ class BadEnvelopeTests(PostCase):
         self.bob.subscribe("mail", items.append, on_gap=items.append)
         self.network.advance(1)
         self.assertEqual((shown(items), self.bob.bans), (["rejected", "tea"], []))
+
+    def test_gaps_of_a_burst_are_not_compared_with_each_other(self):
+        """One bundle can cause 16,384 gaps, so a linear search for each would block the reactor for seconds."""
+        items, subscribed, compared, is_equal = self.listen(self.bob), [], [], MessageGap.__eq__
+        self.bob.subscribe("mail", subscribed.append, on_gap=subscribed.append, after=0)
+        self.patch(MessageGap, "__eq__", lambda *gaps: compared.append(None) or is_equal(*gaps))
+        self.send_raw(self.ann, *[self.seal()[:33]] * 200)
+        self.assertEqual((len(items), len(subscribed)), (200, 200))
+        self.assertLess(len(compared), 1_000)
 
     def test_validator_that_exits_rejects_only_its_post(self):
         self.bob.validate(lambda message: message.value == "tea" or sys.exit(1), "mail")

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.actions import Gap
+from twisted_p2p.core.bounded_dict import put_bounded
 from twisted_p2p.nodes.codec.messages import Message
 from twisted_p2p.nodes.pubsub.backfill import Backfill, BackfillQueue, SharedReader
 from twisted_p2p.nodes.pubsub.queue import MAX_GAPS, QueueBarrier
@@ -35,7 +36,7 @@ class EventFeed:
         self.queue = queue
         self.backfill: Backfill | None = None
         self._peer = ""
-        self._reported: deque[Gap] = deque(maxlen=MAX_GAPS)
+        self._reported: dict[Gap, None] = {}
         """The latest gaps that were queued, which the backfill may find in the log again."""
 
     def _enqueue_messages(self, messages: list[Message]) -> None:
@@ -67,7 +68,7 @@ class EventFeed:
     def put_gap(self, gap: Gap) -> None:
         """Queue a gap that the node has just reported, unless it will follow in its place in the log."""
         if self.backfill is None or not gap.cursor:
-            self._reported.append(gap)
+            put_bounded(self._reported, gap, None, MAX_GAPS)
             self._enqueue(gap)
         elif self.admits(gap.cursor, gap.cursor):
             self._put_stored_gap(gap)
@@ -86,7 +87,7 @@ class EventFeed:
 
     def _put_stored_gap(self, gap: Gap) -> None:
         if gap not in self._reported:
-            self._reported.append(gap)
+            put_bounded(self._reported, gap, None, MAX_GAPS)
             self._enqueue(gap)
         self._enqueue(LogProgress(gap.cursor))
 
