@@ -16,6 +16,7 @@ from twisted_p2p.core.directory.metadata import POST_TOPIC
 from twisted_p2p.nodes.codec.messages import as_early, as_repeated, with_offset
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.posts.envelopes import Envelopes
+from twisted_p2p.nodes.pubsub import queue
 from twisted_p2p.store import identity
 from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.testing import MemoryNetwork, make_message
@@ -241,6 +242,22 @@ class BadEnvelopeTests(PostCase):
         self.send_raw(self.ann, *[self.seal()[:33]] * 200)
         self.assertEqual((len(items), len(subscribed)), (200, 200))
         self.assertLess(len(compared), 1_000)
+
+    def test_gaps_wait_in_the_log_while_a_subscription_is_not_read(self):
+        items = []
+        subscription = self.bob.subscribe("mail", on_gap=items.append, max_messages=10)
+        self.network.advance(1)
+        self.send_raw(self.ann, *[self.seal()[:33]] * 50, self.seal(b"1"))
+        [consumer] = internals_of(self.bob).subscriptions.consumers
+        self.assertLessEqual(len(consumer.queue), 10)
+        items.append(self.network.result(anext(subscription)))
+        self.assertEqual((shown(items), len({each.cursor for each in items})), ([*["rejected"] * 50, 1], 51))
+
+    def test_gaps_wait_in_the_log_before_the_queue_of_the_callbacks_drops_them(self):
+        self.patch(queue, "_MAX_OTHER_EVENTS", 4)
+        events = queue.DeliveryQueue(False, 100, 100, drops_newest=True)
+        events.put([queue.EventEntry(0.0, Gap("", 0, 1, 1))] * 2)
+        self.assertEqual((events.is_nearly_full, events.is_full), (True, False))
 
     def test_validator_that_exits_rejects_only_its_post(self):
         self.bob.validate(lambda message: message.value == "tea" or sys.exit(1), "mail")
