@@ -184,6 +184,13 @@ class RefusalTests(PostCase):
         self.ann.post(Ed25519Signer().peer, 1)
         self.assertEqual(len(self.warnings("does not know")), 1)
 
+    def test_sender_that_the_directory_has_forgotten_causes_no_warning(self):
+        self.bob.broadcast(1)
+        self.network.advance(1)
+        del self.ann.shell.core.membership.entries[self.bob.id]
+        self.ann.post(self.bob.id, 1)
+        self.assertEqual(self.warnings("does not know"), [])
+
     def test_size_error_names_the_limit_of_a_post(self):
         items, limit = self.listen(self.bob), LAN.message_max - 76 - len("mail")
         error = self.assertRaises(MessageTooBig, self.ann.post, self.bob.id, bytes(limit + 1), "mail")
@@ -233,6 +240,7 @@ class BadEnvelopeTests(PostCase):
         self.bob.subscribe("mail", items.append, on_gap=items.append)
         self.network.advance(1)
         self.assertEqual((shown(items), self.bob.bans), (["rejected", "tea"], []))
+        self.assertTrue(self.warnings("A validator has rejected a post"))
 
     def test_gaps_of_a_burst_are_not_compared_with_each_other(self):
         """One bundle can cause 16,384 gaps, so a linear search for each would block the reactor for seconds."""

@@ -4,7 +4,7 @@ import attrs
 
 from tests.nodes.archive.test_offsets import OffsetCase
 from tests.nodes.posts.test_posts import PostCase, shown
-from twisted_p2p import LAN, CannotPost, Checkpoint, Receipt, UnknownMessage
+from twisted_p2p import LAN, CannotPost, Checkpoint, History, Receipt, UnknownMessage
 from twisted_p2p.core.directory import membership
 from twisted_p2p.core.directory.metadata import POST_TOPIC
 from twisted_p2p.errors import LogError
@@ -89,9 +89,16 @@ class ReceiptTests(ReceiptCase):
         self.ann = self.restart(self.ann)
         self.assertEqual(self.count_open(), 1)
 
+    def test_post_is_counted_at_once(self):
+        self.stop(self.bob)
+        self.network.result(self.ann.post(self.bob.id, 1))
+        self.assertEqual(self.ledger.count_open(), {self.bob.id: 1})
+
     def test_answers_beyond_the_cache_are_found_in_the_log(self):
         self.patch(ledger, "MAX_CACHED_ANSWERS", 2)
         sent = [self.post() for _ in range(5)]
+        self.network.advance(2)
+        self.assertEqual([name for _, name in self.ledger._answers], [*map(post_name, sent[-2:])])
         self.assertEqual(([*map(self.state, sent)], len(self.ledger._answers)), (["has"] * 5, 2))
 
     def test_receipt_of_a_third_peer_does_not_count(self):
@@ -167,6 +174,21 @@ class ConfirmerTests(ReceiptCase):
         sent = self.post("coffee")
         self.bob = self.restart(self.bob)  # without the validator
         self.assertEqual((self.state(sent), self.bundles_of(self.bob)), ("lost", 1))
+
+    def test_receipt_in_the_log_is_not_answered_after_a_kill(self):
+        self.post()
+        self.ann = self.restart(self.ann)
+        self.assertEqual(self.bundles_of(self.ann), 1)
+
+    def test_post_from_before_the_first_join_is_confirmed_after_a_kill(self):
+        self.patch(confirmer, "RECEIPT_DELAY", 30)
+        self.bob = self.network.node(start=False, history=History())
+        sent = self.post()
+        self.bob.startService()
+        self.network.advance(5)
+        self.assertEqual(([each.replayed for each in self.read(self.bob)], self.state(sent)), ([True], "waiting"))
+        self.bob = self.restart(self.bob)
+        self.assertEqual(self.state(sent), "has")
 
     def test_stop_sends_the_receipt_and_the_next_run_does_not_repeat_it(self):
         self.patch(confirmer, "RECEIPT_DELAY", 3)
