@@ -28,6 +28,7 @@ FIRST_TASKS = {
     "monitoring": "manual/live_guides.py::test_monitoring_commands",
     "networking": "manual/live_guides.py::test_lan_peers_find_each_other",
     "other-languages": "manual/live_guides.py::test_curl_subscriber",
+    "posts": _PROGRAM,
     "python": "manual/live_guides.py::test_python_shop",
     "quickstart": "manual/live_tutorial.py::test_p2p_run_prints_the_documented_session",
     "services": _PROGRAM,

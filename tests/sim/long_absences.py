@@ -20,6 +20,10 @@ class AbsenceTests(SynchronousTestCase):
     def test_members_that_were_killed_in_shifts_meet_after_a_night(self):
         self.assertEqual(play(Cell("night", "in-shifts", "kill", "address", has_key=True, has_history=True)), {})
 
+    @pytest.mark.nightly
+    def test_postponed_gap_is_reported_after_all_peers_were_cut_off_for_months(self):
+        self.assertEqual(play(Cell.of(7106)), {})
+
     def test_consecutive_seeds_play_each_cell_once(self):
         played = [attrs.astuple(Cell.of(seed))[:4] for seed in range(1000, 1000 + len(CELLS))]
         self.assertEqual(sorted(played), sorted(CELLS))

@@ -256,7 +256,7 @@ def test_shopping_example_shares_one_list_and_keeps_working_alone(peers: Peers, 
     assert "Traceback" not in pages[1].stderr
 
 
-@pytest.mark.parametrize("guide", ["alternatives", "faq", "services"])
+@pytest.mark.parametrize("guide", ["alternatives", "faq", "posts", "services"])
 def test_guide_program_prints_what_its_last_comment_says(peers: Peers, guide: str) -> None:
     program = page_block(DOCS / f"guides/{guide}.md")
     process = peers.process(sys.executable, "-c", program, name=guide)
