@@ -190,6 +190,27 @@ class ConfirmerTests(ReceiptCase):
         self.bob = self.restart(self.bob)
         self.assertEqual(self.state(sent), "has")
 
+    def test_post_that_is_hidden_from_a_peer_without_history_is_not_confirmed_after_a_kill(self):
+        self.patch(confirmer, "RECEIPT_DELAY", 30)
+        self.bob = self.network.node(start=False, history=History())
+        earlier = self.post()
+        self.bob.startService()
+        self.network.advance(5)
+        later = self.post()
+        self.patch(confirmer.queries, "hidden_from", lambda _: 0)
+        self.bob = self.restart(self.bob)
+        self.assertEqual([*map(self.state, (earlier, later))], ["waiting", "has"])
+
+    def test_post_is_confirmed_after_a_kill_although_the_log_grows_during_the_search(self):
+        self.patch(confirmer, "RECEIPT_DELAY", 3)
+        sent = self.post()
+        self.network.kill(self.bob)
+        self.bob = self.network.restart(self.bob)
+        parts = internals_of(self.bob)
+        self.bob.shell.broadcast(parts.encoder.groups([self.bob.prepare("news")]))
+        self.network.advance(5)
+        self.assertEqual(self.state(sent), "has")
+
     def test_stop_sends_the_receipt_and_the_next_run_does_not_repeat_it(self):
         self.patch(confirmer, "RECEIPT_DELAY", 3)
         sent = self.post()
