@@ -11,6 +11,7 @@ from twisted_p2p.cli import formatting, send_commands
 from twisted_p2p.cli.client import RequestRejected, RequestTooLarge
 from twisted_p2p.cli.stdio import CommandLineError
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.web.monitor.overview import NodeOverview
 
 
@@ -49,6 +50,10 @@ class StoreTests(CommandCase):
         self.assertIn(
             "not confirmed the post within 2 s. It is in the log of this peer and 1 other", self.err.getvalue()
         )
+
+    def test_unknown_recipient_causes_a_warning(self) -> None:
+        self.assertEqual(self.run_p2p("send", "--to", Ed25519Signer().peer, "--store", "a"), EXIT_SUCCESS)
+        self.assertIn("Check the id.", self.err.getvalue())
 
     def test_post_that_only_the_sender_has_fails_but_still_arrives(self) -> None:
         self.network.kill(self.bob)
