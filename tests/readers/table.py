@@ -32,6 +32,8 @@ class Reader(NamedTuple):
     is_read_last: bool = False
     """Whether its messages wait in its queue until the conversation is over."""
     apis: tuple = ("Network", *ASYNCIO, *NODE)
+    start_with_disk: object = None
+    """Replaces `start` for a peer that has a data directory."""
 
 
 def on_message(callback="put", topics=(None,), **options):
@@ -66,7 +68,9 @@ def all_messages(resumed=False, **options):
 
 
 def overflowing(name, newest, **options):
-    return Reader(name, subscribe(resume=False, **options), View(newest=newest), is_read_last=True)
+    """With a data directory, only `resume=False` drops messages. Without one, it would skip the start-up buffer."""
+    lossy = subscribe(resume=False, **options)
+    return Reader(name, subscribe(**options), View(newest=newest), is_read_last=True, start_with_disk=lossy)
 
 
 def after_the_large_one(items):
@@ -147,7 +151,8 @@ class Listener:
     def create_readers(self, moment, middle=None):
         def create():
             for reader, sink in self.sinks.items():
-                if reader.created == moment and (iterator := reader.start(self.peer, sink, middle)) is not None:
+                start = (self.resumes and reader.start_with_disk) or reader.start
+                if reader.created == moment and (iterator := start(self.peer, sink, middle)) is not None:
                     if reader.is_read_last:
                         self._unread.append((sink, iterator))
                     else:
