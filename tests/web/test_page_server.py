@@ -170,6 +170,18 @@ class PageRouteTests(ApiCase):
         named = [peer for event in events for peer in event["new"]]
         self.assertEqual(sorted(named), sorted(node.peer[:12] for node in (self.bob, self.other)))
 
+    def test_receipts_count_a_peer_that_was_offline_only_on_request(self) -> None:
+        self.network.result(self.other.stopService())
+        self.network.advance(1)
+        path = f"/api/receipts?id={self.request('POST', '/api/messages', {'value': 'hello'}, wait=0.1).json['id']}"
+        returned = self.network.restart(self.other)
+        self.network.advance(5)
+        for query, expected in ("", (1, 1)), (f"&also={returned.peer}", (2, 2)):
+            last = self.events(path + query)[-1]
+            self.assertEqual((last["has"], last["of"]), expected)
+        for query in "&also=bob", f"&also={returned.peer}" * 51:
+            self.assertEqual(self.request("GET", path + query).status, 400)
+
     def test_receipts_for_a_malformed_or_unknown_id_give_an_error(self) -> None:
         self.assertEqual(self.request("GET", "/api/receipts?id=x").status, 400)
         [event] = self.events(f"/api/receipts?id={'0' * 64}")

@@ -127,6 +127,13 @@ class MessageRouteTests(ApiCase):
         self.assertEqual(answer.status, 502)
         self.assertIn("Run p2p follow there to receive them", answer.json["error"])
 
+    def test_departed_recipient_is_reported_as_offline(self) -> None:
+        self.network.result(self.bob.stopService())
+        self.network.advance(1)
+        for name in "bob", self.bob.peer:
+            answer = self.request("POST", "/api/messages", {"value": 1, "to": name})
+            self.assertEqual((answer.status, answer.json["error"]), (404, "bob is offline."))
+
     def test_unknown_recipient_gets_404_with_a_suggestion(self) -> None:
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "bop"})
         self.assertEqual(answer.status, 404)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from twisted.web.server import NOT_DONE_YET, Request
 
 from twisted_p2p.core.actions import Receipt
-from twisted_p2p.web.api_base import query_parameter
+from twisted_p2p.nodes.files.result_types import parse_receipt_id
+from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.web.api_base import BadRequest, query_parameter, query_values
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 from twisted_p2p.web.task_progress import TaskEventStream
 
@@ -18,6 +21,9 @@ Receipts for a file have no timeout, because a large download may take hours.
 """
 PEER_PREFIX_LENGTH = 12
 """The length of the peer id prefixes in the events."""
+MAX_LATE_PEERS = 50
+"""The maximum number of peers in `also`. Their ids fit into the request line of a proxy."""
+_PEER_ID = re.compile("[0-9a-f]{64}")
 
 
 def follow_receipt(overview: NodeOverview, request: Request) -> Any:
@@ -39,7 +45,16 @@ def follow_receipt(overview: NodeOverview, request: Request) -> Any:
         has = len(receipt.has) + receipt.others
         return {"has": has, "of": has + missing, "waiting": waiting, "new": [peer[:PEER_PREFIX_LENGTH] for peer in new]}
 
-    timeout = None if node.offers(sent) else RECEIPT_TIMEOUT
-    pending_receipt = node.who_has(sent, timeout, lambda receipt: reports.send(event(receipt)))
+    def progress(receipt: Receipt) -> None:
+        reports.send(event(receipt))
+
+    if also := query_values(request, "also"):
+        if len(also) > MAX_LATE_PEERS or not all(map(_PEER_ID.fullmatch, also)):
+            raise BadRequest(f"The query parameter also takes a whole peer id, at most {MAX_LATE_PEERS} times.")
+        parts, message = internals_of(node), parse_receipt_id(sent)
+        parts.check_running()
+        pending_receipt = parts.expulsion.run(lambda: parts.inquiries.who_has(message, RECEIPT_TIMEOUT, progress, also))
+    else:
+        pending_receipt = node.who_has(sent, None if node.offers(sent) else RECEIPT_TIMEOUT, progress)
     reports.follow(pending_receipt, event)
     return NOT_DONE_YET

@@ -13,6 +13,7 @@ import threading
 import time
 import urllib.request
 from contextlib import suppress
+from unittest.mock import ANY
 
 import pytest
 
@@ -77,8 +78,12 @@ def test_web_page_of_the_guide_is_listed_and_outlasts_restarts_of_both_peers(pee
     with socket.create_connection(("localhost", local), TIMEOUT) as sock:
         sock.sendall(b"GET")
         row = {"name": "web", "served": True, "peer": laptop.id, "path": "direct", "connections": 1, "sent": 0}
-        wait_until(lambda: json.loads(get(ui, "api/status"))["tunnels"] == [row | {"received": 3}], "the status")
-        home.p2p("status").wait_output(f"tunnel      web from {laptop.id[:8]}: 1 connection, direct, 3 bytes received")
+        row |= {"received": 3, "total_sent": ANY, "total_received": ANY}
+        wait_until(lambda: json.loads(get(ui, "api/status"))["tunnels"] == [row], "the status")
+        [listed] = json.loads(get(ui, "api/status"))["tunnels"]
+        assert listed["total_sent"] > len(PAGE) and listed["total_received"] > 3  # with the ended connection
+        use = f"1 connection, direct, {listed['total_received']} bytes received"
+        home.p2p("status").wait_output(f"tunnel      web from {laptop.id[:8]}: {use}")
         metrics = get(ui, "metrics")
         assert 'p2p_tunnel_connections{path="direct"} 1.0' in metrics and laptop.id not in metrics
         assert 'p2p_tunnel_opened_total{path="direct"} 2.0' in metrics

@@ -322,7 +322,7 @@ class MetricsTests(FindingsCase):
 
     def test_alerts_and_dashboard_use_only_exported_metrics(self) -> None:
         self.refuse(RefusalReason.DENIED)
-        self.vitals.disk.free = 1
+        self.vitals.disk.free, self.vitals.disk.total = 1, 10**9
         self.findings.followers = [FolderFollower(FollowEntry("a", "b", "c"), self.vitals.node, self.vitals.date)]
         known = {name[0] for name in self.metrics()}
         alerts = (DOCS / "alerts.yml").read_text(encoding="utf-8")
@@ -380,6 +380,14 @@ class VitalsTests(SynchronousTestCase):
             if minute == 20:
                 self.assertEqual(disk.full_in(1_200.0), 6_000.0)
         self.assertEqual(disk.full_in(3_600.0), 3_600.0)
+
+    def test_fill_rate_is_ignored_while_over_a_fifth_of_the_disk_is_free(self) -> None:
+        for free, expected in (730, float("inf")), (200, 12_000.0):
+            disk = DiskSpaceMonitor(None, total=1_000)
+            for minute in range(11):
+                disk.free = free + 10 - minute
+                disk.record(minute * 60.0)
+            self.assertEqual(disk.full_in(600.0), expected)
 
     def test_sudden_changes_in_free_space_show_in_the_next_sample(self) -> None:
         self.assertEqual(self.low(10**9, 2 * 10**8, 0, 3 * 10**8), [False, True, False])

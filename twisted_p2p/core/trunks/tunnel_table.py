@@ -19,6 +19,8 @@ UNREAD_FOR_REFUSAL, MAX_UNREAD = 192 * 2**20, 256 * 2**20
 """The unread and retained bytes at which new connections fail, and the unread ones at which a receiver resets."""
 MAX_ENDINGS = 4_000
 """The number of ended connections whose outcome is kept, in case their last frames were lost with a trunk."""
+MAX_TOTALS = 4_000
+"""The number of pairs of a tunnel and a peer for which the bytes of the ended connections are kept."""
 
 _Key = tuple[str, bool, int]
 """The remote peer, whether it has opened the connection, and the connection's id."""
@@ -34,6 +36,8 @@ class TunnelTable:
         unread: The bytes that all connections hold for their handlers.
         retained: The bytes that they keep until the remote ends have read them.
         totals: The "sent" and "received" bytes and the "connections" so far, by that word and the path.
+        ended_bytes: The sent and the received bytes of the ended connections, by name, whether they were inbound, and
+            peer, where "" stands for all.
     """
 
     def __init__(self) -> None:
@@ -44,6 +48,7 @@ class TunnelTable:
         self.resumable: dict[_Key, TunnelChannel] = {}
         self.unread = self.retained = self.run_tag = self._serial = 0
         self.totals = Counter[tuple[str, str]]()
+        self.ended_bytes: dict[tuple[str, bool, str], tuple[int, int]] = {}
         self._counts = Counter[tuple[str, str]]()
         """The connections by peer and name, where "" stands for all."""
         self.endings: dict[_Key, tuple[float, Position]] = {}
@@ -105,6 +110,9 @@ class TunnelTable:
         """Forget a connection that has ended, except for its outcome."""
         del self.channels[channel]
         self._count(channel, -1)
+        for peer in channel.trunk.peer, "":
+            sent, received = self.ended_bytes.get(tunnel := (channel.name, channel.is_inbound, peer), (0, 0))
+            put_bounded(self.ended_bytes, tunnel, (sent + channel.sent, received + channel.received), MAX_TOTALS)
         if channel.id:
             key = channel.trunk.peer, channel.is_inbound, channel.id
             del self.resumable[key]

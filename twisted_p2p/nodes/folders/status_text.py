@@ -39,8 +39,14 @@ def follower_text(follower: Mapping[str, Any]) -> str:
         parts.append("never confirmed")
     if follower["fetching"]:
         parts.append("updating")
-    text = f"{follower['name']}@{follower['publisher'][:PUBLISHER_DIGITS]}{group}{target}: {', '.join(parts)}"
-    return f"{text}. {follower['error']}" if follower["error"] else text
+    state = with_publisher_state(parts, follower)
+    return f"{follower['name']}@{follower['publisher'][:PUBLISHER_DIGITS]}{group}{target}: {state}"
+
+
+def with_publisher_state(parts: list[str], item: Mapping[str, Any]) -> str:
+    """Join the parts that describe an item of the status field `followed` or `fetches`, and add its problems."""
+    text = ", ".join(parts + ["the publisher is offline"] * item.get("publisher_offline", False))
+    return f"{text}. {item['error']}" if item.get("error") else text
 
 
 def _publication_text(follower: Mapping[str, Any]) -> str:
