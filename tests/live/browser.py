@@ -11,6 +11,7 @@ import select
 import shutil
 import subprocess
 import time
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -23,8 +24,13 @@ PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil
 class Browser:
     """A context manager that runs a browser with its own profile."""
 
-    def __init__(self, folder: Path, *more: str) -> None:
-        """Start Chromium, with `more` as additional command-line options."""
+    def __init__(self, folder: Path, *more: str, user: str | None = None, prefix: Sequence[str] = ()) -> None:
+        """Start Chromium, with `more` as additional command-line options.
+
+        Args:
+            user: The user to run as, which only root can choose.
+            prefix: The command that runs a program on another host of a lab.
+        """
         assert PROGRAM is not None
         theirs_in, self._out = os.pipe()
         self._in, theirs_out = os.pipe()
@@ -38,13 +44,15 @@ class Browser:
 
         with (folder / "browser.stderr").open("wb") as errors:
             self._process = subprocess.Popen(
-                [PROGRAM, *options, *more, f"--user-data-dir={folder / 'profile'}", "about:blank"],
+                [*prefix, PROGRAM, *options, *more, f"--user-data-dir={folder / 'profile'}", "about:blank"],
                 stdin=subprocess.DEVNULL,
                 stdout=errors,
                 stderr=errors,
                 pass_fds=(3, 4),
                 preexec_fn=join_pipe,
                 start_new_session=True,
+                user=user,
+                env=None if user is None else {"HOME": str(folder), "PATH": os.defpath},
             )
         os.close(theirs_in)
         os.close(theirs_out)
@@ -156,10 +164,12 @@ class Page:
     def type(self, text: str) -> None:
         """Type into the focused element, and press Enter."""
         self.call("Input.insertText", text=text)
+        self.press("Enter", 13, "\r")
+
+    def press(self, key: str, key_code: int, text: str = "") -> None:
+        """Press and release a key."""
         for kind in ("keyDown", "keyUp"):
-            self.call(
-                "Input.dispatchKeyEvent", type=kind, key="Enter", code="Enter", text="\r", windowsVirtualKeyCode=13
-            )
+            self.call("Input.dispatchKeyEvent", type=kind, key=key, code=key, text=text, windowsVirtualKeyCode=key_code)
 
     def save_screenshot(self, path: Path) -> None:
         """Save a screenshot as a PNG file."""

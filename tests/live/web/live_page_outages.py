@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
@@ -69,15 +72,48 @@ def test_page_resumes_after_a_restart_and_reports_what_it_omits(peers: Peers, br
             return viewer
 
         viewer = send_during_restart(viewer, range(1000, 1150))
-        assert (texts(page, ".value"), texts(page, ".note")) == ([*map(str, range(1000, 1150))], [])
-        viewer = send_during_restart(viewer, range(2000, 2600))
-        assert "skipped a backlog" in page.text
+        assert (texts(page, ".value"), texts(page, ".hole")) == ([*map(str, range(1000, 1150))], [])
+        viewer = send_during_restart(viewer, range(2000, 2700))
+        after_holes = "[...document.querySelectorAll('.hole + .row .value')].map(each => each.textContent)"
+        assert page.run(after_holes)[-1] == "2450"
 
         viewer.stop()
         peers.peer(*options[2:])
         wait_for_text(page, "lines", "does not have the log")
         sender.broadcast("anew")
         wait_for_newest(page, "anew")
+
+
+def test_page_reports_no_problems_after_a_crash_only_once_it_receives_again(peers: Peers, browser: Browser) -> None:
+    with Network(config=PATIENT, genesis=True) as sender:
+        options = [*restartable("viewer"), "--join", f"127.0.0.1:{sender.port}"]
+        viewer = peers.peer(*options)
+        page = open_page(browser, viewer, "2 peers.")
+        page.call("Network.enable")
+        for crash in range(2):
+            wait_for_text(page, "headline", "No problems")
+            page.call("Network.setBlockedURLs", urls=[] if crash else ["*/api/events*"])
+            viewer.stop(signal.SIGKILL)
+            wait_for_text(page, "headline", "not responding")
+            viewer = peers.peer(*options)
+            viewer.wait("link-up")
+            if not crash:
+                wait_for_text(page, "headline", "Reconnecting")
+                page.call("Network.setBlockedURLs", urls=[])
+            wait_for_text(page, "headline", "No problems")
+            sender.send(viewer.peer, crash)
+            wait_for_values(page, *map(str, range(crash + 1)))
+        assert ["may have missed direct messages" in each for each in texts(page, "#lines > *")] == [True, False] * 2
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="Only root can run a browser as another user")
+def test_other_user_reads_the_advice_of_a_peer_without_a_token() -> None:
+    with Network() as peer, tempfile.TemporaryDirectory() as folder:
+        shutil.chown(folder, "nobody")
+        with Browser(Path(folder), user="nobody") as browser:
+            page = browser.open(peer.open_page())
+            wait_for_text(page, "summary", "add --web-token-file")
+            assert texts(page, "#headline") == ["Access denied"]
 
 
 def test_unacknowledged_direct_message_is_pending_and_then_not_confirmed(peers: Peers, browser: Browser) -> None:
@@ -160,6 +196,22 @@ def test_wrong_token_is_explained_and_the_right_url_works(peers: Peers, browser:
     wait_for_text(page, "ask", "refused that token")
 
 
+def test_token_prompt_accepts_every_form_of_the_url(browser: Browser, tmp_path: Path) -> None:
+    (tmp_path / "token").touch(0o600)
+    (tmp_path / "token").write_text(token := f"a#b/{SECRET}")
+    with Network(genesis=True) as peer:
+        url, fragment = peer.open_page(token_file=tmp_path / "token").partition("#")[0], quote(token, safe="")
+        whole = f"{url}#{fragment}"
+        forms = whole.removeprefix("http://"), f"#{fragment}", f"page        {whole}", f"<{whole}>", f"{whole}.", token
+        for form in forms:
+            page = browser.open(url)
+            page.wait("document.getElementById('ask').open")
+            page.type(form)
+            page.wait("document.title.startsWith('No problems') || document.getElementById('refused').textContent")
+            assert page.run("document.title").startswith("No problems"), form
+            page.call("Page.navigate", url="about:blank")
+
+
 def test_failure_of_a_peer_is_still_shown_after_a_restart(peers: Peers, browser: Browser) -> None:
     options = ["--genesis", *restartable("viewer")]
     viewer = peers.peer(*options)
@@ -173,15 +225,25 @@ def test_failure_of_a_peer_is_still_shown_after_a_restart(peers: Peers, browser:
     wait_for_text(page, "needs", "victim is offline")
 
 
-def test_delivery_count_mentions_a_failed_peer(peers: Peers, browser: Browser) -> None:
-    viewer = peers.genesis("--web", "0")
-    victim, _ = (peers.peer(join=viewer) for _ in range(2))
-    page = open_page(browser, viewer, "3 peers.")
+def test_failed_peer_is_offline_for_a_send_and_counts_once_it_has_caught_up(peers: Peers, browser: Browser) -> None:
+    viewer, options = peers.genesis("--web", "0"), ["--about", "nick=bob", *restartable("bob")]
+    victim = peers.peer(*options, join=viewer)
+    page = open_page(browser, viewer, "2 peers.")
+    address_other_peer(page)
+    peers.peer(join=viewer)
+    wait_for_text(page, "summary", "3 peers.")
+    viewer.say("stored")
+    victim.wait_messages("stored")
     victim.stop(signal.SIGKILL)
     wait_for_text(page, "needs", "is offline")
+    page.type("psst")
+    wait_for_newest(page, "Not sent: bob is offline.")
+    click(page, "#to")
     fill(page, "#text", "")
     page.type("hello")
     wait_for_receipts(page, "delivered to 1 peer; 1 more was offline", 1)
+    peers.peer(*options, join=viewer).wait_messages("hello")
+    wait_for_receipts(page, "delivered to 2 peers", 1)
 
 
 def test_stopped_peer_shows_no_running_upload(peers: Peers, browser: Browser, tmp_path: Path) -> None:

@@ -186,6 +186,13 @@ def test_page_works_through_the_proxy_and_warns_if_events_are_buffered(
         other.say("hello to you")
         page.wait("document.getElementById('lines').textContent.includes('hello to you')")
         assert page.run("document.title").startswith("No problems")
+        page.run("document.getElementById('tab-people').click(); window.isOld = true")
+        page.call("Page.reload")
+        page.wait("!window.isOld && document.querySelectorAll('#people td button').length === 2")
+        page.run("document.querySelectorAll('#people td button')[1].click()")
+        page.run("[...document.querySelectorAll('#card button')].at(-1).click()")
+        page.type("psst")
+        other.wait("direct", message="psst")
         # A page sends no requests while it is in the background.
         held = browser.open(f"https://{login}:{front.buffering}/#{TOKEN}")
         held.wait("document.getElementById('needs').textContent.includes('New messages are not reaching this page')")

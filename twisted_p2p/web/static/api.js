@@ -4,6 +4,7 @@ import { parseExcept } from "./json.js";
 
 const STREAM_IDLE_TIMEOUT = 40_000; // ms until a silent stream is considered dead; keepalives come every 15 s
 const RESPONSE_TIMEOUT = 15_000; // ms; a suspended peer accepts requests but never responds
+const MAX_RETRY_DELAY = 5; // s
 const TOKEN_STORAGE_KEY = "p2p-token";
 const BASE_URL = location.origin + location.pathname; // omits any credentials in the page's URL
 
@@ -24,17 +25,31 @@ export class ApiError extends Error {
   }
 }
 
-/** Requests succeed but no events arrive, probably because a proxy buffers them. */
-export class EventsBuffered extends Error {}
+/** Requests succeed but no events arrive. */
+export class EventsBuffered extends Error {
+  message = "A proxy between this page and the peer is probably buffering them. Disable its response buffering.";
+}
+
+/** Return the seconds to wait after a failure, given the number of earlier failures since the last success. */
+export const retryDelay = failures => Math.min(MAX_RETRY_DELAY, 2 ** failures);
 
 let token = "";
+let otherReadings = []; // the tokens to try if the peer refuses this one
 
-/** Use a token, or the one in a URL's fragment, which browsers never send. The default is the tab's last valid one. */
+/**
+ * Use a token, or the one in a URL's fragment, which browsers never send. The default is the tab's last valid one.
+ *
+ * A URL may lack its scheme or be part of a sentence, and a token may itself contain "#", so the peer has to decide.
+ */
 export function useToken(text) {
-  const fragment = text.match(/^\s*https?:\/\/[^#]*#?(.*)/s)?.[1];
-  const given = fragment?.replace(/%[0-9a-f]{2}/gi, unescape) ?? text;
+  const fragment = text.match(/#(.*)/s)?.[1] ?? "";
+  const encoded = fragment.match(/^[\w.~%-]*/)[0];
+  const decode = each => each.replace(/%[0-9a-f]{2}/gi, unescape);
+  const fragments = [fragment, encoded, encoded.replace(/\.$/, "")].map(decode);
+  const readings = /https?:\/\//i.test(text) ? fragments : [...fragments, text];
   // Pasted text may include invisible characters, and fetch refuses a header with characters such as "…".
-  token = given.replace(/[^\x21-\x7e]/g, "") || (sessionStorage.getItem(TOKEN_STORAGE_KEY) ?? "");
+  otherReadings = [...new Set(readings.map(each => each.replace(/[^\x21-\x7e]/g, "")))].filter(Boolean);
+  token = otherReadings.shift() ?? sessionStorage.getItem(TOKEN_STORAGE_KEY) ?? "";
 }
 
 export const hasToken = () => Boolean(token);
@@ -45,8 +60,9 @@ useToken(location.href);
 function judgeToken(sentToken, status) {
   const stored = sessionStorage.getItem(TOKEN_STORAGE_KEY);
   if (sentToken && (status < 300 || status === 404)) sessionStorage.setItem(TOKEN_STORAGE_KEY, sentToken);
-  else if (status === 401 && sentToken === stored) sessionStorage.removeItem(TOKEN_STORAGE_KEY);
-  else if (status === 401 && sentToken === token && stored) token = stored;
+  if (status !== 401) return;
+  if (sentToken === stored) sessionStorage.removeItem(TOKEN_STORAGE_KEY);
+  if (sentToken === token) token = otherReadings.shift() ?? stored ?? token;
 }
 
 async function request(path, options = {}) {

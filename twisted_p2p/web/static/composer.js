@@ -3,6 +3,8 @@
 import { now, post, ApiError } from "./api.js";
 import { plain } from "./words.js";
 
+const CLOCK_ERROR = 3; // s by which the page may misjudge the peer's time
+
 /** Return the JSON source of the value to send. JSON is passed on as typed, so that no number is rounded. */
 function sourceOf(text, isJson) {
   if (!isJson) return JSON.stringify(text);
@@ -21,6 +23,13 @@ function explain(error, to) {
   return plain(to ? error.message.replaceAll(to.id, () => to.name) : error.message);
 }
 
+/** Return whether a streamed message may be the `sent` one. The peer writes JSON in its own way. */
+function isEchoOf(sent, { peer, to, topic, time, source, isBinary }) {
+  const isAddressed = peer === sent.peer && to?.id === sent.to?.id && topic.normalize() === sent.topic.normalize();
+  const canonical = text => JSON.stringify(JSON.parse(text));
+  return isAddressed && !isBinary && time > sent.time - CLOCK_ERROR && canonical(source) === canonical(sent.source);
+}
+
 /** Return the tag of a message that has one recipient. */
 export const describeRecipient = ({ name, isPost }) => `${isPost ? "private post" : "direct"} to ${name}`;
 
@@ -37,6 +46,7 @@ export class Composer {
   /** Called with an outdated history entry or null, and with the entry that takes its place. */
   onEntry = () => {};
   #queues = new Map(); // the latest request for each recipient
+  #unconfirmed = new Map(); // for each broadcast or post whose id is unknown, the function that takes its id
   #memberNames = new Map(); // by id, for the recipients that were chosen from the member list
 
   constructor(form, network, receipts) {
@@ -64,7 +74,19 @@ export class Composer {
   /** Offer a post while the recipient of direct messages is offline. Only the user switches, since a post is stored. */
   updateOffer() {
     const { to } = this;
-    this.fields.store.hidden = !to || Boolean(to.isPost || this.network.peers.get(to.id)?.isOnline);
+    const peer = this.network.peers.get(to?.id);
+    this.fields.store.hidden = !to || Boolean(to.isPost || peer?.isOnline) || peer?.state === "expelled";
+  }
+
+  /** Take a message from the peer's log. It confirms a send whose response is late or lost. */
+  onStreamed(entry) {
+    if (this.receipts.has(entry.id)) return;
+    for (const [sent, confirm] of this.#unconfirmed) {
+      if (!isEchoOf(sent, entry)) continue;
+      this.#unconfirmed.delete(sent);
+      confirm(entry.id);
+      return;
+    }
   }
 
   #submit(text) {
@@ -91,16 +113,27 @@ export class Composer {
   /** Send a message, and return the entry that shows the outcome. */
   async #send(entry, text) {
     const { to, topic, source } = entry;
+    const isDirect = to && !to.isPost;
+    const offline = this.network.shown.filter(peer => !peer.isOnline).map(peer => peer.id);
+    const confirm = id => {
+      this.#unconfirmed.delete(entry);
+      this.receipts.add(id, offline, Boolean(to));
+      return { ...entry, kind: "message", id };
+    };
+    const echo = new Promise(resolve => isDirect || this.#unconfirmed.set(entry, resolve));
     try {
       const others = JSON.stringify({ topic, to: to?.id, store: to?.isPost });
-      const { id } = await post("messages", `{"value":${source},${others.slice(1)}`);
-      if (to && !to.isPost) return { ...entry, state: "delivered" };
-      this.receipts.add(id, this.network.shown.filter(peer => !peer.isOnline).length, Boolean(to));
-      return { ...entry, kind: "message", id };
+      const response = post("messages", `{"value":${source},${others.slice(1)}`);
+      const id = await Promise.race([response.then(body => body.id), echo]);
+      return isDirect ? { ...entry, state: "delivered" } : confirm(id);
     } catch (error) {
       const cause = explain(error, to);
-      const doubt = `Not confirmed, but it may still arrive. ${cause}`;
-      if (!isRefusal(error)) return { ...entry, state: doubt, isBad: true };
+      if (!isRefusal(error)) {
+        const doubtful = { ...entry, state: `Not confirmed, but it may still arrive. ${cause}`, isBad: true };
+        echo.then(id => this.onEntry(doubtful, confirm(id)));
+        return doubtful;
+      }
+      this.#unconfirmed.delete(entry);
       // If the recipient has changed meanwhile, the next Enter would send a private text to other peers.
       const isPutBack = this.to?.id === to?.id && !this.fields.text.value;
       if (isPutBack) this.fields.text.value = text;

@@ -1,7 +1,8 @@
-/** The Files tab: followed folders, fetches with their progress and piece maps, uploads, the rates per peer, and what is shared. */
+/** The Files tab: followed folders, fetches with their piece maps, uploads, the rates per peer, and what is shared. */
 
 import { get } from "./api.js";
-import { clock, formatDuration, formatInteger, formatSize, line, make, plural, shorten } from "./words.js";
+import { groupLink } from "./groups.js";
+import { clock, formatCapped, formatDuration, formatSize, line, make, plural, shorten, wrappable } from "./words.js";
 
 const MAX_PEERS = 20;
 const IDLE_RATE = 100; // bytes per second; the peer's moving average never quite reaches 0
@@ -15,7 +16,7 @@ const ACTIVITIES = {
 
 const formatRate = rate => (rate < IDLE_RATE ? "–" : `${formatSize(rate)}/s`);
 const titleOf = ({ kind, name, id }) => (shorten(line(name, Infinity), MAX_NAME) || id) + (kind === "folder" ? "/" : "");
-const nameOf = each => make("b", "theirs", titleOf(each));
+const nameOf = each => make("b", "theirs", ...wrappable(titleOf(each)));
 const errorOf = ({ error }) => (error ? [make("p", "theirs error", line(error, 500))] : []);
 
 function outcomeOf({ state, done, size, ended }) {
@@ -23,7 +24,7 @@ function outcomeOf({ state, done, size, ended }) {
   return `${state}${size ? amount : ""} · ${clock(ended)}`;
 }
 
-function progressOf({ activity, done, size, peers, rate, published_ago: age, publisher_offline: isOffline }) {
+function progressOf({ activity, done, size, peers, rate, published_ago: age }) {
   const parts = size ? [`${Math.floor((100 * done) / size)} % of ${formatSize(size)}`] : [];
   if (activity !== "receiving") parts.push(ACTIVITIES[activity]);
   else if (rate >= IDLE_RATE) {
@@ -31,8 +32,13 @@ function progressOf({ activity, done, size, peers, rate, published_ago: age, pub
     if (size) parts.push(`${formatDuration((size - done) / rate)} left`);
   }
   if (age !== undefined) parts.push(`published ${formatDuration(age)} ago`);
-  if (isOffline) parts.push("the publisher is offline");
-  return parts.join(" · ") || activity;
+  return parts.length ? parts : [activity];
+}
+
+/** Join the parts that describe a fetch or a followed folder, and add the state of its publisher. */
+function stateOf({ activity, publisher_offline: isOffline }, parts) {
+  if (isOffline) return make("small", "stalled", [...parts, "the publisher is offline"].join(" · "));
+  return make("small", activity, parts.join(" · "));
 }
 
 /** Draw the piece map, or a plain bar if there is none. Each cell's opacity is the stored share of its pieces. */
@@ -52,8 +58,7 @@ function barOf({ state, activity, map, done, size }) {
 }
 
 function fetchRow(each) {
-  const style = each.publisher_offline ? "stalled" : each.activity;
-  const state = make("small", style, each.state === "running" ? progressOf(each) : outcomeOf(each));
+  const state = stateOf(each, each.state === "running" ? progressOf(each) : [outcomeOf(each)]);
   return make("li", "", nameOf(each), state, ...barOf(each), ...errorOf(each));
 }
 
@@ -62,7 +67,14 @@ function followerRow(each) {
   if (each.confirmed_ago !== null) parts.push(`confirmed ${formatDuration(each.confirmed_ago)} ago`);
   else if (each.version) parts.push("never confirmed");
   if (each.fetching) parts.push("updating");
-  return make("li", "", nameOf({ ...each, kind: "folder" }), make("small", "", parts.join(" · ")), ...errorOf(each));
+  if (each.group) parts.unshift(`group ${each.group}`);
+  return make("li", "", nameOf({ ...each, kind: "folder" }), stateOf(each, parts), ...errorOf(each));
+}
+
+function groupRow({ name, running, received, sent }) {
+  const parts = [`${formatSize(received)} received`, `${formatSize(sent)} sent`];
+  if (running) parts.unshift(`${plural(running, "fetch", "fetches")} running`);
+  return make("li", "", make("b", "theirs", groupLink(name, name, "files")), make("small", "", parts.join(" · ")));
 }
 
 function uploadRow(each) {
@@ -82,8 +94,10 @@ function showList(list, items, build) {
     const old = list.children[index];
     if (old?.source === source) return;
     const element = Object.assign(build(item), { source });
+    const hadFocus = old?.contains(document.activeElement);
     if (old) old.replaceWith(element);
     else list.append(element);
+    if (hadFocus) element.querySelector("a")?.focus({ preventScroll: true });
   });
   while (list.children.length > items.length) list.lastChild.remove();
 }
@@ -105,31 +119,36 @@ export class FilePanel {
     if (number === this.#latest) this.show(found);
   }
 
-  show({ upload_limit: limit, followed, running, fetches, uploads, peers, matches, shared }) {
+  show({ upload_limit: limit, followed, fetches, uploads, peers, groups, shared, ...counts }) {
     const find = selector => this.box.querySelector(selector);
-    const peerName = peer => this.network.peers.get(peer)?.name ?? peer.slice(0, 8);
+    const peerName = peer => this.network.nameOf(peer);
     const total = (field, verb) => {
-      const rate = peers.reduce((sum, peer) => sum + peer[field], 0);
+      const rate = [...peers, ...groups].reduce((sum, each) => sum + each[field], 0);
       return rate < IDLE_RATE ? [] : [`${verb} ${formatRate(rate)}`];
     };
     const traffic = [...total("down", "Down"), ...total("up", "Up")].join(" · ") || "No file traffic";
     find("#totals").textContent = `${traffic} · ${limit ? `upload limit ${formatSize(limit)}/s` : "no upload limit"}`;
 
+    find("#in-groups").hidden = !groups.length;
+    showList(find("#in-groups ul"), groups, groupRow);
+
     find("#followed").hidden = !followed.length;
     showList(find("#followed ul"), followed, followerRow);
 
     find("#fetches").hidden = !fetches.length;
-    find("#fetches small").textContent = running ? `${formatInteger(running)} running` : "";
+    const listed = fetches.filter(each => each.state === "running").length;
+    find("#fetches small").textContent = listed ? `${formatCapped(listed, counts.running)} running` : "";
     const { open = [], completed = [] } = Object.groupBy(fetches, each => (each.state === "done" ? "completed" : "open"));
     showList(find("#fetches > ul"), open, fetchRow);
     find("#fetches details").hidden = !completed.length;
-    find("#fetches summary").textContent = `${completed.length} completed`;
+    find("#fetches summary").textContent = `${formatCapped(completed.length, counts.completed)} completed`;
     showList(find("#fetches details ul"), completed, fetchRow);
 
     // Rows are sorted by name, so that they keep their places while the rates change.
     const named = uploads.map(each => ({ ...each, to: peerName(each.peer) }));
     named.sort((a, b) => titleOf(a).localeCompare(titleOf(b)) || a.to.localeCompare(b.to));
     find("#uploads").hidden = !named.length;
+    find("#uploads h2 small").textContent = formatCapped(named.length, counts.uploading);
     showList(find("#uploads ul"), named, uploadRow);
 
     const speed = ({ up, down }) => (up + down < IDLE_RATE ? 0 : up + down);
@@ -142,9 +161,9 @@ export class FilePanel {
     find("#rates small").textContent = peers.length > MAX_PEERS ? `the busiest ${MAX_PEERS} of ${peers.length}` : "";
     showList(find("#rates tbody"), rows, cells => make("tr", "", ...cells.map(text => make("td", "theirs", text))));
 
-    const count = (matches > shared.length ? `${shared.length} of ` : "") + formatInteger(matches);
+    const { matches } = counts;
     const empty = this.search.value ? "no matches" : "nothing yet; run p2p share FILE";
-    find("#offers small").textContent = matches ? count : empty;
+    find("#offers small").textContent = matches ? formatCapped(shared.length, matches) : empty;
     this.search.hidden = !matches && !this.search.value && document.activeElement !== this.search;
     showList(find("#offers ul"), shared, sharedRow);
   }

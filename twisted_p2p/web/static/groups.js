@@ -1,11 +1,12 @@
 /** The Groups tab: lists the peer's groups, each with a link to its own page. */
 
 import { GROUP } from "./api.js";
-import { formatInteger, make, plural } from "./words.js";
+import { formatInteger, make, plural, wrappable } from "./words.js";
 
-function link(text, group) {
-  const anchor = make("a", "", text);
-  anchor.href = group ? `?group=${encodeURIComponent(group)}` : location.pathname;
+/** Return a link to a group's page, or to the main page if there is no `group`. */
+export function groupLink(text, group, tab) {
+  const anchor = make("a", "", make("span", "", ...wrappable(text)));
+  anchor.href = group ? `?${new URLSearchParams({ group, ...(tab && { tab }) })}` : location.pathname;
   return anchor;
 }
 
@@ -13,7 +14,7 @@ function row({ name, state, members, unreachable, error, ...flags }) {
   const kind = flags.private ? "private" : flags.ephemeral ? "ephemeral" : "public";
   const missing = Object.keys(unreachable).length;
   const detail = error || (missing ? `${plural(missing, "peer")} unreachable` : "");
-  const cells = [link(name, name), kind, detail ? `${state}: ${detail}` : state, formatInteger(members)];
+  const cells = [groupLink(name, name), kind, detail ? `${state}: ${detail}` : state, formatInteger(members)];
   return make("tr", "", ...cells.map(content => make("td", "", content)));
 }
 
@@ -27,7 +28,7 @@ export class GroupPanel {
     for (const cell of head.children) cell.scope = "col";
     box.append(make("table", "", make("thead", "", head), this.body));
     back.hidden = !GROUP;
-    if (GROUP) back.append(link("← Main network"));
+    if (GROUP) back.append(groupLink("← Main network"));
   }
 
   /** Take the `groups` field of the status. The tab is hidden if there are none. */

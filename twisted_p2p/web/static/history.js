@@ -25,15 +25,34 @@ function excess(entries, weigh, limit) {
 
 const isLogged = ({ kind }) => kind === "message";
 
+/** Direct messages have no id. Two streams overlap for a moment, and may both deliver one. */
+const isRepeatedDirect = (entry, other) =>
+  entry.stream !== other.stream && ["kind", "peer", "time", "topic", "source"].every(key => entry[key] === other[key]);
+
+/** The link of a message before which the peer has skipped a backlog. */
+export const SKIPPED = Infinity;
+
+/** Return whether a stream with this query has shown that no match lies between `cursor` and the entry. */
+function follows({ links }, query, cursor) {
+  const previous = links.get(query);
+  return previous === null ? cursor === undefined : previous <= cursor;
+}
+
 /**
  * Each entry has {kind, topic, time, source}. The kind is "message" (a broadcast or a post), "direct", "sent" or
  * "note". A "message" also has an id and, once the peer has streamed it, a cursor. A private entry has `to`.
+ *
+ * A streamed "message" has `links`: for each query that has delivered it, the cursor of the preceding match, or null if
+ * the stream began with it. The list has a hole wherever a link does not lead to the entry before it, whether the
+ * messages in between were never loaded, were skipped, or were discarded.
  */
 export class History {
   entries = [];
   /** Whether the limits have displaced an entry. */
   hasDiscarded = false;
   #kept = new WeakSet(); // the entries from before the last `expectOlder`
+  #afterDiscarded = new WeakSet(); // the entries before which one without a cursor was discarded
+  #log = 0; // counts the peer's logs, because cursors are comparable only within one
   #isWanted;
 
   /** `isWanted` returns whether a topic matches the filter. */
@@ -41,17 +60,59 @@ export class History {
     this.#isWanted = isWanted;
   }
 
-  /** Add entries, and return those that are new. After a change of the filter, the peer repeats some broadcasts. */
+  /** Return a history with the same entries, which later changes of this one do not affect. */
+  copy() {
+    const copy = Object.assign(new History(this.#isWanted), { entries: [...this.entries] });
+    [copy.hasDiscarded, copy.#afterDiscarded, copy.#log] = [this.hasDiscarded, this.#afterDiscarded, this.#log];
+    return copy;
+  }
+
+  /** Add entries, and return those that are new. After a change of the filter, the peer repeats some messages. */
   add(incoming) {
     const held = new Map(this.entries.filter(isLogged).map(entry => [entry.id, entry]));
-    const fresh = incoming.filter(({ id }) => !held.get(id)?.cursor);
+    const fresh = incoming.filter(entry => !this.#merge(entry, held.get(entry.id)));
     for (const entry of fresh) {
+      entry.log ??= this.#log;
       this.remove(held.get(entry.id));
       this.entries.splice(this.#placeOf(entry), 0, entry);
     }
     this.#trim(() => 1, MAX_ENTRIES);
     this.#trim(({ source }) => source.length, MAX_CHARACTERS);
     return fresh;
+  }
+
+  /** Return whether an entry is a repeat, and keep what that adds to the `held` entry with the same id. */
+  #merge(entry, held) {
+    if (entry.kind === "direct") return this.entries.some(each => isRepeatedDirect(entry, each));
+    if (!held?.cursor) return false;
+    for (const [query, previous] of held.log === this.#log ? entry.links : []) {
+      if (Number.isFinite(previous) || !held.links.has(query)) held.links.set(query, previous);
+    }
+    return true;
+  }
+
+  /** Return whether an entry is a broadcast or a post from before the newest one. */
+  isOlder({ cursor, log }) {
+    return this.entries.some(entry => entry.log === log && entry.cursor > cursor);
+  }
+
+  /** Return the entries that match the topic filter and may lack a predecessor. `query` is that of the filter. */
+  findHoles(query) {
+    const found = new Set();
+    let [last, lastMatch, isBroken, hasDiscarded] = [{}, {}, false, false];
+    for (const entry of this.entries) {
+      hasDiscarded ||= this.#afterDiscarded.has(entry);
+      if (entry.cursor) {
+        if (entry.log !== last.log) [last, lastMatch, isBroken] = [{}, {}, false];
+        isBroken ||= !follows(entry, "", last.cursor);
+        last = entry;
+      }
+      if (entry.kind === "note" || !this.#isWanted(entry.topic)) continue;
+      if (hasDiscarded || (entry.cursor && isBroken && !follows(entry, query, lastMatch.cursor))) found.add(entry);
+      hasDiscarded = false;
+      if (entry.cursor) [lastMatch, isBroken] = [entry, false];
+    }
+    return found;
   }
 
   /** Put `entry` in the place of `old`, unless it is a broadcast that the peer has streamed meanwhile. */
@@ -73,11 +134,11 @@ export class History {
 
   /** Put all further broadcasts after the present ones, because their cursors belong to another log. */
   beginLog() {
-    for (const entry of this.entries) entry.cursor &&= -1;
+    this.#log++;
   }
 
-  #placeOf({ cursor, time }) {
-    const later = this.entries.findIndex(entry => entry.cursor > cursor);
+  #placeOf({ cursor, time, log }) {
+    const later = this.entries.findIndex(entry => entry.log === log && entry.cursor > cursor);
     let at = later < 0 ? this.entries.length : later;
     while (cursor && this.#kept.has(this.entries[at - 1]) && this.entries[at - 1].time > time) at--;
     return at;
@@ -91,8 +152,13 @@ export class History {
     };
     for (const group of Map.groupBy(this.entries, groupOf).values()) {
       const discarded = excess(group, weigh, limit);
-      this.entries = this.entries.filter(entry => !discarded.has(entry));
-      this.hasDiscarded ||= discarded.size > 0;
+      if (!discarded.size) continue;
+      this.hasDiscarded = true;
+      this.entries = this.entries.filter((entry, index, all) => {
+        const isUnlinked = discarded.has(entry) && (!entry.cursor || this.#afterDiscarded.has(entry));
+        if (isUnlinked && all[index + 1]) this.#afterDiscarded.add(all[index + 1]);
+        return !discarded.has(entry);
+      });
     }
   }
 }

@@ -100,7 +100,6 @@ export class GraphInput {
       ArrowLeft: () => sibling(-1),
       ArrowRight: () => sibling(1),
       Enter: () => from,
-      Escape: () => null,
     };
     if (event.key === "Escape" && !graph.selected) this.#zoom(0);
     else if (steps[event.key]) this.select(steps[event.key]());

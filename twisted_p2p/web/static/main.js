@@ -1,25 +1,28 @@
 /** Entry point of the web page: streams the peer's events, and polls its API while the page is visible. */
 
-import { events, get, EventsBuffered, GROUP, hasToken, now, ApiError, useToken } from "./api.js";
+import { get, GROUP, hasToken, now, ApiError, retryDelay, useToken } from "./api.js";
 import { Charts } from "./charts.js";
 import { Composer } from "./composer.js";
+import { Connection } from "./connection.js";
+import { EventFeed } from "./feed.js";
 import { FilePanel } from "./files.js";
 import { MessageFilter } from "./filter.js";
 import { GraphInput } from "./input.js";
 import { Network } from "./network.js";
 import { PeerList } from "./peers.js";
 import { NetworkGraph } from "./graph.js";
-import { findProblems, howToAddPeer } from "./reasons.js";
+import { findExpulsions, findProblems, howToAddPeer } from "./reasons.js";
 import { DictionaryPanel } from "./dictionaries.js";
 import { GroupPanel } from "./groups.js";
 import { makeTunnelPanel } from "./tunnels.js";
 import { makeConsumerPanel } from "./consumers.js";
 import { MemberPanel } from "./members.js";
-import { LOADED, MessagePanel } from "./messages.js";
+import { MessagePanel } from "./messages.js";
 import { Receipts } from "./receipts.js";
 import { pollServices } from "./services.js";
+import { Tabs } from "./tabs.js";
 import { Waves } from "./waves.js";
-import { line, make, plural, formatLatency } from "./words.js";
+import { line, make, plural, formatLatency, setText, wrappable } from "./words.js";
 
 const find = id => document.getElementById(id);
 const sleep = seconds => new Promise(resolve => setTimeout(resolve, seconds * 1000));
@@ -42,15 +45,9 @@ const consumerPanel = makeConsumerPanel(find("consumers"), find("tab-consumers")
 const charts = new Charts(find("curves"));
 new GraphInput(graph, select);
 let status = null;
-let isLost = false;
-let isSilent = false; // the last failed request has timed out, and may never have got a connection
-let groupError = ""; // why the peer does not serve the group of this page
-let isBuffered = false; // requests succeed, but no events arrive
-const BUFFERING_PROBLEM = {
-  title: "New messages are not reaching this page",
-  text: "A proxy between this page and the peer is probably buffering them. Disable its response buffering.",
-  isBad: true,
-};
+const connection = new Connection({ onChange: render, onRecovery: resume });
+const feed = new EventFeed(connection, filter, { onConnect, onEvents, onBreak });
+const tabs = new Tabs(document.querySelector("nav"), onTabOpened);
 
 function select(peer) {
   graph.selected = peer;
@@ -61,7 +58,7 @@ function select(peer) {
 /** Address the following messages to `peer` only, or to all peers if it is null. */
 function setRecipient(peer) {
   select(null);
-  open(find("tab-talk"));
+  tabs.open(find("tab-talk"));
   composer.address(peer);
   render();
 }
@@ -75,23 +72,27 @@ function addressPost(id, memberName) {
 
 /** Render the headline and the list of problems. */
 function render() {
-  const isDown = isLost || Boolean(groupError);
-  const entries = isDown ? [] : [...(isBuffered ? [BUFFERING_PROBLEM] : []), ...findProblems(network, status, now())];
+  const { isDown } = connection;
+  const entries = isDown ? [] : findProblems(network, status, now());
+  if (connection.state === "blocked") {
+    entries.unshift({ title: "New messages are not reaching this page", text: connection.error.message, isBad: true });
+  }
   const [stateClass, headline] = headlineFor(entries.length);
   document.body.className = stateClass;
   setText(find("headline"), headline);
   const name = line(GROUP ? `group ${GROUP}` : (status?.network ?? ""), Infinity);
-  setText(find("network"), name);
+  if (find("network").textContent !== name) find("network").replaceChildren(...wrappable(name));
   setText(document.querySelector("title"), status ? `${headline} – ${name} – ${network.me.name}` : headline);
-  const items = entries.map(({ title, text, isBad }) =>
-    make("li", isBad ? "bad" : "", make("b", "theirs", title), make("small", "", text)),
-  );
+  const item = (kind, title, ...text) => make("li", kind, make("b", "theirs", title), make("small", "", ...text));
+  const items = entries.map(({ title, text, isBad }) => item(isBad ? "bad" : "", title, text));
+  if (!isDown) items.push(...findExpulsions(network).map(({ title, text }) => item("hint", title, text)));
   const isNew = !isDown && status?.ready && !status.warnings.some(({ code }) => code === "alone");
   if (isNew && status.peers === 1 && network.here.length < 2) {
-    items.push(make("li", "hint", make("b", "", "This peer is alone"), make("small", "", ...howToAddPeer(status))));
+    items.push(item("hint", "This peer is alone", ...howToAddPeer(status)));
   }
-  const hasChanged = find("needs").textContent !== items.map(item => item.textContent).join("");
+  const hasChanged = find("needs").textContent !== items.map(each => each.textContent).join("");
   if (hasChanged) find("needs").replaceChildren(...items);
+  markMoreProblems();
   setText(find("summary"), summary());
   const { here, me, rings } = network;
   setText(find("me"), status ? [me.nick, me.id.slice(0, 8), me.address].filter(Boolean).join(" · ") : "");
@@ -103,31 +104,40 @@ function render() {
   find("picture").setAttribute("aria-label", `${overview} Use the arrow keys to move between peers, or the Peers tab.`);
 }
 
+/** Phones show no scroll bar, so the list has to indicate that it continues. */
+function markMoreProblems() {
+  const { classList, scrollHeight, scrollTop, clientHeight } = find("needs");
+  classList.toggle("has-more", scrollHeight - scrollTop - clientHeight > 8);
+}
+find("needs").addEventListener("scroll", markMoreProblems);
+addEventListener("resize", markMoreProblems);
+
 function placeholderFor(others) {
   if (composer.to) return `Send a ${composer.to.isPost ? "post" : "message"} to ${composer.to.name}`;
   return others < 1 ? "No other peer is online" : "Send a message to all peers";
 }
 
 function headlineFor(count) {
-  if (isLost) return ["lost", "This peer is not responding"];
-  if (groupError) return ["lost", "This group is unavailable"];
-  if (!status) return ["", "Connecting …"];
+  const { state, error } = connection;
+  if (state === "connecting") return ["", "Connecting …"];
+  if (state === "reconnecting") return ["look", "Reconnecting …"];
+  if (state === "locked") return ["lost", "This page needs the access token"];
+  if (state === "refused" && GROUP && [404, 409].includes(error.status)) return ["lost", "This group is unavailable"];
+  if (state === "refused") return ["lost", error.status === 403 ? "Access denied" : "This peer reports an error"];
+  if (connection.isDown) return ["lost", "This peer is not responding"];
   return count ? ["look", plural(count, "problem")] : ["well", "No problems"];
 }
 
 function summary() {
-  if (isLost && isSilent) return "It is suspended or overloaded, or its open pages use all six browser connections.";
-  if (isLost) return "It has stopped or is overloaded. This page will reconnect automatically.";
-  if (groupError) return groupError;
-  if (!status) return "";
+  const { state, error } = connection;
+  if (state === "silent") return "It is suspended or overloaded, or its open pages use all six browser connections.";
+  if (state === "unreachable") return "It has stopped or is overloaded. This page will reconnect automatically.";
+  if (state === "refused") return error.message;
+  if (!status || state === "locked") return "";
   const { here } = network;
   const far = Math.max(...here.map(peer => peer.trip ?? 0));
   const reach = far && here.length > 1 ? ` Broadcast latency: ${formatLatency(far / 2)}.` : "";
   return `${plural(here.length, "peer")}.${reach}`;
-}
-
-function setText(element, text) {
-  if (element.textContent !== text) element.textContent = text;
 }
 
 function changed() {
@@ -167,47 +177,41 @@ addEventListener("hashchange", () => {
 });
 
 /** Run `task` repeatedly, with exponential backoff after errors. It returns the seconds until its next run. */
-async function repeat(task, signal = controller.signal) {
-  let backoff = 1;
+async function repeat(task) {
+  const { signal } = controller;
+  let failures = 0;
   while (!signal.aborted) {
     try {
       const pause = await task(signal);
-      backoff = 1;
+      failures = 0;
       await sleep(pause);
     } catch (error) {
       if (signal.aborted) return;
-      if (error instanceof ApiError && error.status === 401) {
-        await promptForToken();
-        continue;
-      }
-      isLost ||= !(error instanceof ApiError);
-      isSilent = error.name === "TimeoutError";
-      render();
-      await sleep(backoff);
-      backoff = Math.min(10, backoff * 2);
+      if (error instanceof ApiError && error.status === 401) await promptForToken();
+      else await sleep(retryDelay(failures++));
     }
   }
 }
 
 async function pollStatus(signal) {
+  const before = status;
   status = await get("status", signal).catch(error => {
-    if (GROUP && [404, 409].includes(error.status)) [groupError, isLost] = [error.message, false];
+    if (!signal.aborted) connection.onStatusFailed(error);
     throw error;
   });
-  groupError = "";
-  isLost = false;
   groupPanel.update(status.groups);
-  tunnelPanel.update(status.tunnels);
-  consumerPanel.update(status.consumers);
+  tunnelPanel.update(status.tunnels, status.tunnel_count);
+  consumerPanel.update(status.consumers, status.consumer_count);
   memberPanel.update(status.member_list, status.warnings.some(warning => warning.code === "expelled"));
-  render();
+  if (before && before.member_list?.version !== status.member_list?.version) refresh(); // an expulsion has no event
+  connection.onStatus();
   return 5;
 }
 
 async function pollPeers(signal) {
   isStale = false;
   network.updatePeers(await get("peers", signal));
-  isLost = false;
+  receipts.includeReturned(network);
   changed();
   return 60; // peer metadata can change without an event
 }
@@ -238,53 +242,26 @@ async function refresh() {
 
 // --- the event stream, which stays open while the page is hidden, because the peer does not store direct messages
 
-let patternChange = new AbortController();
-/** The id of the last event, by query. Only the entries for no filter and for the present one are kept. */
-const positions = new Map();
-
 filter.onChange = isNewPattern => {
-  if (isNewPattern) patternChange.abort();
-  if (isNewPattern) for (const query of positions.keys()) if (query) positions.delete(query);
+  if (isNewPattern) feed.refilter();
   messagePanel.refilter(isNewPattern);
 };
 
-async function follow(signal) {
-  patternChange = new AbortController();
-  const ends = AbortSignal.any([signal, patternChange.signal]);
-  try {
-    await readEvents(ends);
-  } catch (error) {
-    if (ends.aborted) return 0;
-    if (error instanceof ApiError && error.status === 400 && filter.pattern) {
-      filter.showError(error.message);
-      await new Promise(resolve => ends.addEventListener("abort", resolve));
-      return 0;
-    }
-    if (!(error instanceof EventsBuffered)) throw error;
-    isBuffered = true;
-    render();
-  }
-  return 1;
+async function onConnect(signal) {
+  await pollPeers(signal);
+  receipts.recount();
 }
 
-/**
- * The peer applies the pattern to broadcasts, so it finds older matches in its log, and sends no unwanted values.
- * Direct messages are not stored, so the page takes them all.
- */
-async function readEvents(signal) {
-  const { query } = filter;
-  const start = positions.has(query) ? `after=${positions.get(query)}` : `last=${LOADED}`;
-  for await (const batch of events(`events?own=1&${start}&most=500&all_direct=1${query}`, signal, "message")) {
-    if (batch.length) isBuffered = false;
-    else await pollPeers(signal);
-    const payloads = batch.map(({ data }) => data);
-    const kinds = payloads.map(({ event }) => event);
-    if (kinds.some(kind => !["message", "direct", "cursor"].includes(kind))) refresh();
-    if (!batch.length || kinds.includes("joined")) receipts.recount();
-    messagePanel.add(payloads);
-    const position = batch.findLast(({ id }) => id)?.id;
-    if (position && query === filter.query) positions.set(query, position);
-  }
+function onEvents(events) {
+  const kinds = events.map(({ event }) => event);
+  if (kinds.some(kind => !["message", "direct", "cursor"].includes(kind))) refresh();
+  if (kinds.includes("joined")) receipts.recount();
+  messagePanel.add(events);
+}
+
+function onBreak() {
+  messagePanel.note("The page was disconnected here, and may have missed direct messages.");
+  restartPolling(); // the status tells whether the peer is gone
 }
 
 // A browser opens six connections to the peer for all of its tabs, and each stream holds one. A hidden page therefore
@@ -293,26 +270,16 @@ const MAX_NEWER_PAGES = 3;
 const otherPages = new BroadcastChannel("p2p-pages");
 const pageId = Math.random();
 const newerPages = new Set();
-let stream = null;
-
-function closeStream() {
-  if (stream) messagePanel.note("The page was in the background here, and may have missed direct messages.");
-  stream?.abort();
-  stream = null;
-}
 
 otherPages.addEventListener("message", ({ data }) => {
-  if (document.hidden && newerPages.add(data).size >= MAX_NEWER_PAGES) closeStream();
+  if (document.hidden && newerPages.add(data).size >= MAX_NEWER_PAGES) feed.stop();
 });
-addEventListener("pagehide", closeStream); // the browser may keep the page for its Back button
+addEventListener("pagehide", () => feed.stop()); // the browser may keep the page for its Back button
 
 function restartPolling() {
   controller.abort();
   if (document.hidden) return;
   controller = new AbortController();
-  newerPages.clear();
-  otherPages.postMessage(pageId);
-  if (!stream) repeat(follow, (stream = new AbortController()).signal);
   for (const task of [pollStatus, pollPeers, pollMap]) repeat(task);
   repeat(signal => dictionaryPanel.pollList(signal));
   repeat(signal => dictionaryPanel.pollKeys(signal));
@@ -321,41 +288,21 @@ function restartPolling() {
   repeat(() => reloadFiles().then(() => 1));
 }
 
-// --- the tabs
+/** Load everything now, instead of after each task's backoff. */
+function resume() {
+  restartPolling();
+  if (document.hidden) return;
+  newerPages.clear();
+  otherPages.postMessage(pageId);
+  feed.start();
+}
 
-const tabs = [...document.querySelectorAll("[role=tab]")];
-
-function open(tab) {
-  for (const other of tabs) {
-    other.setAttribute("aria-selected", other === tab);
-    other.tabIndex = other === tab ? 0 : -1;
-    find(other.getAttribute("aria-controls")).hidden = other !== tab;
-  }
+function onTabOpened() {
   peerList.show();
   reloadServices();
   reloadFiles();
 }
 
-for (const tab of tabs) {
-  tab.addEventListener("click", () => open(tab));
-  tab.addEventListener("keydown", event => {
-    if (event.key !== "ArrowLeft" && event.key !== "ArrowRight") return;
-    const visible = tabs.filter(each => !each.hidden);
-    const step = event.key === "ArrowLeft" ? visible.length - 1 : 1;
-    const next = visible[(visible.indexOf(tab) + step) % visible.length];
-    open(next);
-    next.focus();
-  });
-}
-
-// Only the selected tab can be reached with the Tab key, so it must not be a hidden one.
-new MutationObserver(() => {
-  const selected = tabs.find(tab => tab.ariaSelected === "true");
-  if (!selected.hidden) return;
-  const hadFocus = [selected, document.body].includes(document.activeElement);
-  open(tabs[0]);
-  if (hadFocus) tabs[0].focus({ preventScroll: true });
-}).observe(document.querySelector("nav"), { subtree: true, attributeFilter: ["hidden"] });
-
-document.addEventListener("visibilitychange", restartPolling);
-restartPolling();
+document.addEventListener("visibilitychange", resume);
+resume();
+tabs.show();

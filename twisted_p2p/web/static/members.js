@@ -1,7 +1,7 @@
 /** The Members tab: a read-only view of the network's member list, which offers posts to offline members. */
 
 import { get } from "./api.js";
-import { button, formatInteger, line, make, plural } from "./words.js";
+import { button, formatInteger, line, make, plural, wrappable } from "./words.js";
 
 const MAX_ROWS = 200;
 const MAX_NAME_LENGTH = 128; // in UTF-16 units, so no valid name is cut
@@ -21,7 +21,8 @@ function row(entry, addressPost) {
     offer.dataset.peer = entry.peer;
     state.append(" ", offer);
   }
-  return make("tr", "", make("td", "", make("span", "theirs", name)), state, make("td", "", entry.peer.slice(0, 8)));
+  const label = make("span", "theirs", ...wrappable(name));
+  return make("tr", "", make("td", "", label), state, make("td", "", entry.peer.slice(0, 8)));
 }
 
 export class MemberPanel {

@@ -3,9 +3,15 @@
 import { line, shorten } from "./words.js";
 
 const SLOW_AFTER = 30; // s; being behind for less time is normal after a new message
-export const MAX_NAME_LENGTH = 24;
+const MAX_NAME_LENGTH = 24;
 /** Warnings that do not mark a peer: "unreachable" has its own symbol, and the local peer reports the others. */
 export const IGNORED_CODES = new Set(["unreachable", "alone", "not-joined", "list-not-enforced"]);
+
+/** Return whether a nickname looks like "you", which stands for the local peer, in any case, width or alphabet. */
+function looksLikeYou(nick) {
+  const letters = nick.normalize("NFKD").replace(/[^\p{L}\p{N}]|\p{Default_Ignorable_Code_Point}/gu, "");
+  return /^[yуүγυʏ][o0оοօᴏ][uυսᴜц]$/iu.test(letters);
+}
 
 /** One peer. `targetAngle` and `targetRadius` are its layout position; `angle` and `far` animate towards it. */
 class Peer {
@@ -13,7 +19,7 @@ class Peer {
   fullNick = "";
   about = {};
   address = "";
-  state = "here"; // or "hidden" (behind NAT), "look" (has a warning), "gone" (failed), "left"
+  state = "here"; // or "hidden" (behind NAT), "look" (has a warning), "gone" (failed), "left", "expelled"
   gone = 0;
   hops = -1; // from the local peer; -1 if no path is known
   trip = null;
@@ -29,10 +35,10 @@ class Peer {
     this.id = id;
   }
 
-  /** The display name. Nicknames are not unique, so duplicates get an id prefix. */
+  /** The display name. Nicknames are not unique, so those that could be mistaken get an id prefix. */
   get name() {
     if (!this.nick) return this.id.slice(0, 8);
-    return this.hasDuplicateNick ? `${this.nick} ${this.id.slice(0, 4)}` : this.nick;
+    return this.hasDuplicateNick || looksLikeYou(this.nick) ? `${this.nick} ${this.id.slice(0, 4)}` : this.nick;
   }
 
   /** The name for places with enough room. */
@@ -41,7 +47,13 @@ class Peer {
   }
 
   get isOnline() {
-    return this.state !== "gone" && this.state !== "left";
+    return !this.departure;
+  }
+
+  setNick(nick) {
+    this.fullNick = line(nick, Infinity);
+    this.nick = shorten(this.fullNick, MAX_NAME_LENGTH);
+    return this;
   }
 }
 
@@ -64,19 +76,24 @@ export class Network {
     return this.shown.filter(peer => peer.isOnline);
   }
 
+  /** Return a peer's display name. A new peer's first message can arrive before the list has its nickname. */
+  nameOf(id, nick = "") {
+    const peer = this.peers.get(id);
+    return (peer?.nick ? peer : new Peer(id).setNick(nick)).name;
+  }
+
   /** Apply the response to `GET /api/peers`. */
   updatePeers(entries) {
     const before = this.peers;
     this.peers = new Map();
     for (const entry of entries) {
       const peer = before.get(entry.peer) ?? new Peer(entry.peer);
-      peer.fullNick = line(entry.nick, Infinity);
-      peer.nick = shorten(peer.fullNick, MAX_NAME_LENGTH);
+      peer.setNick(entry.nick);
       peer.about = entry.about;
       peer.address = entry.address;
       peer.isHidden = !entry.reachable;
       peer.isNeighbour = entry.neighbour;
-      peer.departure = { failed: "gone", left: "left" }[entry.state];
+      peer.departure = entry.expelled ? "expelled" : { failed: "gone", left: "left" }[entry.state];
       peer.gone = entry.gone ?? 0;
       this.peers.set(peer.id, peer);
       this.#others.delete(peer.id);
@@ -158,7 +175,7 @@ export class Network {
     this.#spaceRings(near);
     this.#spread(near);
     for (const peer of this.peers.values()) this.#placeLoose(peer);
-    this.shown = [...this.peers.values()].filter(peer => peer.state !== "left");
+    this.shown = [...this.peers.values()].filter(peer => peer.isOnline || peer.state === "gone");
   }
 
   #spaceRings(near) {

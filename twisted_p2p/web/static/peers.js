@@ -5,7 +5,7 @@ import { explain, describeState } from "./reasons.js";
 import { button, line, make, formatLatency, formatInteger } from "./words.js";
 
 const MAX_ROWS = 200;
-const STATE_ORDER = { gone: 0, look: 1, hidden: 2, here: 2, left: 3 };
+const STATE_ORDER = { gone: 0, look: 1, hidden: 2, here: 2, left: 3, expelled: 3 };
 
 /** Return a peer's metadata as "key=value" texts, without the nickname. */
 const metadataOf = peer =>
@@ -34,6 +34,18 @@ export class PeerList {
     const head = make("tr", "", ...columns.map(text => make("th", "", text)));
     for (const cell of head.children) cell.scope = "col";
     box.append(this.search, make("table", "", make("thead", "", head), this.body));
+    addEventListener("keydown", ({ key }) => key === "Escape" && !card.hidden && this.#closeCard());
+  }
+
+  /** Close the card. If it has the focus, that goes to the peer's row. */
+  #closeCard() {
+    const row = this.card.contains(document.activeElement) ? this.#nameButton(this.card.dataset.id) : null;
+    this.select(null);
+    row?.focus();
+  }
+
+  #nameButton(id) {
+    return this.body.querySelector(`[data-peer="${CSS.escape(id)}"]`);
   }
 
   /** Update the list, if it is visible. */
@@ -49,7 +61,7 @@ export class PeerList {
     if (omitted > 0) rows.push(make("tr", "", make("td", "", `and ${formatInteger(omitted)} more`)));
     if (!found.length) rows.push(make("tr", "", make("td", "", "No matching peers.")));
     this.body.replaceChildren(...rows);
-    if (focused) this.body.querySelector(`[data-peer="${CSS.escape(focused)}"]`)?.focus();
+    if (focused) this.#nameButton(focused)?.focus();
   }
 
   #row(peer) {
@@ -66,6 +78,7 @@ export class PeerList {
   describe(peer) {
     this.card.hidden = !peer;
     if (!peer) return;
+    this.card.dataset.id = peer.id;
     const list = make("dl");
     const add = (name, value) => list.append(make("dt", "", name), make("dd", "", value));
     add("id", peer.id.slice(0, 16));
@@ -77,13 +90,14 @@ export class PeerList {
     }
     if (peer.links.length) add("neighbours", formatInteger(peer.links.length));
     if (metadataOf(peer).length) add("metadata", metadataOf(peer).join(", "));
-    const close = button("×", () => this.select(null), "close");
+    const close = button("×", () => this.#closeCard(), "close");
     close.setAttribute("aria-label", "Close");
     const why = explain(peer);
     const content = [make("h2", "theirs", peer.fullName), close, list, ...(why ? [make("p", "", why)] : [])];
     const isOther = peer !== this.network.me && peer.isOnline;
     if (isOther) content.push(button("Send a direct message", () => this.address(peer)));
-    if (!peer.isOnline) content.push(button("Send a private post to this id", () => this.addressPost(peer.id)));
+    const mayReturn = !peer.isOnline && peer.state !== "expelled";
+    if (mayReturn) content.push(button("Send a private post to this id", () => this.addressPost(peer.id)));
     // Preserve the keyboard focus.
     const focused = [...this.card.children].indexOf(document.activeElement);
     this.card.replaceChildren(...content);

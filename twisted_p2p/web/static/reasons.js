@@ -8,7 +8,7 @@ const CAUSES = {
   banned: ["banned by another peer", "Run p2p status there to see by whom, why and until when."],
   behind: ["behind", "No messages are lost, but they arrive late."],
   "disk-slow": ["limited by a slow disk", "Messages are stored before delivery. Check what else uses that disk."],
-  "disk-full": ["running out of disk space", "Free some space there, or move the data directory."],
+  "disk-full": ["running out of disk space", "Run p2p status there to see the free space and the rate."],
   "log-failed": ["unable to write to the log", "The peer is paused until its disk works again."],
   "archive-stuck": ["unable to write to the archive's database", "Restore the database before the log fills up."],
   "folder-paused": ["not publishing the changes to a folder", "Run p2p doctor there to see the cause."],
@@ -77,6 +77,14 @@ export function findProblems(network, status, now) {
   return [...own, ...found];
 }
 
+/** Return the recent expulsions as one {title, text}, or nothing. They are intended, so they are no problem. */
+export function findExpulsions(network) {
+  const names = [...network.peers.values()].filter(peer => peer.state === "expelled").map(peer => peer.name);
+  if (!names.length) return [];
+  const title = `${formatNames(names)} ${names.length > 1 ? "were" : "was"} expelled`;
+  return [{ title, text: "Only a new invitation admits an expelled peer again." }];
+}
+
 /** Return the instructions for adding a second peer, as a list of texts and elements. */
 export function howToAddPeer({ address, network, group, member_list: memberList }) {
   const code = text => make("code", "", text);
@@ -92,8 +100,7 @@ export function howToAddPeer({ address, network, group, member_list: memberList 
 
 /** Describe a peer's state in a few words. */
 export function describeState(peer, now) {
-  if (peer.state === "left") return `left ${formatDuration(now - peer.gone)} ago`;
-  if (peer.state === "gone") return `failed ${formatDuration(now - peer.gone)} ago`;
+  if (!peer.isOnline) return `${peer.state === "gone" ? "failed" : peer.state} ${formatDuration(now - peer.gone)} ago`;
   const where = peer.isHidden ? "online, behind NAT" : "online";
   if (peer.state !== "look") return where;
   const describe = code => (code === "behind" ? `${formatInteger(peer.behind)} behind` : (CAUSES[code]?.[0] ?? code));

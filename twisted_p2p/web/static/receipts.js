@@ -4,6 +4,7 @@ import { events, now } from "./api.js";
 import { clock, formatInteger, plural } from "./words.js";
 
 const MAX_RECEIPTS = 300;
+const MAX_RETURNED = 50; // the peer's limit on `also`
 const FIRST_TURN = 1500; // ms for which a new broadcast has the connection
 const LATER_TURN = 5000; // ms; enough for a slow network
 const MAX_PAUSE = 30; // s between two turns of a broadcast; each turn queries all peers
@@ -16,16 +17,30 @@ export class Receipts {
   #byId = new Map();
   #turn = new AbortController();
 
-  /** Follow a new broadcast or post. `offline` is the number of failed peers, which the peer's count omits. */
+  /** Follow a new broadcast or post. `offline` has the ids of the failed peers, which the peer's count omits. */
   add(id, offline, isPost) {
-    this.#byId.set(id, { id, offline, isPost, has: 0, of: 0, confirmed: new Set(), countedAt: 0, turns: 0, due: 0 });
+    const count = { has: 0, of: 0, confirmed: new Set(), countedAt: 0 };
+    this.#byId.set(id, { id, isPost, offline: isPost ? [] : offline, returned: [], ...count, turns: 0, due: 0 });
     if (this.#byId.size > MAX_RECEIPTS) this.#byId.delete(this.#byId.keys().next().value);
     this.#turn.abort();
+  }
+
+  has(id) {
+    return this.#byId.has(id);
   }
 
   /** Count the incomplete receipts again, because a peer has returned. */
   recount() {
     for (const receipt of this.#byId.values()) if (!isComplete(receipt)) Object.assign(receipt, { turns: 0, due: 0 });
+  }
+
+  /** Include the peers that were offline at a broadcast and have returned, because they catch up on it. */
+  includeReturned(network) {
+    for (const receipt of this.#byId.values()) {
+      const online = receipt.offline.filter(id => network.peers.get(id)?.isOnline && !receipt.returned.includes(id));
+      const added = online.slice(0, MAX_RETURNED - receipt.returned.length);
+      if (added.length) Object.assign(receipt, { returned: [...receipt.returned, ...added], turns: 0, due: 0 });
+    }
   }
 
   /** Return the id prefixes of the peers that have a broadcast, as a set that keeps growing. */
@@ -37,7 +52,8 @@ export class Receipts {
   describe(id) {
     const receipt = this.#byId.get(id);
     if (!receipt) return "";
-    const { has, of, offline, countedAt } = receipt;
+    const { has, of, countedAt } = receipt;
+    const offline = receipt.offline.length;
     if (!countedAt) return "sent";
     if (receipt.isPost) return describePost(receipt);
     const absent = offline ? `; ${formatInteger(offline)} more ${offline > 1 ? "were" : "was"} offline` : "";
@@ -53,9 +69,11 @@ export class Receipts {
     const turn = (this.#turn = new AbortController());
     const timer = setTimeout(() => turn.abort(), receipt.turns ? LATER_TURN : FIRST_TURN);
     receipt.due = now() + Math.min(receipt.isPost ? MAX_POST_PAUSE : MAX_PAUSE, 2 ** receipt.turns++);
+    const { returned } = receipt;
+    const path = `receipts?id=${receipt.id}${returned.map(id => `&also=${id}`).join("")}`;
     try {
-      for await (const batch of events(`receipts?id=${receipt.id}`, AbortSignal.any([signal, turn.signal]))) {
-        for (const { data } of batch) if (!data.error) this.#update(receipt, data);
+      for await (const batch of events(path, AbortSignal.any([signal, turn.signal]))) {
+        for (const { data } of batch) if (!data.error) this.#update(receipt, data, returned);
       }
     } catch {
       // The count keeps its time, and gets another turn.
@@ -64,13 +82,14 @@ export class Receipts {
     return MIN_PAUSE;
   }
 
-  #update(receipt, { has, of, waiting, new: peers }) {
+  #update(receipt, { has, of, waiting, new: peers }, included) {
     // Each turn counts from zero.
     Object.assign(receipt, { has: Math.max(has, receipt.has), of: Math.max(of, receipt.of), countedAt: now() });
     receipt.waiting = waiting;
     for (const peer of peers) receipt.confirmed.add(peer);
-    if (!of) receipt.offline = 0; // without any recipient, the peer counts those that come later
-    if (!waiting) receipt.due = Number.MAX_VALUE;
+    // Without any recipient, the peer counts those that come later.
+    receipt.offline = of ? receipt.offline.filter(id => !included.includes(id)) : [];
+    if (!waiting && included === receipt.returned) receipt.due = Number.MAX_VALUE;
     this.onChange(receipt.id);
   }
 }

@@ -34,6 +34,9 @@ export function make(tag, className, ...content) {
   return element;
 }
 
+/** Return a name as nodes that may wrap after each "_" and ".", so that a long one does not break inside a word. */
+export const wrappable = name => name.split(/(?<=[_.])(?=[^_.])/).flatMap(part => [make("wbr"), part]).slice(1);
+
 /** Make `elements` the children of `parent`. Those that remain keep the focus and any selected text. */
 export function showInOrder(parent, elements) {
   const wanted = new Set(elements);
@@ -45,6 +48,11 @@ export function showInOrder(parent, elements) {
   }
 }
 
+/** Set an element's text. An equal text is left alone, so that it stays selected and is not announced again. */
+export function setText(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
 export function button(text, press, className = "") {
   const made = make("button", className, text);
   made.type = "button";
@@ -53,6 +61,10 @@ export function button(text, press, className = "") {
 }
 
 export const formatInteger = number => Math.round(number).toLocaleString("en");
+
+/** Format the length of a list that may be capped: "30 of 120", or "12". */
+export const formatCapped = (shown, total) =>
+  (shown < total ? `${formatInteger(shown)} of ` : "") + formatInteger(total);
 
 /** Format a chart value, with one decimal place if it is small. */
 export const formatApproximate = number =>
