@@ -2,7 +2,7 @@
 
 import sys
 
-from twisted_p2p.cli.entrypoint import main
+from twisted_p2p.cli.entrypoint import main_of_process
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main_of_process())

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import atexit
 import difflib
+import gc
 import importlib
 import inspect
 import os
@@ -71,6 +73,8 @@ class EntryPoint(NamedTuple):
         # Unlike `python FILE`, installed commands such as twistd do not search the user's folder.
         if self.folder not in sys.path:
             sys.path.insert(0, self.folder)
+        # The command skips the collections at its exit, but the program may rely on one to flush a file.
+        atexit.register(gc.unfreeze)
         try:
             module = importlib.import_module(self.module)
         except Exception as error:  # noqa: BLE001  # the module can raise anything
