@@ -15,6 +15,7 @@ import threading
 from collections import deque
 from concurrent.futures import Future
 from functools import cache, partial
+from math import inf
 from types import SimpleNamespace
 from unittest.mock import patch
 
@@ -619,8 +620,9 @@ class Site(VersionedWorld):
         process_peer, site_node, channels, mailboxes = adapters_of(version)
 
         class RecordingMailboxes(mailboxes.Mailboxes):
-            def adopt(inner, channel, message, lifetime):
-                if is_adopted := super().adopt(channel, message, lifetime):
+            def adopt(inner, channel, message, lifetime, may_overfill=False):
+                is_adopted = super().adopt(channel, message, lifetime, may_overfill)
+                if is_adopted and lifetime < inf:  # Otherwise the sender holds its own task.
                     self.sends[msgpack.decode(message)["number"]].keepers.append((self.now, self.current))
                 return is_adopted
 

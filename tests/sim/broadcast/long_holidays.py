@@ -179,11 +179,16 @@ class SlowLineTests(HolidayCase):
         self.assertEqual((len(self.inbox.values), self.laptop.catch_up_skipped), (200, {}))
 
     def test_fuzzer_finds_a_holder_that_cancels_uploads_and_a_requester_that_gives_up(self):
-        plan = backlog_fuzz.generate_plan(2)
+        """About half of all plans find these faults. Which ones do depends on the sizes of the frames."""
+        faults = [
+            self.patch(BundleSender, "_idle_uploads", lambda sender, flow: {}),
+            self.patch(IdleStreamSync, "_is_interrupted", lambda *_: False),
+        ]
+        plans = map(backlog_fuzz.generate_plan, range(1, 9))
+        plan = next(each for each in plans if backlog_fuzz.play(each).violations)
+        for each in faults:
+            each.restore()
         self.assertEqual(backlog_fuzz.play(plan).violations, [])
-        self.patch(BundleSender, "_idle_uploads", lambda sender, flow: {})
-        self.patch(IdleStreamSync, "_is_interrupted", lambda *_: False)
-        self.assertNotEqual(backlog_fuzz.play(plan).violations, [])
 
 
 class IndexerTests(HolidayCase):
