@@ -13,7 +13,7 @@ from functools import partial
 from pathlib import Path
 
 import attrs
-from twisted.internet.defer import DeferredList, execute
+from twisted.internet.defer import Deferred, DeferredList, execute
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import LoopingCall
 
@@ -26,6 +26,7 @@ from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.page_server import TOPIC, PageServer
 from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.folders.following import FolderFollower, FollowEntry
+from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.sim.fake_signatures import cheap_signature
 from twisted_p2p.testing import MemoryNetwork
 
@@ -252,6 +253,81 @@ def reader_receipt(n):
         read(a.messages(), [])
     network.advance(1)
     return repeated(10, lambda number: network.result(a.who_has(sent[number])))
+
+
+@row("validators: a message for one", 100)
+def validated_message(n):
+    network, a, b = nodes()
+    for node in a, b:
+        for number in range(n):
+            node.validate(lambda message: True, f"user.{number}")
+    b.subscribe("user.0", (got := []).append)
+    return messages(network, a, "user.0", got)
+
+
+@row("named subscriptions: a message for one", 100)
+def named_message(n):
+    network, a, b = nodes()
+    got = []
+    for number in range(n):
+        b.subscribe(f"user.{number}", got.append, name=f"user {number}")
+    network.advance(5)
+    return messages(network, a, "user.0", got)
+
+
+@row("unacknowledged messages: acknowledge all in random order, each", 300)
+def acknowledgements(n):
+    network, a, b = nodes()
+    jobs = b.subscribe("jobs", (got := []).append, auto_ack=False)
+    a.broadcast_all(range(n), "jobs")
+    network.settle()
+    random.Random(0).shuffle(got)
+    return repeated(n, lambda number: jobs.ack(got[number]))
+
+
+@row("waiting messages: consumers()", 1_000)
+def consumer_backlog(n):
+    network, a, b = nodes()
+    b.subscribe("jobs", lambda _: Deferred(), name="hung", max_messages=100)
+    for first in range(0, n, 100):
+        a.broadcast_all(range(first, first + 100), "jobs")
+        network.advance(0.1)
+    b.consumers()
+    return repeated(10, lambda _: b.consumers())
+
+
+# --- posts
+
+
+def with_open_posts(n):
+    """Return a network in which the first node has posted `n` messages to a third, which is off."""
+    network, a, b, c = nodes(3)
+    network.result(c.stopService())
+    all_of(network, [a.post(c.id, number) for number in range(n)])
+    network.advance(5)
+    return network, a, b
+
+
+@row("posts that await a receipt: a post to another peer, and its receipt", 300)
+def open_posts(n):
+    network, a, b = with_open_posts(n)
+    return repeated(10, lambda number: network.result(a.who_has(network.result(a.post(b.id, number)))))
+
+
+@row("posts that await a receipt: counting them", 300)
+def counted_posts(n):
+    ledger = internals_of(with_open_posts(n)[1]).post_ledger
+    return repeated(10, lambda _: ledger.count_open())
+
+
+@row("posts at once: each, with its receipt", 200)
+def confirmed_posts(n):
+    network, a, b = nodes()
+
+    def run():
+        all_of(network, [a.post(b.id, number).addCallback(a.who_has) for number in range(n)])
+
+    return run, n
 
 
 # --- receipts, requests and services

@@ -13,6 +13,7 @@ import attrs
 
 from tests.bench.operations import (
     archiving,
+    consuming,
     copying,
     dictionaries,
     posting,
@@ -44,6 +45,8 @@ AREAS = {
     "start": Area(startup.measure, startup.measure_rival, "a redis-py script"),
     "archive": Area(archiving.measure, archiving.measure_rival, "sqlite3 alone"),
     "values": Area(values.measure, values.measure_rival, "NATS or PyNaCl"),
+    "consumers": Area(consuming.measure_consumers),
+    "spool": Area(consuming.measure_spool),
     "posts": Area(posting.measure),
     "folder": Area(copying.measure, copying.measure_rival, "rsync"),
     "resume": Area(returning.measure),

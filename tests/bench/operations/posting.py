@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
-from tests.bench.operations.programs import start_peer
+from typing import Any
+
+from tests.bench.operations.inputs import batches
+from tests.bench.operations.programs import Daemon, start_peer
+from tests.bench.operations.sending import BATCH, send_lines
 from tests.bench.operations.trial import CPU, TIMEOUT, WALL, Trial, take
 from twisted_p2p import Network
 
-BURST, SINGLE = 50_000, 200
+BURST, SINGLE, BLOBS = 50_000, 200, 500
 AT_SENDER, AT_RETURN, CONFIRMED = "post in a burst, at the sender", "catching up on posts", "a post and its receipt"
+
+LARGE, OVER_HTTP, AS_LINES = "post of 64 KiB, at both ends", "POST 1,000 with store", "p2p send --lines --store"
+
+
+def measure_interfaces(trial: Trial, recipient: str, records: list[Any], join: str) -> None:
+    daemon = Daemon(trial, "a", "--join", join, "--history", "none")
+    with trial.timed(OVER_HTTP, len(records)):
+        for batch in batches(records, BATCH):
+            daemon.call("POST", "/api/messages", {"values": batch, "to": recipient, "store": True})
+    trial.inputs.write_lines("lines", len(records))
+    with trial.timed(AS_LINES, len(records), WALL):
+        send_lines("--to", recipient, "--store")
 
 
 def measure(trial: Trial) -> None:
@@ -22,8 +38,8 @@ def measure(trial: Trial) -> None:
             server.broadcast(record, "readings")
         server.when_written()
     if not hasattr(Network, "post"):
-        for operation, size in (AT_SENDER, len(records)), (AT_RETURN, len(records)), (CONFIRMED, len(singles)):
-            trial.report(operation, CPU, size, None)
+        for operation in AT_SENDER, AT_RETURN, CONFIRMED, LARGE, OVER_HTTP, AS_LINES:
+            trial.report(operation, CPU, len(records), None)
         return
     with trial.timed(AT_SENDER, len(records)):
         for record in records:
@@ -37,3 +53,10 @@ def measure(trial: Trial) -> None:
     with trial.timed(CONFIRMED, len(singles), WALL):
         for record in singles:
             assert server.who_has(server.post(recipient, record, "commands"), TIMEOUT).has == (recipient,)
+    blobs = [trial.inputs.random.randbytes(65_536) for _ in range(trial.scaled(BLOBS))]
+    with device.subscribe("images", timeout=TIMEOUT) as images, trial.timed(LARGE, len(blobs)):
+        for blob in blobs:
+            server.post(recipient, blob, "images")
+        take(images, len(blobs))
+    device.stop()
+    measure_interfaces(trial, recipient, records, "{}:{}".format(*server.address))
