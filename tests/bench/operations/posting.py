@@ -38,8 +38,9 @@ def measure(trial: Trial) -> None:
             server.broadcast(record, "readings")
         server.when_written()
     if not hasattr(Network, "post"):
-        for operation in AT_SENDER, AT_RETURN, CONFIRMED, LARGE, OVER_HTTP, AS_LINES:
-            trial.report(operation, CPU, len(records), None)
+        sizes = dict.fromkeys([AT_SENDER, AT_RETURN, OVER_HTTP, AS_LINES], BURST) | {CONFIRMED: SINGLE, LARGE: BLOBS}
+        for operation, size in sizes.items():
+            trial.report(operation, CPU, trial.scaled(size), None)
         return
     with trial.timed(AT_SENDER, len(records)):
         for record in records:
