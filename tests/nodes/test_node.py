@@ -163,6 +163,7 @@ class ArgumentTests(NodeCase):
         for call in (node.on_message, node.on_messages, node.on_change, node.on_gap, node.on_fork):
             self.assertRaises(TypeError, call, None)
         self.assertRaises(TypeError, node.broadcast_all, "hello")
+        self.assertRaises(TypeError, node.broadcast_all, frozendict(a=1))
         self.assertRaises(TypeError, node.messages, after=0.5)
         self.assertRaises(ValueError, node.join_network, "host:5050", "5050")
 

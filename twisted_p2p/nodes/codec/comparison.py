@@ -11,7 +11,6 @@ import decimal
 import enum
 import functools
 import math
-import types
 import typing
 import uuid
 from collections.abc import Iterator, Mapping
@@ -21,7 +20,9 @@ from typing import Any, Literal
 import attrs
 import msgspec
 
-from twisted_p2p.nodes.codec.typed import BINARY_TYPES, MAX_CACHED_TYPES, is_pydantic
+from twisted_p2p.nodes.codec.hints import is_pydantic, resolve
+from twisted_p2p.nodes.codec.plain_json import DICT_TYPES
+from twisted_p2p.nodes.codec.typed import BINARY_TYPES, MAX_CACHED_TYPES
 
 _PARSED_TYPES = enum.Enum, uuid.UUID, decimal.Decimal, datetime.date, datetime.time, datetime.timedelta
 _INTACT_TYPES = frozenset({int, bool, type(None)})
@@ -84,7 +85,7 @@ def shape_of(record: Any) -> set[tuple[str, type]]:
                 visited.update(map(id, group))
             shape.add((place, kind))
             if role == "collection":
-                items: Any = map(dict.values, group) if issubclass(kind, dict) else group
+                items: Any = map(kind.values, group) if issubclass(kind, DICT_TYPES) else group
                 pending.append((place, [*chain.from_iterable(items)]))
             elif role in ("model", "record"):
                 pending += _fragile_values(kind, group)
@@ -113,11 +114,11 @@ def _fragile_fields(kind: Any) -> list[tuple[str, str, bool]]:
     names, is_model = _compared_names(kind), _role_of(kind) == "model"
     config = kind.model_config if is_model else getattr(kind, "__pydantic_config__", {})
     hints: dict[str, Any] = {}
-    if is_pydantic(kind):
-        hints = {name: field.annotation for name, field in kind.__pydantic_fields__.items()}
-    else:
-        with contextlib.suppress(NameError, TypeError):  # for example, a name that is imported only for type checking
-            hints = typing.get_type_hints(kind)
+    with contextlib.suppress(NameError, TypeError):  # for example, a name that is imported only for type checking
+        if is_pydantic(kind):
+            hints = {name: resolve(field.annotation) for name, field in kind.__pydantic_fields__.items()}
+        else:
+            hints = {name: resolve(hint) for name, hint in typing.get_type_hints(kind).items()}
     if "ser_json_bytes" not in config:
         names = [name for name in names if _is_fragile(hints.get(name, object))]
     if is_model and config.get("extra") == "allow":
@@ -126,12 +127,10 @@ def _fragile_fields(kind: Any) -> list[tuple[str, str, bool]]:
 
 
 def _is_fragile(hint: Any) -> bool:
-    """Return whether a declaration may allow bytes, a secret or a record. If in doubt, it does."""
+    """Return whether a resolved hint may allow bytes, a secret or a record. If in doubt, it does."""
     if arguments := typing.get_args(hint):
         origin = typing.get_origin(hint)
-        if origin is typing.Annotated:
-            return _is_fragile(arguments[0])
-        is_transparent = origin in (typing.Union, types.UnionType, list, tuple, set, frozenset, dict)
+        is_transparent = origin in (typing.Union, list, tuple, set, frozenset, *DICT_TYPES)
         return origin is not Literal and (not is_transparent or any(map(_is_fragile, arguments)))
     is_scalar = isinstance(hint, type) and issubclass(hint, (str, int, float, type(None), *_PARSED_TYPES))
     return not is_scalar and hint is not ...
@@ -142,7 +141,7 @@ def _role_of(kind: type) -> Literal["model", "record", "collection", "text", "ot
     """Classify a type. A model is a record of pydantic other than a dataclass; text includes bytes and secrets."""
     if is_record(kind):
         return "model" if hasattr(kind, "__pydantic_root_model__") else "record"
-    if issubclass(kind, dict | list | tuple | set | frozenset | collections.deque):
+    if issubclass(kind, (*DICT_TYPES, list, tuple, set, frozenset, collections.deque)):
         return "collection"
     return "text" if kind is str or issubclass(kind, BINARY_TYPES) or hasattr(kind, "get_secret_value") else "other"
 
@@ -160,7 +159,7 @@ def _leaves_of(value: Any, path: str = "", parents: tuple[int, ...] = ()) -> Ite
         if is_record(kind):
             yield path, kind
         fields = compared_fields(value) if is_record(kind) else value
-        for key, item in fields.items() if isinstance(fields, dict) else enumerate(fields):
+        for key, item in fields.items() if isinstance(fields, DICT_TYPES) else enumerate(fields):
             yield from _leaves_of(
                 item, path + (f".{key}" if isinstance(key, str) else f"[{key!r}]"), (*parents, id(value))
             )
@@ -237,7 +236,8 @@ def find_changes(sent: Any, restored: Any, skipped: frozenset[str] = frozenset()
         if declared := getattr(kind, "__pydantic_fields__", {}).get(name):
             if isinstance(value, enum.Enum) and _compare(value.value, received[name]):
                 continue  # use_enum_values
-            if type(value) in typing.get_args(declared.annotation) and _is_declared_form(value, received[name]):
+            has_changed_type = _is_declared_form(value, received[name])
+            if has_changed_type and type(value) in typing.get_args(resolve(declared.annotation)):
                 yield f".{name}", ""  # another choice of a union
         for path, lost in _find_value_changes(value, received[name]):
             yield f".{name}{path}", lost

@@ -20,6 +20,7 @@ import pydantic
 from pydantic_core import PydanticSerializationUnexpectedValue, SchemaSerializer, SchemaValidator, core_schema
 
 from twisted_p2p.errors import NotJSON, TypeMismatch
+from twisted_p2p.nodes.codec.hints import is_pydantic
 from twisted_p2p.nodes.codec.plain_json import check_key, to_plain_json
 
 _FIELDS = "model-field", "dataclass-field", "typed-dict-field"
@@ -42,7 +43,9 @@ class PydanticCodec:
         try:
             adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(kind)
             adapter.rebuild()
-            schema = self._adapt(dict(adapter.core_schema))
+            original: dict[str, Any] = dict(adapter.core_schema)
+            self._definitions = {each["ref"]: each for each in original.get("definitions", ())}
+            schema = self._adapt(original)
         except pydantic.PydanticUserError as error:
             raise TypeError(error.message) from None
         with _compiling:
@@ -69,7 +72,9 @@ class PydanticCodec:
         """Validate a received value, and convert it. Raises TypeMismatch."""
         try:
             if isinstance(value, bytes):
-                return self._validator.validate_python(value)
+                if isinstance(restored := self._validator.validate_python(value), str):
+                    raise TypeMismatch("Expected `str`, got `bytes`")
+                return restored
             # Only in JSON mode does a strict model accept a string for a datetime or a UUID.
             return self._validator.validate_json(msgspec.json.encode(value))
         except pydantic.ValidationError as error:
@@ -90,7 +95,7 @@ class PydanticCodec:
             return {key: self._adapt(each, field if key == "schema" else key) for key, each in node.items()}
         if _has_own_format(node):
             return node
-        if kind == "union" and {"str", "bytes"} <= {each["type"] for each in node["choices"] if isinstance(each, dict)}:
+        if kind == "union" and {"str", "bytes"} <= self._types_in(node, set()):
             raise TypeError(f"the union of str and bytes in {field or 'a field'} is ambiguous in JSON")
         node = {key: each if key in _USER_DATA else self._adapt(each, field) for key, each in node.items()}
         if kind == "bytes":
@@ -108,14 +113,26 @@ class PydanticCodec:
             )
         if kind == "any":
             node.setdefault("serialization", _serialized_by(self._convert_untyped))
-        elif kind == "dict" and node.get("keys_schema", {}).get("type") == "any":
+        elif kind in ("dict", "frozendict") and node.get("keys_schema", {}).get("type") == "any":
             node["keys_schema"]["serialization"] = _serialized_by(check_key)
         elif kind in ("model", "dataclass", "typed-dict") and "cls" in node:
             self._classes.add(node["cls"])
             node["config"] = {**node.get("config", {}), "ser_json_inf_nan": "constants", "validate_by_alias": True}
+            if not is_pydantic(node["cls"]):  # msgspec may have written it, without pydantic's aliases
+                node["config"]["validate_by_name"] = True
         elif "fields" in node:
             _accept_written_names(node["fields"])
         return node
+
+    def _types_in(self, node: dict[str, Any], seen: set[str]) -> set[str]:
+        """Return the types of a union's choices. An alias among them becomes a reference, or a union of its own."""
+        if node["type"] == "definition-ref" and node["schema_ref"] not in seen:
+            return self._types_in(self._definitions[node["schema_ref"]], seen | {node["schema_ref"]})
+        if node["type"] == "nullable":
+            return self._types_in(node["schema"], seen)
+        if node["type"] == "union":
+            return {name for each in node["choices"] if isinstance(each, dict) for name in self._types_in(each, seen)}
+        return {node["type"]}
 
 
 def _has_own_format(node: dict[str, Any]) -> bool:
