@@ -391,6 +391,16 @@ class ApplicationProcessTests(SynchronousTestCase):
         self.assertEqual((root / "copy" / "a").read_bytes(), b"in the folder")
         self.assertFalse(bob.offers(data["file"]))
 
+    def test_descriptor_of_a_file_or_folder_may_be_a_frozendict(self) -> None:
+        root = Path(self.mktemp()).absolute()
+        (root / "folder").mkdir(parents=True)
+        (root / "folder" / "a").write_bytes(b"content")
+        for source, target in (root / "folder" / "a", "file"), (root / "folder", "copy"):
+            shared = frozendict(self.network.result(self.bob.share(source)))
+            self.network.result(self.ann.fetch(shared, root / target))
+            self.assertIn(self.bob.id, self.network.result(self.ann.who_has(shared, timeout=1)).has)
+            self.assertTrue(self.bob.unshare(shared))
+
     def test_restart_keeps_bans(self) -> None:
         self.bob.ban(self.ann.id, 600)
         self.network.advance(1)
