@@ -11,6 +11,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from twisted_p2p.system.threads import new_thread
+
 MAX_CONCURRENT_LOOKUPS = 8
 """The maximum number of concurrent lookups. Further lookups are queued."""
 LOOKUP_TIMEOUT = 30.0
@@ -126,4 +128,4 @@ class Resolver:
 
 
 def _start_thread(run: Callable[[], None]) -> None:
-    threading.Thread(target=run, name="p2p names", daemon=True).start()
+    new_thread(run, name="p2p names").start()

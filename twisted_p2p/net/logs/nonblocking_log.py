@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from twisted_p2p.net.after_fork import check_for_fork, register_fork_hook
 from twisted_p2p.system.signal_locks import releasable_lock
+from twisted_p2p.system.threads import new_thread
 
 MAX_QUEUED = 10_000
 """Log records that may wait for a blocked output."""
@@ -55,7 +56,7 @@ class LogQueue:
             self._characters += characters
             if self._thread is not None:
                 return
-            thread = self._thread = threading.Thread(target=self._run, name="p2p log", daemon=True)
+            thread = self._thread = new_thread(self._run, name="p2p log")
         try:
             thread.start()
         except RuntimeError:

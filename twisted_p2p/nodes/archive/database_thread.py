@@ -10,6 +10,8 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from twisted_p2p.system.threads import new_thread
+
 BlockingCall = Callable[[Callable[[], Any]], Deferred[Any]]
 """Runs a blocking database function, and returns a Deferred of its result or exception."""
 
@@ -25,7 +27,7 @@ class DatabaseWorker:
         self._calls: queue.SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()
         self._is_stopped = False
-        threading.Thread(target=self._work, name="p2p archive", daemon=True).start()
+        new_thread(self._work, name="p2p archive").start()
 
     def call[T](self, function: Callable[[], T]) -> Deferred[T]:
         """Queue a function, and return a Deferred of its result."""

@@ -44,6 +44,7 @@ from twisted_p2p.run.console import terminal_mode
 from twisted_p2p.run.console.stdin import CHUNK_SIZE, is_in_background
 from twisted_p2p.run.events_writer import LineWriter
 from twisted_p2p.system import machine
+from twisted_p2p.system.threads import new_thread
 
 assert sys.platform != "win32"  # makes the type checker skip this file on Windows
 
@@ -201,7 +202,7 @@ class LineEditor:
         self._keyboard, self._screen = _Keyboard(stdin), _TerminalOutput(stdout)
         self._application = self._make_application()
         self._application.renderer = self._renderer = _SharedRenderer(self._application)
-        self._thread = threading.Thread(target=self._run, name="p2p editor", daemon=True)
+        self._thread = new_thread(self._run, name="p2p editor")
         self._loop: asyncio.AbstractEventLoop | None = None
         self._entered = bytearray()
         """The lines that the console has not yet taken."""

@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IReactorFromThreads
 
 from twisted_p2p.system import machine
 from twisted_p2p.system.polling import POLLERR, POLLHUP, POLLIN, make_poll
+from twisted_p2p.system.threads import new_thread
 
 CHUNK_SIZE = 16 * 1024
 """The number of bytes per read. Each chunk is broadcast before the next is read."""
@@ -63,7 +64,7 @@ class StdinReader:
         self._wanted = threading.Semaphore(0)
         self._wake: tuple[int, int] | None = None
         self._is_in_blocking_read = False
-        self._thread = threading.Thread(target=self._run, name="p2p stdin", daemon=True)
+        self._thread = new_thread(self._run, name="p2p stdin")
 
     def start(self, chunk: Callable[[bytes], object]) -> None:
         self._on_chunk = chunk

@@ -7,12 +7,12 @@ import errno
 import os
 import sys
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from twisted_p2p.store.folders.file_hashing import opened_file
 from twisted_p2p.store.user_files import user_files
 from twisted_p2p.system import disk
+from twisted_p2p.system.thread_pool import ThreadPool
 
 SYNC_THREADS = 16
 """Concurrent fsyncs share one commit of the file system's journal, and one flush of the drive's cache."""
@@ -64,7 +64,7 @@ def _for_each(sync: Callable[[str], None], paths: Sequence[str]) -> None:
     if len(paths) >= _MIN_CONCURRENT_PATHS:
         shares = [paths[first::SYNC_THREADS] for first in range(min(SYNC_THREADS, len(paths)))]
         # The system may refuse a thread, and so does an interpreter that is shutting down.
-        with contextlib.suppress(RuntimeError), ThreadPoolExecutor(SYNC_THREADS, "p2p sync") as pool:
+        with contextlib.suppress(RuntimeError), ThreadPool(SYNC_THREADS, "p2p sync") as pool:
             list(pool.map(sync_all, shares))
             return
     sync_all(paths)

@@ -14,6 +14,8 @@ from collections.abc import Callable
 
 import attrs
 
+from twisted_p2p.system.threads import new_thread
+
 SYNC_INTERVAL = 2.0
 """The minimum seconds between two syncs that no caller waits for. On ext4, each writes about 15 kB of metadata."""
 
@@ -69,7 +71,7 @@ class GroupCommit:
         """Start the thread unless it is running, or the system refuses one. The caller holds the lock."""
         if self._thread is None:
             with contextlib.suppress(RuntimeError, MemoryError):
-                thread = threading.Thread(target=self._run, name="p2p sync", daemon=True)
+                thread = new_thread(self._run, name="p2p sync")
                 thread.start()
                 self._thread = thread
 
