@@ -1,30 +1,28 @@
-"""`p2p` uses UTF-8 in pipes and files, whatever the locale, and measures text in terminal columns."""
+"""`p2p` uses UTF-8 in terminals, pipes and files, whatever the locale, and measures text in terminal columns."""
 
 import contextlib
 import io
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.store.test_text_decoding import Terminal
 from twisted_p2p.cli.entrypoint import main
 from twisted_p2p.cli.formatting import padded
-from twisted_p2p.cli.stdio import Screen
+
+
+class Terminal(io.TextIOWrapper):
+    def isatty(self) -> bool:
+        return True
 
 
 class EncodingTests(SynchronousTestCase):
-    def test_output_is_utf8_in_a_pipe_and_in_the_locales_encoding_in_a_terminal(self) -> None:
-        for kind, expected in (io.TextIOWrapper, "utf-8"), (Terminal, "cp1252"):
+    def test_output_is_utf8_in_a_pipe_and_in_a_terminal(self) -> None:
+        for kind in io.TextIOWrapper, Terminal:
             out, err = io.TextIOWrapper(io.BytesIO(), "cp1252"), kind(data := io.BytesIO(), "cp1252")
             with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), self.assertRaises(SystemExit):
                 main(["Köln"])
             err.flush()
-            self.assertIn("Köln".encode(expected), data.getvalue())
+            self.assertIn("Köln".encode(), data.getvalue())
             self.assertEqual(out.encoding, "utf-8")
-
-    def test_input_is_utf8_in_a_pipe_and_in_the_locales_encoding_in_a_terminal(self) -> None:
-        for kind, expected in (io.TextIOWrapper, "utf-8"), (Terminal, "cp1252"):
-            screen = Screen.of(io.StringIO(), io.StringIO(), kind(io.BytesIO(), "cp1252"), {})
-            self.assertEqual(screen.encoding, expected)
 
     def test_wide_characters_and_joined_emoji_take_two_columns(self) -> None:
         for text in "ab", "漢", "e\u0301e", "\U0001f469\u200d\U0001f4bb":

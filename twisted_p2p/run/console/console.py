@@ -116,29 +116,24 @@ class MembershipReporter:
 
 @attrs.frozen
 class ConsoleStyle:
-    """How the console formats its output and decodes its input.
+    """How the console formats its output.
 
     Attributes:
-        encoding: The encoding of the output.
         name: Maps a peer id to its display name.
         longest: The maximum number of characters to show of a message, or None for no limit.
-        input_encoding: The encoding of the input.
     """
 
     colour: bool = False
-    encoding: str = "utf-8"
     name: NameLookup = short_id
     longest: int | None = None
-    input_encoding: str = "utf-8"
 
     @classmethod
-    def of(cls, fd: int, encoding: str, environ: Mapping[str, str], name: NameLookup = short_id) -> ConsoleStyle:
+    def of(cls, fd: int, environ: Mapping[str, str], name: NameLookup = short_id) -> ConsoleStyle:
         """Return the style for a file descriptor. A terminal gets colours unless NO_COLOR is set."""
         plain = environ.get("NO_COLOR") or environ.get("TERM") == "dumb"
         is_terminal = os.isatty(fd)
         return cls(
             is_terminal and not plain and machine.can_colour(fd),
-            encoding,
             name,
             MAX_SHOWN_CHARACTERS if is_terminal else None,
         )
@@ -151,7 +146,7 @@ class ConsoleStyle:
         else:
             events = [event | {"nick": self.name(event["peer"])} for event in events_of(at, item)]
             lines = [line for event in events if (line := event_line(event, paint, self.longest)) is not None]
-        return "".join(f"{line}\n" for line in lines).encode(self.encoding, "replace")
+        return "".join(f"{line}\n" for line in lines).encode(errors="replace")
 
 
 class Console:
@@ -187,7 +182,7 @@ class Console:
         if source is not None:
             self._line_max = min(line_max, source.line_max or line_max)
         self._is_terminal = source is not None and source.is_terminal
-        self._lines = InputLineDecoder(self._line_max, style.input_encoding)
+        self._lines = InputLineDecoder(self._line_max)
         self._backlog = EventBacklog(self._show, wall_clock_of(clock), "console")
         self._resumed: ResumedOutput | None = None
         self._membership = MembershipReporter(clock, node.peer, self._backlog.put, style.name)

@@ -72,7 +72,7 @@ class _Keyboard(vt100.Vt100Input):
 
     def __init__(self, stdin: TextIO) -> None:
         super().__init__(stdin)
-        self._decoder = codecs.getincrementaldecoder(stdin.encoding)("surrogateescape")
+        self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
         self._on_keys: Callable[[], None] = lambda: None
         self._unfinished = ""
         """The start of a sequence whose end has not been read yet."""
@@ -137,7 +137,7 @@ class _TerminalOutput(Vt100_Output):
     """
 
     def __init__(self, stdout: TextIO) -> None:
-        self._fd, self._encoding, self._text = stdout.fileno(), stdout.encoding, io.StringIO()
+        self._fd, self._text = stdout.fileno(), io.StringIO()
         self.is_ours = False
         super().__init__(self._text, self._measure, os.environ.get("TERM"), enable_bell=False, enable_cpr=False)
 
@@ -152,7 +152,7 @@ class _TerminalOutput(Vt100_Output):
 
     def flush(self) -> None:
         super().flush()
-        data = memoryview(self._text.getvalue().encode(self._encoding, "replace"))
+        data = memoryview(self._text.getvalue().encode(errors="replace"))
         self._text.seek(0)
         self._text.truncate()
         with contextlib.suppress(OSError):  # the terminal has hung up
@@ -197,7 +197,7 @@ class LineEditor:
 
     def __init__(self, reactor: Any, stdin: TextIO, stdout: TextIO) -> None:
         """Create an editor for a terminal, which is not used until `start` is called."""
-        self._reactor, self._fd, self._encoding = reactor, stdin.fileno(), stdin.encoding
+        self._reactor, self._fd = reactor, stdin.fileno()
         self._mode = terminal_mode.TerminalMode(self._fd)
         self._keyboard, self._screen = _Keyboard(stdin), _TerminalOutput(stdout)
         self._application = self._make_application()
@@ -340,7 +340,7 @@ class LineEditor:
         """Pass a line to the console, and leave a copy on the screen. Return False, which clears the line."""
         if line.text:
             with self._entered_lock:
-                self._entered += line.text.encode(self._encoding, "surrogateescape") + b"\n"
+                self._entered += line.text.encode(errors="surrogateescape") + b"\n"
             self._reactor.callFromThread(self._deliver)
             with self._line_hidden():
                 self._screen.write(f"{PROMPT}{shortened(sanitise_text(line.text), MAX_SHOWN_CHARACTERS)}\n")
