@@ -1,6 +1,7 @@
-"""Rejects unsupported platforms with a short message. It is imported first, so it must parse on old Python versions."""
+"""Checks and prepares the interpreter. It is imported first, so it must parse on old Python versions."""
 
 import sys
+from importlib import import_module
 from importlib.util import find_spec
 
 MIN_PYTHON = (3, 15)
@@ -32,3 +33,18 @@ def check() -> None:
     why = unsupported_reason(sys.platform, sys.implementation.name, sys.version_info[:2], has_locks)
     if why:
         raise UnsupportedPlatform(why)
+
+
+def import_eagerly() -> None:
+    """Import the modules that `-X lazy_imports=all` would break.
+
+    The exit hooks must be registered before those of the program. In `nacl.bindings`, a submodule that is loaded late
+    hides the function of the same name, such as `crypto_sign`.
+    """
+    if sys.get_lazy_imports() == "all":
+        sys.set_lazy_imports("normal")
+        try:
+            import_module("nacl.bindings")
+        finally:
+            sys.set_lazy_imports("all")
+    import_module("twisted_p2p.threaded.exit_hooks")

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import argparse
 import gc
+import importlib
 import os
 import sys
 import time
@@ -29,7 +30,7 @@ from pathlib import Path
 import attrs
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim import fuzz, nat_scenarios  # noqa: F401  # registers the NAT scenarios
+from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
 from twisted_p2p.sim.fault_plan import describe
@@ -40,6 +41,8 @@ from twisted_p2p.sim.paper.plots import NoMatplotlib, draw
 from twisted_p2p.sim.scenario_runner import MAX_VIOLATIONS_SHOWN, play, report
 from twisted_p2p.sim.scenarios import SCENARIOS
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
+
+importlib.import_module("twisted_p2p.sim.nat_scenarios")  # registers its scenarios, which a lazy import would not do
 
 
 def main(argv: Sequence[str] | None = None) -> int:

@@ -277,8 +277,9 @@ def test_examples_of_the_testing_guide_pass_under_their_runners(peers: Peers) ->
         ("pytest", ("-m", "pytest", "test_py.py"), "1 passed"),
         ("asyncio", ("-c", page_block(page, "## Blocking and asyncio programs")), ""),
     ):
-        program = peers.process(sys.executable, *arguments, name=name)
+        program = peers.process(sys.executable, "-W", "error", *arguments, name=name)
         assert program.wait_end() == 0 and summary in program.output, program.output
+        assert "Warning" not in program.output, program.output
 
 
 def test_chat_example_prints_a_notice_and_one_error_line_if_it_cannot_join(peers: Peers) -> None:
