@@ -62,6 +62,8 @@ def build_base() -> None:
         # Debian's Python is too old for the package, so the machines get a copy of this one.
         shutil.copytree(sys.base_prefix, partial / "opt/python", symlinks=True)
         (partial / "usr/local/bin/python3").symlink_to("/opt/python/bin/python3")
+        # This fails if Python needs libraries that Debian lacks. A build from conda-forge brings its own.
+        subprocess.run(["chroot", partial, "python3", "-c", "import sqlite3, ssl"], check=True, env={"PATH": PATH})
         partial.chmod(0o755)
         partial.rename(BASE)
     with tempfile.TemporaryDirectory() as checkout:
