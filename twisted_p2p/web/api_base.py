@@ -35,6 +35,7 @@ from twisted_p2p.errors import (
 from twisted_p2p.net.logs.log_limits import RateLimitedLog
 from twisted_p2p.nodes.event_json import escaped
 from twisted_p2p.nodes.peer_names import PeerLookupError
+from twisted_p2p.system.installation import with_replacement
 
 JSON, OCTET_STREAM, EVENT_STREAM = "application/json", "application/octet-stream", "text/event-stream"
 
@@ -235,6 +236,11 @@ def describe_error(request: Request, error: BaseException | None) -> str:
     return f"This peer has left the group {unquote(group[1])}, or has stopped."
 
 
+def describe_internal_error() -> str:
+    """Return the text for a client whose request has failed with an unexpected exception."""
+    return with_replacement("Internal error. See the peer's log for details.")
+
+
 def _render_error(request: Request, status: int, text: str, **more: bool) -> bytes:
     request.setResponseCode(status)
     return write_json(request, {"error": text, **more})
@@ -248,7 +254,7 @@ def _render_failure(request: Request, failure: Failure) -> bytes | None:
         if failure.check(kind):
             return _render_error(request, status, describe_error(request, failure.value), **_ERROR_FIELDS.get(kind, {}))
     log_of(request).failure("Unhandled error in an HTTP request", failure)
-    return _render_error(request, 500, "Internal error. See the peer's log for details.")
+    return _render_error(request, 500, describe_internal_error())
 
 
 def media_type(request: Request) -> str:

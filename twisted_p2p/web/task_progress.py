@@ -9,7 +9,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.web.api_base import log_of
+from twisted_p2p.web.api_base import describe_internal_error, log_of
 from twisted_p2p.web.event_writer import EventWriter
 from twisted_p2p.web.monitor.overview import JsonObject
 
@@ -37,4 +37,4 @@ class TaskEventStream(EventWriter):
             self.send_error(failure.value)
         elif not failure.check(CancelledError):
             log_of(self._request).failure("Unhandled error in a task for an HTTP client", failure)
-            self._send_final({"error": "Internal error. See the peer's log for details."})
+            self._send_final({"error": describe_internal_error()})

@@ -1,0 +1,55 @@
+"""A peer whose package is replaced on disk reports that."""
+
+import shutil
+import sys
+
+from tests.live.processes import ROOT, Peers
+from twisted_p2p.system.installation import REPLACED
+
+PROGRAM = """
+import asyncio, pathlib, subprocess, sys, traceback
+from twisted_p2p import AsyncNetwork, Network
+from twisted_p2p.testing import MemoryNetwork
+
+def run_p2p(*words):
+    command = sys.executable, "-P", "-m", "twisted_p2p", *words, "--data-dir", "data"
+    done = subprocess.run(command, capture_output=True, text=True)
+    return done.stdout + done.stderr
+
+def fail(call):
+    try:
+        call()
+    except ImportError as error:
+        return "".join(traceback.format_exception_only(error))
+
+async def open_dictionary():
+    async with AsyncNetwork() as other:
+        await other.dictionary("d")
+
+def report(name, text):
+    print(name, sys.argv[1] in " ".join(text.split()))
+
+pathlib.Path("file").write_text("content")
+with Network(data_dir="data") as peer:
+    node = MemoryNetwork().node()
+    report("before", run_p2p("doctor"))
+    for name in "nodes/files/file_manager.py", "nodes/dictionary/replica.py", "nodes/joining/caught_up.py":
+        pathlib.Path("twisted_p2p", name).write_text("from twisted_p2p.errors import NewError")
+    report("doctor", run_p2p("doctor"))
+    report("share", run_p2p("share", "file"))
+    report("set", run_p2p("set", "d", "key", "value"))
+    report("Network.share", fail(lambda: peer.share(b"content")))
+    report("Network.dictionary", fail(lambda: peer.dictionary("d")))
+    report("Network.when_caught_up", fail(peer.when_caught_up))
+    report("AsyncNetwork.dictionary", fail(lambda: asyncio.run(open_dictionary())))
+    report("Node.dictionary", fail(lambda: node.dictionary("d")))
+"""
+
+
+def test_doctor_and_failed_calls_name_the_replacement(peers: Peers) -> None:
+    shutil.copytree(ROOT / "twisted_p2p", peers.folder / "twisted_p2p")  # the program imports from its own folder
+    program = peers.process(sys.executable, "-c", PROGRAM, REPLACED)
+    assert program.wait_end() == 0, program.output
+    before, *after = program.stdout.splitlines()
+    assert (before, len(after)) == ("before False", 8), program.output
+    assert all(line.endswith(" True") for line in after), program.output
