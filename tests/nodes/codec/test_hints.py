@@ -116,6 +116,7 @@ class AliasTests(HintTestCase):
 class ConstraintTests(HintTestCase):
     def test_pydantic_constraint_applies_wherever_it_is_written(self) -> None:
         import pydantic
+        import typing_extensions
 
         for hint in pydantic.PositiveInt, Annotated[int, pydantic.Field(gt=0)], alias_of(pydantic.PositiveInt):
             for kind, wrap in (
@@ -124,6 +125,7 @@ class ConstraintTests(HintTestCase):
                 (record_of(hint), lambda number: {"data": number}),
                 (Envelope[hint], lambda number: {"body": number}),
                 (TypedDict("Typed", {"data": hint}), lambda number: {"data": number}),
+                (typing_extensions.TypedDict("Typed", {"data": hint}), lambda number: {"data": number}),
                 (NamedTuple("Named", [("data", hint)]), lambda number: [number]),
             ):
                 check_type(kind)

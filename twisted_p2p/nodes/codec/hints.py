@@ -20,6 +20,11 @@ def is_pydantic(kind: object) -> bool:
     return isinstance(kind, type) and hasattr(kind, "__pydantic_validator__")
 
 
+def is_typed_dict(kind: object) -> bool:
+    """Return whether `kind` is a `TypedDict`. Unlike `typing.is_typeddict`, this includes `typing_extensions`."""
+    return isinstance(kind, type) and issubclass(kind, dict) and hasattr(kind, "__total__")
+
+
 def resolve(hint: Any, *, include_extras: bool = False) -> Any:
     """Replace each `type` alias and `NewType` in a hint with its value, and each omitted parameter with its default.
 
@@ -136,7 +141,7 @@ def _declarations_of(kind: Any) -> list[Any]:
     """Return the hints of a class's fields, and the generic base classes that give those their parameters."""
     if is_pydantic(kind):
         return [Annotated[field.annotation, field, *field.metadata] for field in kind.__pydantic_fields__.values()]
-    is_declared = attrs.has(kind) or issubclass(kind, msgspec.Struct) or typing.is_typeddict(kind)
+    is_declared = attrs.has(kind) or issubclass(kind, msgspec.Struct) or is_typed_dict(kind)
     if not (is_declared or dataclasses.is_dataclass(kind) or hasattr(kind, "_fields")):
         return []
     hints: dict[str, Any] = {}
