@@ -117,7 +117,8 @@ class _Archive:
     ) -> None:
         self._process, self._group, self._file, self._give_up = process, group, file, give_up
         self._database, self._for_readers = database, for_readers
-        self._writing, self._reading = DatabaseWorker(process.reactor), DatabaseWorker(process.reactor)
+        self._writing = DatabaseWorker(process.reactor, database.close)
+        self._reading = DatabaseWorker(process.reactor, for_readers.close)
 
     def start(self) -> bool:
         """Start archiving, and return True, or give up."""

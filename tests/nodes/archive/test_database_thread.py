@@ -11,7 +11,8 @@ from twisted_p2p.nodes.archive.database_thread import DatabaseWorker
 class DatabaseWorkerTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.reactor = Reactor()
-        self.worker = DatabaseWorker(self.reactor)
+        self.closed = threading.Event()
+        self.worker = DatabaseWorker(self.reactor, self.closed.set)
         self.addCleanup(self.worker.stop)
         called = self.worker.call(threading.current_thread)
         self.reactor.make_call()
@@ -28,6 +29,19 @@ class DatabaseWorkerTests(SynchronousTestCase):
         self.assertNoResult(called)
         self.reactor.make_call()
         self.assertEqual(self.successResultOf(called), 7)
+
+    def test_stop_closes_an_idle_database_at_once(self) -> None:
+        self.worker.stop()
+        self.assertTrue(self.closed.is_set())
+
+    def test_stop_closes_a_busy_database_after_the_running_call(self) -> None:
+        began, may_end = threading.Event(), threading.Event()
+        self.worker.call(lambda: (began.set(), may_end.wait(WAIT)))
+        self.assertTrue(began.wait(WAIT))
+        self.worker.stop()
+        self.assertFalse(self.closed.is_set())
+        may_end.set()
+        self.assertTrue(self.closed.wait(WAIT))
 
     def test_thread_cannot_block_the_exit_and_ends_when_it_is_stopped(self) -> None:
         self.assertTrue(self.thread.daemon)

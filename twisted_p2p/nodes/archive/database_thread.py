@@ -20,13 +20,16 @@ class DatabaseWorker:
     """Calls functions in a dedicated thread.
 
     The thread is never joined: the process must be able to exit even if the database never responds.
+
+    Args:
+        close: Closes the database. It is called after `stop`, as soon as no function is running.
     """
 
-    def __init__(self, reactor: Any) -> None:
-        self._reactor = reactor
+    def __init__(self, reactor: Any, close: Callable[[], object]) -> None:
+        self._reactor, self._close = reactor, close
         self._calls: queue.SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()
-        self._is_stopped = False
+        self._is_stopped = self._is_busy = False
         new_thread(self._work, name="p2p archive").start()
 
     def call[T](self, function: Callable[[], T]) -> Deferred[T]:
@@ -39,10 +42,16 @@ class DatabaseWorker:
         """Discard the queued calls, and the result of the running call."""
         with self._lock:
             self._is_stopped = True
+            if not self._is_busy:  # the process may exit before the thread wakes
+                self._close()
         self._calls.put(None)
 
     def _work(self) -> None:
-        while not self._is_stopped and (call := self._calls.get()) is not None:
+        while (call := self._calls.get()) is not None:
+            with self._lock:
+                if self._is_stopped:
+                    return
+                self._is_busy = True
             function, called = call
             try:
                 result = function()
@@ -51,5 +60,8 @@ class DatabaseWorker:
             # After `stop`, the reactor may be gone. Waking it would write to a file descriptor that may have been
             # reused.
             with self._lock:
-                if not self._is_stopped:
+                self._is_busy = False
+                if self._is_stopped:
+                    self._close()
+                else:
                     self._reactor.callFromThread(called.callback, result)
