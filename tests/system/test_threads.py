@@ -32,4 +32,10 @@ class ThreadContextTests(SynchronousTestCase):
         creation = re.compile(r"\b(Thread|threading\.Timer|ThreadPoolExecutor)\(|\(ThreadPoolExecutor\)")
         sources = (ROOT / "twisted_p2p").rglob("*.py")
         creators = {path.name for path in sources if creation.search(path.read_text(encoding="utf-8"))}
-        self.assertEqual(creators, {"threads.py", "thread_pool.py"})
+        self.assertEqual(creators, {"threads.py", "thread_pool.py", "upnp_worker.py"})
+
+    def test_upnp_worker_runs_without_the_package(self) -> None:
+        """It is a script of its own, which is started without site-packages."""
+        program = "import runpy, sys; runpy.run_path(sys.argv[1])"
+        worker = ROOT / "twisted_p2p/net/nat/upnp_worker.py"
+        self.assertEqual(subprocess.call([sys.executable, "-I", "-S", "-c", program, worker]), 0)

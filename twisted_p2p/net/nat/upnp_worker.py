@@ -30,12 +30,11 @@ import json
 import re
 import socket
 import sys
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import urljoin, urlsplit
-
-from twisted_p2p.system.threads import new_thread
 
 DESCRIPTION = "twisted_p2p"
 """Marks our mappings in the router's table."""
@@ -167,7 +166,7 @@ def select_service(client: Any, kind: str, control_url: str) -> str:
             connection.sendall(f"HTTP/1.1 200 OK\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
 
     with socket.create_server(("127.0.0.1", 0)) as server:
-        new_thread(respond).start()
+        threading.Thread(target=respond, daemon=True).start()
         return str(client.selectigd(f"http://127.0.0.1:{server.getsockname()[1]}/"))
 
 
