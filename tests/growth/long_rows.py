@@ -11,6 +11,7 @@ QUICK = {
     "share_bytes",
     "subscription_message",
     "handlers",
+    "validated_message",
     "retired_return",
 }
 """The rows for every run of CI. The others run at night."""

@@ -50,6 +50,16 @@ class OwnBroadcastTests(PairCase):
         self.send(2)
         self.assertEqual(self.received, [2])
 
+    def test_validator_that_is_added_or_removed_applies_to_a_topic_that_was_checked_before(self) -> None:
+        self.bob.validate(is_positive, "other")
+        self.send(-1)
+        self.bob.validate(is_positive, "tx")
+        self.assertRaises(InvalidMessage, self.bob.broadcast, -2, "tx")
+        self.bob.validate(lambda message: True, "third")
+        self.bob.remove_callback(is_positive)
+        self.send(-3)
+        self.assertEqual(self.received, [-1, -3])
+
     def test_exception_becomes_the_cause_of_the_error(self) -> None:
         self.bob.validate(is_positive)
         self.assertIsInstance(self.assertRaises(InvalidMessage, self.bob.broadcast, "text").__cause__, TypeError)

@@ -50,7 +50,10 @@ def fill_backlogs(trial: Trial, count: int) -> None:
 
 
 def measure_status(trial: Trial, count: int) -> None:
-    with Network(HOST, data_dir="Network named", genesis=True) as peer, peer.subscribe("t", name="jobs", max_messages=100):
+    with (
+        Network(HOST, data_dir="Network named", genesis=True) as peer,
+        peer.subscribe("t", name="jobs", max_messages=100),
+    ):
         with trial.timed(STATUS_ROWS[0], STATUS_CALLS, beside=count):
             for _ in range(STATUS_CALLS):
                 peer.consumers()

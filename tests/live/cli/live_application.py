@@ -54,6 +54,19 @@ def test_application_in_a_configuration_file_runs_before_the_join_and_ends_with_
 
 
 @pytest.mark.real_start
+def test_command_skips_the_collections_at_its_exit_unless_it_has_run_an_application(peers: Peers) -> None:
+    (peers.folder / "coin.py").write_text("def setup(node):\n    raise KeyError('wallet')\n")
+    program = (
+        "import atexit, gc, runpy; atexit.register(lambda: print('frozen:', gc.get_freeze_count() > 1_000)); "
+        "runpy.run_module('twisted_p2p', run_name='__main__')"
+    )
+    for words, expected in ("--version", True), ("run --genesis --port 0 --no-console --app coin:setup", False):
+        command = peers.process(sys.executable, "-c", program, *words.split(), name=str(expected))
+        command.wait_end()
+        assert f"frozen: {expected}" in command.output
+
+
+@pytest.mark.real_start
 def test_failing_application_exits_with_1_and_its_traceback(peers: Peers) -> None:
     (peers.folder / "coin.py").write_text("def setup(node):\n    raise KeyError('wallet')\n")
     peer = peers.process(*twisted_command("twistd", "-n", "p2p", "--genesis", "--port", "0", "--app", "coin:setup"))
