@@ -4,6 +4,7 @@ import contextlib
 import sqlite3
 from pathlib import Path
 
+from twisted.logger import Logger, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net
@@ -11,6 +12,7 @@ from tests.nodes.dictionary.test_durability import failing
 from tests.store.test_dictionary_backlog import rows
 from tests.systems import skip_fsync
 from twisted_p2p.errors import DataDirError
+from twisted_p2p.nodes.stop_wait import StopWait
 from twisted_p2p.store.dictionary_backlog import Backlog
 
 
@@ -39,5 +41,15 @@ class StopTests(SynchronousTestCase):
 
     def test_stop_ends_and_keeps_the_backlog_if_the_disk_is_full(self):
         self.patch(Backlog, "move", failing(DataDirError("The disk is full.")))
+        events = []
+        self.peer.log = Logger(observer=events.append)
         self.successResultOf(self.peer.leave())
         self.assertEqual(self.stored(), [3, 0])
+        self.assertRegex(formatEvent(events[-1]), "The disk is full. .* before you downgrade")
+
+    def test_each_step_is_progress_for_the_watchdog_of_the_stop(self):
+        wait = StopWait(self.net.reactor, self.peer, list)
+        self.peer.leave()
+        before = wait.waited_at
+        self.net.run(1)
+        self.assertNotEqual(wait.waited_at, before)
