@@ -165,6 +165,53 @@ class ConstraintTests(HintTestCase):
         check_type(model({"a": Annotated[int, msgspec.Meta(description="a")]}))
         self.assert_mismatch("7", Annotated[int, pydantic.Field(description="a")], "got `str`")
 
+    def test_serializers_and_other_objects_in_metadata_do_not_select_pydantic(self) -> None:
+        import annotated_types
+        import pydantic
+
+        note = type("Note", (annotated_types.BaseMetadata,), {})()
+        for each in pydantic.PlainSerializer(str), pydantic.WrapSerializer(lambda a, _: a), model({})(), note:
+            check_type(msgspec.defstruct("Record", [("data", Annotated[int, each])]))
+            self.assert_mismatch({"data": "7"}, record_of(Annotated[int, each]), "got `str`")
+
+    def test_negated_predicate_applies_and_a_timezone_is_refused(self) -> None:
+        import annotated_types
+
+        self.assert_mismatch({"data": "a"}, record_of(Annotated[str, annotated_types.Not(str.islower)]), "failed")
+        aware = Annotated[datetime.datetime, annotated_types.Timezone(...)]
+        self.assert_unsupported(record_of(aware), "msgspec.Meta(tz=")
+        check_type(model({"a": aware}))
+
+    def test_model_may_convert_a_constrained_struct_itself(self) -> None:
+        import pydantic
+
+        struct = msgspec.defstruct("Record", [("data", Annotated[int, msgspec.Meta(gt=0)])])
+        kind = model({"a": Annotated[struct, pydantic.PlainValidator(lambda each: msgspec.convert(each, struct))]})
+        check_type(kind)
+        self.assertEqual(restore({"a": {"data": 1}}, kind).a, struct(1))
+
+    def test_parameter_of_a_base_class_is_not_dropped_because_of_a_constraint(self) -> None:
+        import pydantic
+
+        def child(base: Any, **fields: Any) -> Any:
+            return dataclasses.make_dataclass("Child", fields.items(), bases=(base,), kw_only=True)
+
+        count = pydantic.PositiveInt
+        for kind in child(Envelope[count]), child(Envelope[bytes], count=count):
+            self.assert_unsupported(kind, "Declare the field body again")
+        for kind in child(Envelope, count=count), child(Envelope[Any], count=count), child(Envelope[count], body=count):
+            check_type(kind)
+
+    def test_field_without_init_arrives_beside_a_constraint(self) -> None:
+        import pydantic
+
+        fields = [("count", pydantic.PositiveInt), ("state", str, dataclasses.field(init=False, default="new"))]
+        kind = dataclasses.make_dataclass("Record", fields)
+        self.assertEqual(restore({"count": 1, "state": "done"}, kind).state, "done")
+        self.assertEqual(restore({"count": 1}, kind).state, "new")
+        kind = dataclasses.make_dataclass("Record", [fields[0], ("state", str, dataclasses.field(init=False))])
+        self.assertEqual(restore({"count": 1, "state": "done"}, kind).state, "done")
+
     def test_constrained_text_and_bytes_are_not_converted_to_each_other(self) -> None:
         import pydantic
 

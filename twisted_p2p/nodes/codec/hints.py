@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import types
 import typing
@@ -105,6 +104,18 @@ def uses_default(hint: Any) -> bool:
     return any(each.has_default() and each.__default__ not in (Any, object) for each in omitted)
 
 
+def inherited_generic_fields(kind: type) -> list[str]:
+    """Return the fields of a class whose type depends on a parameter that it passes to a base class."""
+    passed = {
+        parameter
+        for base in _bases_of(kind)
+        for parameter, given in zip(_parameters_of(typing.get_origin(base)), typing.get_args(base), strict=False)
+        if given not in (parameter, Any)
+    }
+    hints = _hints_of(kind) if passed else {}
+    return [name for name, hint in hints.items() if any(each in (hint, *_parameters_of(hint)) for each in passed)]
+
+
 def parts_of(hint: Any, enters: Callable[[type], bool]) -> Iterator[Any]:
     """Yield a hint, and all hints and `Annotated` metadata in it, in its aliases and in the fields of its classes.
 
@@ -144,11 +155,20 @@ def _declarations_of(kind: Any) -> list[Any]:
     is_declared = attrs.has(kind) or issubclass(kind, msgspec.Struct) or is_typed_dict(kind)
     if not (is_declared or dataclasses.is_dataclass(kind) or hasattr(kind, "_fields")):
         return []
-    hints: dict[str, Any] = {}
-    with contextlib.suppress(NameError):  # msgspec reports it, and pydantic may know the name
-        hints = typing.get_type_hints(kind, include_extras=True)
+    hints = _hints_of(kind)
     for name, field in getattr(kind, "__dataclass_fields__", {}).items():
         if name in hints and type(field.default).__module__.startswith("pydantic."):  # `count: int = Field(gt=0)`
             hints[name] = Annotated[hints[name], field.default]
-    bases = [base for each in kind.__mro__ for base in types.get_original_bases(each)]
-    return [*hints.values(), *(base for base in bases if _parameters_of(typing.get_origin(base) or base))]
+    return [*hints.values(), *(base for base in _bases_of(kind) if _parameters_of(typing.get_origin(base) or base))]
+
+
+def _hints_of(kind: type) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(kind, include_extras=True)
+    except NameError:  # msgspec reports it, and pydantic may know the name
+        return {}
+
+
+def _bases_of(kind: type) -> list[Any]:
+    """Return the base classes at all levels, with their parameters."""
+    return [base for each in kind.__mro__ for base in types.get_original_bases(each)]

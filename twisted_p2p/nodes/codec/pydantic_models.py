@@ -12,7 +12,7 @@ or defines `__init__`, keep their own format.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 import msgspec
@@ -35,10 +35,13 @@ class PydanticCodec:
 
     Args:
         convert_untyped: converts a part that is declared as `Any` to plain JSON. Raises NotJSON.
+        plain_classes: the classes whose instances the sender writes with msgspec.
     """
 
-    def __init__(self, kind: Any, convert_untyped: Callable[[Any], Any] = to_plain_json) -> None:
-        self._convert_untyped = convert_untyped
+    def __init__(
+        self, kind: Any, convert_untyped: Callable[[Any], Any] = to_plain_json, plain_classes: Collection[type] = ()
+    ) -> None:
+        self._convert_untyped, self._plain_classes = convert_untyped, plain_classes
         self._classes: set[type] = set()
         try:
             adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(kind)
@@ -120,6 +123,8 @@ class PydanticCodec:
             node["config"] = {**node.get("config", {}), "ser_json_inf_nan": "constants", "validate_by_alias": True}
             if not is_pydantic(node["cls"]):  # msgspec may have written it, without pydantic's aliases
                 node["config"]["validate_by_name"] = True
+            if kind == "dataclass" and node["cls"] in self._plain_classes:
+                _accept_fields_without_init(node["schema"])
         elif "fields" in node:
             _accept_written_names(node["fields"])
         return node
@@ -151,6 +156,12 @@ def _accept_written_names(fields: dict[str, Any] | list[Any]) -> None:
         if field["type"] in _FIELDS and read != written:
             paths = [[read]] if isinstance(read, str) else read if isinstance(read[0], list) else [read]
             field["validation_alias"] = [[written], *paths]
+
+
+def _accept_fields_without_init(arguments: dict[str, Any]) -> None:
+    """Make the fields with `init=False` take their received values, as msgspec does."""
+    for field in arguments.get("fields", ()):
+        field["init"] = True
 
 
 def _serialized_by(function: Callable[[Any], Any]) -> core_schema.SerSchema:
