@@ -210,7 +210,8 @@ class ConstraintTests(HintTestCase):
         self.assertEqual(restore({"count": 1, "state": "done"}, kind).state, "done")
         self.assertEqual(restore({"count": 1}, kind).state, "new")
         kind = dataclasses.make_dataclass("Record", [fields[0], ("state", str, dataclasses.field(init=False))])
-        self.assertEqual(restore({"count": 1, "state": "done"}, kind).state, "done")
+        self.assert_unsupported(kind, "would omit Record.state")
+        check_type(type("Child", (kind,), {"__post_init__": lambda _: None}))
 
     def test_constrained_text_and_bytes_are_not_converted_to_each_other(self) -> None:
         import pydantic
