@@ -13,7 +13,7 @@ from tests.store.test_dictionary_backlog import rows
 from tests.systems import skip_fsync
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.stop_wait import StopWait
-from twisted_p2p.store.dictionary_backlog import Backlog
+from twisted_p2p.store.dictionary_backlog import DictionaryBacklog
 
 
 class StopTests(SynchronousTestCase):
@@ -40,7 +40,7 @@ class StopTests(SynchronousTestCase):
         self.assertEqual(self.stored(), [2, 3_000])
 
     def test_stop_ends_and_keeps_the_backlog_if_the_disk_is_full(self):
-        self.patch(Backlog, "move", failing(DataDirError("The disk is full.")))
+        self.patch(DictionaryBacklog, "move", failing(DataDirError("The disk is full.")))
         events = []
         self.peer.log = Logger(observer=events.append)
         self.successResultOf(self.peer.leave())
