@@ -12,7 +12,7 @@ or defines `__init__`, keep their own format.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 import msgspec
@@ -20,6 +20,7 @@ import pydantic
 from pydantic_core import PydanticSerializationUnexpectedValue, SchemaSerializer, SchemaValidator, core_schema
 
 from twisted_p2p.errors import NotJSON, TypeMismatch
+from twisted_p2p.nodes.codec.hints import is_pydantic
 from twisted_p2p.nodes.codec.plain_json import check_key, to_plain_json
 
 _FIELDS = "model-field", "dataclass-field", "typed-dict-field"
@@ -34,15 +35,20 @@ class PydanticCodec:
 
     Args:
         convert_untyped: converts a part that is declared as `Any` to plain JSON. Raises NotJSON.
+        plain_classes: the classes whose instances the sender writes with msgspec.
     """
 
-    def __init__(self, kind: Any, convert_untyped: Callable[[Any], Any] = to_plain_json) -> None:
-        self._convert_untyped = convert_untyped
+    def __init__(
+        self, kind: Any, convert_untyped: Callable[[Any], Any] = to_plain_json, plain_classes: Collection[type] = ()
+    ) -> None:
+        self._convert_untyped, self._plain_classes = convert_untyped, plain_classes
         self._classes: set[type] = set()
         try:
             adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(kind)
             adapter.rebuild()
-            schema = self._adapt(dict(adapter.core_schema))
+            original: dict[str, Any] = dict(adapter.core_schema)
+            self._definitions = {each["ref"]: each for each in original.get("definitions", ())}
+            schema = self._adapt(original)
         except pydantic.PydanticUserError as error:
             raise TypeError(error.message) from None
         with _compiling:
@@ -69,7 +75,9 @@ class PydanticCodec:
         """Validate a received value, and convert it. Raises TypeMismatch."""
         try:
             if isinstance(value, bytes):
-                return self._validator.validate_python(value)
+                if isinstance(restored := self._validator.validate_python(value), str):
+                    raise TypeMismatch("Expected `str`, got `bytes`")
+                return restored
             # Only in JSON mode does a strict model accept a string for a datetime or a UUID.
             return self._validator.validate_json(msgspec.json.encode(value))
         except pydantic.ValidationError as error:
@@ -90,7 +98,7 @@ class PydanticCodec:
             return {key: self._adapt(each, field if key == "schema" else key) for key, each in node.items()}
         if _has_own_format(node):
             return node
-        if kind == "union" and {"str", "bytes"} <= {each["type"] for each in node["choices"] if isinstance(each, dict)}:
+        if kind == "union" and {"str", "bytes"} <= self._types_in(node, set()):
             raise TypeError(f"the union of str and bytes in {field or 'a field'} is ambiguous in JSON")
         node = {key: each if key in _USER_DATA else self._adapt(each, field) for key, each in node.items()}
         if kind == "bytes":
@@ -108,14 +116,28 @@ class PydanticCodec:
             )
         if kind == "any":
             node.setdefault("serialization", _serialized_by(self._convert_untyped))
-        elif kind == "dict" and node.get("keys_schema", {}).get("type") == "any":
+        elif kind in ("dict", "frozendict") and node.get("keys_schema", {}).get("type") == "any":
             node["keys_schema"]["serialization"] = _serialized_by(check_key)
         elif kind in ("model", "dataclass", "typed-dict") and "cls" in node:
             self._classes.add(node["cls"])
             node["config"] = {**node.get("config", {}), "ser_json_inf_nan": "constants", "validate_by_alias": True}
+            if not is_pydantic(node["cls"]):  # msgspec may have written it, without pydantic's aliases
+                node["config"]["validate_by_name"] = True
+            if kind == "dataclass" and node["cls"] in self._plain_classes:
+                _accept_fields_without_init(node["schema"])
         elif "fields" in node:
             _accept_written_names(node["fields"])
         return node
+
+    def _types_in(self, node: dict[str, Any], seen: set[str]) -> set[str]:
+        """Return the types of a union's choices. An alias among them becomes a reference, or a union of its own."""
+        if node["type"] == "definition-ref" and node["schema_ref"] not in seen:
+            return self._types_in(self._definitions[node["schema_ref"]], seen | {node["schema_ref"]})
+        if node["type"] == "nullable":
+            return self._types_in(node["schema"], seen)
+        if node["type"] == "union":
+            return {name for each in node["choices"] if isinstance(each, dict) for name in self._types_in(each, seen)}
+        return {node["type"]}
 
 
 def _has_own_format(node: dict[str, Any]) -> bool:
@@ -134,6 +156,12 @@ def _accept_written_names(fields: dict[str, Any] | list[Any]) -> None:
         if field["type"] in _FIELDS and read != written:
             paths = [[read]] if isinstance(read, str) else read if isinstance(read[0], list) else [read]
             field["validation_alias"] = [[written], *paths]
+
+
+def _accept_fields_without_init(arguments: dict[str, Any]) -> None:
+    """Make the fields with `init=False` take their received values, as msgspec does."""
+    for field in arguments.get("fields", ()):
+        field["init"] = True
 
 
 def _serialized_by(function: Callable[[Any], Any]) -> core_schema.SerSchema:
