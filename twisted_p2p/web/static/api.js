@@ -97,9 +97,9 @@ export async function post(path, body) {
  * Yield batches of server-sent events, as lists of {id, data}, until `signal` aborts or the peer ends the stream.
  * The first batch is empty, and marks the point after which no event is missed. This uses fetch, because EventSource
  * cannot send the token. Throws EventsBuffered if nothing arrives, since the peer always sends its position at once.
- * The field of `data` that `sourceField` names is not parsed: it is JSON text.
+ * The field of `data` that `sourceField` names is not parsed: it is JSON text. `onHeaders` receives those of the response.
  */
-export async function* events(path, signal, sourceField) {
+export async function* events(path, signal, sourceField, onHeaders) {
   const dead = new AbortController();
   const ends = AbortSignal.any([signal, dead.signal]);
   let isBuffered = false;
@@ -110,6 +110,7 @@ export async function* events(path, signal, sourceField) {
   try {
     const response = await request(path, { signal: ends });
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    onHeaders?.(response.headers);
     yield [];
     let rest = "";
     for (;;) {

@@ -1,6 +1,6 @@
 /**
  * Keeps one event stream open. The peer does not store direct messages, so when the filter changes, the old stream
- * stays until its successor works.
+ * stays until its successor works, and until it has delivered the direct messages from before the successor.
  *
  * The peer applies the pattern to broadcasts, so it finds older matches in its log, and sends no unwanted values.
  */
@@ -10,10 +10,38 @@ import { SKIPPED } from "./history.js";
 
 /** The number of recent broadcasts with which the page, or a new filter, starts. */
 export const LOADED = 100;
+const DRAIN_TIMEOUT = 5000; // ms for which a new stream waits for the direct messages on the old one
+
+/** One event stream. `run` identifies the peer's process, and `directs` counts that run's direct messages so far. */
+class Stream extends AbortController {
+  run = "";
+  directs = NaN;
+  #onProgress = null;
+
+  readPosition(headers) {
+    const [run, count] = (headers.get("P2P-Direct-Position") ?? "").split(" ");
+    [this.run, this.directs] = [run, Number(count)];
+  }
+
+  countDirects(batch) {
+    this.directs += batch.filter(({ data }) => data.event === "direct").length;
+    this.#onProgress?.();
+  }
+
+  /** Wait until this stream has delivered the direct messages that precede `next`. Return whether it has in time. */
+  async drain(next) {
+    const { promise, resolve } = Promise.withResolvers();
+    this.#onProgress = () => this.directs >= next.directs && resolve(true);
+    if (this.run !== next.run) return false;
+    this.#onProgress();
+    const timer = setTimeout(resolve, DRAIN_TIMEOUT, false);
+    return promise.finally(() => clearTimeout(timer));
+  }
+}
 
 export class EventFeed {
-  #open = null; // the AbortController of the stream that works
-  #opening = null; // that of the stream that has delivered nothing yet
+  #open = null; // the stream that works
+  #opening = null; // the stream that has delivered nothing yet
   #timer;
   #failures = 0;
   #streams = 0;
@@ -51,7 +79,7 @@ export class EventFeed {
   async #connect() {
     clearTimeout(this.#timer);
     this.#opening?.abort();
-    const stream = (this.#opening = new AbortController());
+    const stream = (this.#opening = new Stream());
     const query = this.filter.query === this.#refusedQuery ? "" : this.filter.query;
     const error = await this.#read(stream, query).catch(failure => failure);
     if (stream.signal.aborted) return;
@@ -62,7 +90,7 @@ export class EventFeed {
       this.#connect();
       return;
     }
-    if (!this.#open || stream === this.#open) this.#close(error);
+    this.#close(error); // an old stream is no substitute, because it lacks the broadcasts of the new filter
     if (this.#opening) return;
     clearTimeout(this.#timer);
     this.#timer = setTimeout(() => this.#connect(), 1000 * retryDelay(this.#failures++));
@@ -81,20 +109,25 @@ export class EventFeed {
     const number = ++this.#streams;
     const place = { position: null, previous: null, ...this.#places.get(query) };
     const start = place.position === null ? `last=${LOADED}` : `after=${place.position}`;
-    for await (const batch of events(`events?own=1&${start}&most=500&all_direct=1${query}`, stream.signal, "message")) {
+    const path = `events?own=1&${start}&most=500&all_direct=1${query}`;
+    for await (const batch of events(path, stream.signal, "message", headers => stream.readPosition(headers))) {
       if (!batch.length) await this.listener.onConnect(stream.signal);
+      else if (stream === this.#opening) await this.#takeOver(stream);
       if (!batch.length || stream.signal.aborted) continue;
-      if (stream === this.#opening) this.#takeOver(stream);
       for (const { id, data } of batch) {
         data.stream = number;
         this.#advance(place, query, id, data);
       }
       this.#places.set(query, place);
       this.listener.onEvents(batch.map(({ data }) => data));
+      stream.countDirects(batch);
     }
   }
 
-  #takeOver(stream) {
+  async #takeOver(stream) {
+    const isDrained = (await this.#open?.drain(stream)) ?? true;
+    if (stream.signal.aborted) return;
+    if (!isDrained) this.#close();
     this.#open?.abort();
     [this.#open, this.#opening, this.#failures] = [stream, null, 0];
     this.connection.onStreamOpened();
