@@ -1,6 +1,7 @@
 """Names in a tunnel's access rules follow the member list."""
 
 from twisted.internet.protocol import Factory
+from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -9,6 +10,8 @@ from twisted_p2p import AskError, PeerAway, TunnelClientEndpoint, TunnelRefused,
 from twisted_p2p.core.direct.piece_links import MAX_BUSY_TRUNKS_PER_PEER
 from twisted_p2p.nodes.node import internals_of
 from twisted_p2p.nodes.tunnels import access
+from twisted_p2p.nodes.tunnels.forwarding import ForwardedPort
+from twisted_p2p.nodes.tunnels.sockets import LocalSockets
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -49,6 +52,29 @@ class NameTests(SynchronousTestCase):
         ids = [self.admit("fleet", multi_use=True) for _ in range(2)]
         self.assertTrue(all(map(access.make_allow(self.shell, ["fleet"], False), ids)))
         self.assertRaises(TunnelRefused, access.find_server, self.shell, "fleet")
+
+    def test_forward_keeps_its_total_bytes_and_is_unreachable_once_the_member_stops(self):
+        def state():
+            [row] = manager.describe()
+            return row["connections"], row["total_sent"], row["total_received"], row.get("unreachable", False)
+
+        laptop, manager = self.network.node(join=[]), internals_of(self.founder).tunnel_manager()
+        self.network.result(laptop.join_network(self.founder.invite(name="laptop")))
+        TunnelServerEndpoint(laptop, "ssh", allow=[self.founder.id]).listen(Factory.forProtocol(Recorder))
+        manager.sockets = LocalSockets(MemoryReactorClock())
+        ForwardedPort(manager, laptop.id, "ssh", 2222)
+        for total in 5, 10:
+            endpoint = TunnelClientEndpoint(self.founder, laptop.id, "ssh")
+            transport = self.network.result(endpoint.connect(Factory.forProtocol(Recorder))).transport
+            transport.write(b"hello")
+            self.network.advance(1)
+            self.assertEqual(state(), (1, total, 0, False))
+            transport.loseConnection()
+            self.network.advance(1)
+            self.assertEqual(state(), (0, total, 0, False))
+        self.network.result(laptop.stopService())
+        self.network.advance(1)
+        self.assertEqual(state(), (0, 10, 0, True))
 
     def test_allow_all_admits_peers_only_once_the_network_is_closed(self):
         allow = access.make_allow(self.shell, [], True)
