@@ -17,7 +17,15 @@ from tests.live.browser import PROGRAM, Browser, Page
 from tests.live.patient import PATIENT
 from tests.live.processes import Peers, TwistdPeer, free_port
 from tests.live.web.live_page import page_of
-from tests.live.web.live_page_messages import address_other_peer, click, fill, texts, wait_for_newest, wait_for_values
+from tests.live.web.live_page_messages import (
+    address_other_peer,
+    click,
+    fill,
+    texts,
+    wait_for_newest,
+    wait_for_stream,
+    wait_for_values,
+)
 from twisted_p2p import Network
 
 pytestmark = [pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed"), pytest.mark.xdist_group("page")]
@@ -44,6 +52,7 @@ def wait_for_text(page: Page, element: str, text: str) -> None:
 def open_page(browser: Browser, peer: TwistdPeer, summary: str) -> Page:
     page = browser.open(page_of(peer))
     wait_for_text(page, "summary", summary)
+    wait_for_stream(page)
     return page
 
 

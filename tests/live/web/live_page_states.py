@@ -57,9 +57,9 @@ def test_expelled_member_is_no_problem_and_gets_one_warning_in_a_group(browser: 
 
         page = open_tab(browser, ann, "people")
         wait_for_text(page, "summary", "2 peers.")
-        reports = "fetch('api/map').then(each => each.json()).then(map => map.peers.flatMap(it => it.warnings ?? 0))"
-        page.wait(f"{reports}.then(codes => !codes.includes(0))")
-        assert page.run(reports) == []
+        mapped = "fetch('api/map').then(each => each.json())"
+        answers = page.wait(mapped + ".then(({peers}) => peers.filter(it => it.answered).length === 2 && peers)")
+        assert [each["warnings"] for each in answers] == [[], []]
         wait_for_text(page, "headline", "No problems")
         ann.expel("dan")
         wait_for_text(page, "needs", "dan was expelled")
