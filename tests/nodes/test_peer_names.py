@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.peer_names import PeerLookupError, find_peer
+from twisted_p2p.nodes.peer_names import PeerLookupError, find_peer, short_name
 
 PRECOMPOSED, DECOMPOSED = "Jos\u00e9", "Jose\u0301"
 """The same name, with a precomposed and with a combining accent."""
@@ -17,3 +17,9 @@ class FindPeerTests(SynchronousTestCase):
             for word in (PRECOMPOSED, DECOMPOSED):
                 self.assertEqual(find_peer(word, peers), "a" * 64)
             self.assertRaisesRegex(PeerLookupError, "Did you mean Jos", find_peer, "jos\u00c9", peers)
+
+    def test_id_prefix_needs_four_digits_and_a_shortened_nickname_matches(self) -> None:
+        peers = [{"peer": "a" * 64, "nick": "worker-" * 10, "address": ""}]
+        for word in "aaaa", "AAAAA", short_name("", peers[0]["nick"]):
+            self.assertEqual(find_peer(word, peers), "a" * 64)
+        self.assertRaises(PeerLookupError, find_peer, "aaa", peers)

@@ -134,6 +134,13 @@ class MessageRouteTests(ApiCase):
             answer = self.request("POST", "/api/messages", {"value": 1, "to": name})
             self.assertEqual((answer.status, answer.json["error"]), (404, "bob is offline."))
 
+    def test_expelled_recipient_is_reported_as_expelled(self) -> None:
+        self.ann.invite(name="carol")  # starts the member list
+        self.ann.expel(self.bob.id)
+        self.network.advance(30)
+        answer = self.request("POST", "/api/messages", {"value": 1, "to": "bob"})
+        self.assertEqual((answer.status, answer.json["error"]), (404, "bob was expelled."))
+
     def test_unknown_recipient_gets_404_with_a_suggestion(self) -> None:
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "bop"})
         self.assertEqual(answer.status, 404)
@@ -245,6 +252,16 @@ class StreamCase(ApiCase):
 
 class EventStreamTests(StreamCase):
     """Tests for `/api/events`."""
+
+    def test_header_counts_only_the_direct_messages_that_a_stream_has_received(self) -> None:
+        positions = []
+        for _ in range(3):
+            self.bob.send(self.ann.peer, "hello").addErrback(lambda _: None)  # The first one has no reader.
+            self.network.advance(1)
+            connection = self.connect()
+            connection.send("GET", "/api/events")
+            positions.append(connection.answer.headers["p2p-direct-position"].split())
+        self.assertEqual(positions, [[positions[0][0], count] for count in "012"])
 
     def test_messages_and_changes_are_streamed_until_the_client_disconnects(self) -> None:
         connection = self.follow()

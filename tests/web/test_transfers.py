@@ -8,7 +8,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.files.peers import intercept
@@ -64,6 +64,36 @@ class TransfersTests(SynchronousTestCase):
         self.assertEqual((ended["state"], ended["map"], ended["peers"]), ("cancelled", fetch["map"], 0))
         self.network.advance(60)
         self.assertApproximates(self.get()["fetches"][0]["ended"], internals_of(self.ann).date() - 60, 1)
+
+    def test_request_checks_the_listed_files_and_keeps_an_intact_one(self) -> None:
+        for name in "deleted", "edited", "kept":
+            (self.folder / name).write_text(name)
+            self.finish(self.ann.share(self.folder / name))
+        (self.folder / "deleted").unlink()
+        (self.folder / "edited").write_text("other content")
+        self.get()
+        shared = [(each["name"], bool(each.get("error"))) for each in self.get()["shared"]]
+        self.assertEqual(shared, [("deleted", True), ("kept", False)])
+
+    def test_group_is_listed_from_its_first_fetch(self) -> None:
+        ours, theirs = self.ann.group("crew"), self.bob.group("crew")
+        for group in ours, theirs:
+            group.startService()
+            self.finish(group.join_network())
+        self.finish(ours.share(b"unused"))
+        self.assertEqual(self.get()["groups"], [])
+        fetching = ours.fetch(self.finish(theirs.share(os.urandom(1_000))))
+        self.assertEqual([(each["name"], each["running"]) for each in self.get()["groups"]], [("crew", 1)])
+        self.finish(fetching)
+        self.assertEqual([(each["running"], each["received"] >= 1_000) for each in self.get()["groups"]], [(0, True)])
+
+    def test_follower_loses_its_error_when_the_folder_is_shared_again(self) -> None:
+        write_tree(self.folder, {"site/page": b"text"})
+        folders = internals_of(self.ann).folders
+        for is_shared in True, False, True:
+            self.finish(maybeDeferred(self.bob.share if is_shared else self.bob.unshare, self.folder / "site"))
+            self.finish(self.ann.fetch(f"site@{self.bob.id}", self.folder / "copy", timeout=5))
+            self.assertEqual(bool(folders.publisher_state("site", self.bob.id).error), not is_shared)
 
     def activity(self) -> tuple[str, int, bool]:
         """Return the activity of the first fetch, its senders, and whether it has a rate."""
