@@ -172,7 +172,8 @@ class StateEndsTests(SynchronousTestCase):
         client.transport.loseConnection()
         self.assertEqual(self.finish(TunnelClientEndpoint(self.cid, self.ann.id, "t").connect(factory)), 0)
         port.stopListening()
-        self.assert_ended(REQUESTS, "DirectMessaging._own RepeatFilter._lines")
+        # The status reports the bytes of ended connections, for up to `MAX_TOTALS` tunnels and peers.
+        self.assert_ended(REQUESTS, "DirectMessaging._own RepeatFilter._lines TunnelTable.ended_bytes")
 
     def test_peers_that_leave_or_crash(self):
         leaver, crasher = self.network.node(), self.network.node()
