@@ -21,7 +21,7 @@ from twisted_p2p.errors import AccessError, CannotListen
 from twisted_p2p.store.access_files import MAX_FILE_BYTES
 from twisted_p2p.store.key_permissions import permission_advice
 from twisted_p2p.system import machine
-from twisted_p2p.web import event_stream, page_server
+from twisted_p2p.web import event_stream, page_server, receipt_stream
 from twisted_p2p.web.monitor.overview import DEPARTED_RETENTION, NodeOverview
 from twisted_p2p.web.page_server import CONNECTIONS_MAX, WebPage, read_token
 
@@ -181,6 +181,14 @@ class PageRouteTests(ApiCase):
             self.assertEqual((last["has"], last["of"]), expected)
         for query in "&also=bob", f"&also={returned.peer}" * 51:
             self.assertEqual(self.request("GET", path + query).status, 400)
+
+    def test_receipts_for_a_message_end_at_the_timeout(self) -> None:
+        self.patch(receipt_stream, "RECEIPT_TIMEOUT", 1.0)
+        self.network.freeze(self.other)
+        sent = self.request("POST", "/api/messages", {"value": "hello"}, wait=0.1).json["id"]
+        for query in "", f"&also={self.other.peer}":
+            body = self.request("GET", f"/api/receipts?id={sent}{query}", wait=1.2).body
+            self.assertTrue(body.endswith(b"0\r\n\r\n"))
 
     def test_receipts_for_a_malformed_or_unknown_id_give_an_error(self) -> None:
         self.assertEqual(self.request("GET", "/api/receipts?id=x").status, 400)

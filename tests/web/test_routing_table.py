@@ -136,6 +136,7 @@ class MessageRouteTests(ApiCase):
 
     def test_expelled_recipient_is_reported_as_expelled(self) -> None:
         self.ann.invite(name="carol")  # starts the member list
+        self.network.advance(5)
         self.ann.expel(self.bob.id)
         self.network.advance(30)
         answer = self.request("POST", "/api/messages", {"value": 1, "to": "bob"})
