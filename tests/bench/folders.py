@@ -1,6 +1,6 @@
-"""Compares folder sharing with rsync over SSH on loopback: a first copy, an update, and ten times as many files.
+"""Compares folder sharing with rsync over SSH on loopback: a first copy and an update, at two sizes.
 
-    python -m tests.bench.folders [--files 2000] [--rounds 3] [--megabytes 1000]
+    python -m tests.bench.folders [--files 200 20000] [--rounds 3] [--megabytes 1000]
 
 It also counts the bytes that cross the loopback interface after one byte of a large file has changed, so nothing else
 should use that interface. Like a fetch, "rsync --fsync" makes each file durable; plain rsync does not.
@@ -166,27 +166,24 @@ class Servers:
 
 def measurements(root: Path, servers: Servers, files: int, rounds: int) -> Iterator[tuple[str, str, Timing]]:
     """Yield the case, the tool and the timing of each measurement."""
-    small, large, rng = root / "small", root / "large", random.Random(0)
-    paths = write_tree(small, files)
-    write_tree(large, 10 * files)
+    source, rng = root / f"tree{files}", random.Random(0)
+    paths = write_tree(source, files)
     # Files that changed within this time are hashed again by the next scan, which a real update rarely needs.
     time.sleep(CTIME_GRANULARITY_NS / 1e9)
     tools = {
-        "rsync": servers.rsync,
-        SYNCED_RSYNC: servers.synced_rsync,
-        "commands": servers.commands,
         "API": servers.api,
+        "commands": servers.commands,
+        SYNCED_RSYNC: servers.synced_rsync,
+        "rsync": servers.rsync,
     }
     for number in range(rounds):
         for tool, copy in tools.items():
-            target = root / f"{tool.replace(' ', '')}{number}"
-            yield "first", tool, servers.measure(copy, small, target)
+            target = root / f"{tool.replace(' ', '')}-{files}-{number}"
+            yield f"{files:,} files, {files * MEAN_SIZE / 1e6:.0f} MB", tool, servers.measure(copy, source, target)
             for path in rng.sample(paths, UPDATED_FILES):
                 path.write_bytes(rng.randbytes(path.stat().st_size + 1))
-            yield "update", tool, servers.measure(copy, small, target)
+            yield f"an update of {UPDATED_FILES} of {files:,}", tool, servers.measure(copy, source, target)
             servers.forget_folders()
-    for tool in ("rsync", SYNCED_RSYNC, "commands"):
-        yield "large", tool, servers.measure(tools[tool], large, root / tool.replace(" ", ""))
 
 
 def loopback_bytes() -> int:
@@ -218,29 +215,24 @@ def change_one_byte(root: Path, servers: Servers, megabytes: int) -> Iterator[tu
 def main() -> None:
     """Run the benchmark, and print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--files", type=int, default=2000, help="the number of files [default: %(default)d]")
-    parser.add_argument("--rounds", type=int, default=3, help="repetitions of the small cases [default: %(default)d]")
+    parser.add_argument(
+        "--files", type=int, nargs="+", default=[200, 20_000], help="the numbers of files [default: 200 20000]"
+    )
+    parser.add_argument("--rounds", type=int, default=3, help="repetitions [default: %(default)d]")
     parser.add_argument("--megabytes", type=int, default=1000, help="the size of the large file [default: %(default)d]")
     options, timings = parser.parse_args(), dict[tuple[str, str], list[Timing]]()
     with tempfile.TemporaryDirectory() as root, contextlib.ExitStack() as stack:
         servers = Servers(Path(root), stack)
-        for case, tool, timing in measurements(Path(root), servers, options.files, options.rounds):
-            timings.setdefault((case, tool), []).append(timing)
+        for files in options.files:
+            for case, tool, timing in measurements(Path(root), servers, files, options.rounds):
+                timings.setdefault((case, tool), []).append(timing)
         one_byte = [*change_one_byte(Path(root), servers, options.megabytes)]
     medians = {key: [median(column) for column in zip(*rows, strict=True)] for key, rows in timings.items()}
-    titles = {
-        "first": f"{options.files:,} files ({options.files * MEAN_SIZE / 1e6:.0f} MB)",
-        "update": f"update of {UPDATED_FILES} files",
-        "large": f"{10 * options.files:,} files",
-    }
-    print(machine(), "\n\n| case | tool | elapsed | CPU | ratio of elapsed times |\n| --- | --- | --- | --- | --- |")
-    for (case, tool), (elapsed, cpu) in sorted(medians.items(), key=lambda item: [*titles].index(item[0][0])):
-        base, what = (
-            (("first", tool), f"{options.files:,} files") if case == "large" else ((case, SYNCED_RSYNC), SYNCED_RSYNC)
-        )
-        print(
-            f"| {titles[case]} | {tool} | {elapsed:.2f} s | {cpu:.2f} s | {elapsed / medians[base][0]:.1f} x {what} |"
-        )
+    print(machine(), f"\n\n| case | tool | elapsed | CPU | ratio to {SYNCED_RSYNC} | to rsync |\n{'| --- ' * 6}|")
+    for case in dict.fromkeys(case for case, _ in medians):
+        for tool, (elapsed, cpu) in ((tool, row) for (each, tool), row in medians.items() if each == case):
+            ratios = " | ".join(f"{elapsed / medians[case, rival][0]:.2f}" for rival in (SYNCED_RSYNC, "rsync"))
+            print(f"| {case} | {tool} | {elapsed:.2f} s | {cpu:.2f} s | {ratios} |")
     print("\n| case | tool | transferred | elapsed | CPU |\n| --- | --- | --- | --- | --- |")
     for tool, size, (elapsed, cpu) in one_byte:
         print(
