@@ -634,9 +634,10 @@ class Site(VersionedWorld):
         shared = {"asyncio": SimpleNamespace(**vars(asyncio) | loop_calls), "warn": warn}
         clock = SimpleNamespace(monotonic=lambda: self.now)
         replace = partial(patch.multiple, create=True)
+        pool = "ThreadPool" if hasattr(channels, "ThreadPool") else "ThreadPoolExecutor"  # as in releases up to 2.0.0
         patches = [
-            replace(process_peer, Future=_TurnFuture, ThreadPoolExecutor=lambda *_: self.current.lifecycle, **shared),
-            replace(channels, ThreadPoolExecutor=lambda *_: _TurnExecutor(self.current), time=clock, **shared),
+            replace(process_peer, Future=_TurnFuture, **{pool: lambda *_: self.current.lifecycle}, **shared),
+            replace(channels, **{pool: lambda *_: _TurnExecutor(self.current)}, time=clock, **shared),
             replace(channels, call_at_exit=lambda hook, *_: self.current.call_at_exit(hook)),
             replace(channels, peer_for=lambda _: self.current.adapter),
             replace(channels, Mailboxes=partial(RecordingMailboxes, seconds=clock.monotonic)),

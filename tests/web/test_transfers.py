@@ -67,10 +67,10 @@ class TransfersTests(SynchronousTestCase):
 
     def test_request_checks_the_listed_files_and_keeps_an_intact_one(self) -> None:
         for name in "deleted", "edited", "kept":
-            (self.folder / name).write_text(name)
+            (self.folder / name).write_text(name, encoding="utf-8")
             self.finish(self.ann.share(self.folder / name))
         (self.folder / "deleted").unlink()
-        (self.folder / "edited").write_text("other content")
+        (self.folder / "edited").write_text("other content", encoding="utf-8")
         self.get()
         shared = [(each["name"], bool(each.get("error"))) for each in self.get()["shared"]]
         self.assertEqual(shared, [("deleted", True), ("kept", False)])
