@@ -4,8 +4,9 @@
 
 The node has a data directory, and another process sends to it over loopback. Each client has a topic of its own, with
 an `async def` callback, a log reader, a subscription, a durable subscription and a request handler. Its four listeners
-get one message, and then it leaves. One round of clients comes first, to load the code. Memory is what `tracemalloc`
-sees. The exit code is 1 if a message takes more than 1.1 times the calls, or a client leaves 100 bytes or more.
+get one message, and then it leaves. A few rounds of clients come first, to load the code and to fill the bounded table
+of ended consumers. Memory is what `tracemalloc` sees. The exit code is 1 if a message takes more than 1.1 times the
+calls, or a client leaves 100 bytes or more.
 """
 
 import argparse
@@ -22,9 +23,11 @@ from twisted.internet.defer import Deferred, DeferredQueue, gatherResults
 
 from tests.growth.visits import read
 from twisted_p2p import Network, Node
+from twisted_p2p.nodes.pubsub import first_cursors
 from twisted_p2p.store.log import segments
 
 MAX_RATIO, MAX_BYTES = 1.1, 100
+FIRST_ROUNDS = 3
 SAMPLES = 101
 """The number of single messages whose median is taken, because periodic work falls into some."""
 
@@ -95,15 +98,17 @@ def send(port):
 
 
 async def compare(server, clients, at_once):
-    await server.serve(range(-at_once, 0))
+    tracemalloc.start()
+    for first in range(-FIRST_ROUNDS * at_once, 0, at_once):
+        await server.serve(range(first, first + at_once))
     before = await server.calls_per_message()
     gc.collect()
-    tracemalloc.start()
+    baseline = tracemalloc.get_traced_memory()[0]
     for first in range(0, clients, at_once):
         await server.serve(range(first, min(first + at_once, clients)))
     after = await server.calls_per_message()
     gc.collect()
-    retained = tracemalloc.get_traced_memory()[0] / clients
+    retained = (tracemalloc.get_traced_memory()[0] - baseline) / clients
     print(f"Calls per message: {before:,.0f} before {clients:,} clients, and {after:,.0f} after them.")
     print(f"Retained: {retained:,.1f} bytes per client.")
     return after <= MAX_RATIO * before and retained < MAX_BYTES
@@ -112,6 +117,7 @@ async def compare(server, clients, at_once):
 async def run(reactor, options):
     # The log's cache of long lines would look like growth. It fills only if a busy machine makes the bundles long.
     segments.MAX_CACHE_BYTES = 0
+    first_cursors.MAX_TOPICS = options.at_once  # So would this index, until it is full.
     with tempfile.TemporaryDirectory() as folder:
         node = Node(reactor, genesis=True, data_dir=folder)
         node.startService()
