@@ -4,6 +4,7 @@ import pytest
 
 from tests.growth.meters import count_calls, retained_bytes
 from tests.growth.visits import QUIET_TIME, VISITS, Site
+from twisted_p2p.core.trunks import tunnel_table
 from twisted_p2p.nodes.pubsub import first_cursors, resumption
 from twisted_p2p.store import consumer_records
 
@@ -45,6 +46,7 @@ def test_memory_and_calls_return_after_visits(name, monkeypatch):
     # The first visits must reach the limits on a run's topics and on the positions of its ended consumers.
     monkeypatch.setattr(first_cursors, "MAX_TOPICS", COUNT // 4)
     monkeypatch.setattr(resumption, "MAX_ENDED", COUNT // 4)
+    monkeypatch.setattr(tunnel_table, "MAX_TOTALS", COUNT // 4)
     monkeypatch.setattr(consumer_records, "_MAX_OUTDATED_LINES", 0)
     site = Site()
 

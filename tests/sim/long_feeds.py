@@ -78,10 +78,10 @@ class FoundFaultTests(SynchronousTestCase):
     def test_dictionary_fuzzer_finds_that_a_crashing_peer_blocks_when_complete(self):
         wait = Completion._wait
 
-        async def wait_for_round_without_failures(completion, until, subject):
-            await wait(completion, until, subject)
+        async def wait_for_round_without_failures(completion, *arguments):
+            await wait(completion, *arguments)
             while completion.skipped:
-                await wait(completion, until, subject)
+                await wait(completion, *arguments)
 
         self.patch(Completion, "_wait", wait_for_round_without_failures)
         self.assert_found("completion", map(dictionary_fuzz.play, feed_plans(dictionary_fuzz, 20)))

@@ -209,7 +209,7 @@ class PlantedLeakTests(SynchronousTestCase):
         self.assertIn("a file fetched by", self.violations("namesake"))
 
     def test_invitation_that_imports_a_namesake_is_detected(self) -> None:
-        self.patch(namesakes, "check_invitation", lambda *arguments: None)
+        self.patch(namesakes, "has_other_data", lambda *arguments: False)
         self.assertIn("mixes the groups", self.violations("invite an outsider", 3))
 
     def test_moved_archive_that_serves_a_namesake_is_detected(self) -> None:
