@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 from twisted.web.server import NOT_DONE_YET, Request
@@ -10,6 +9,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.nodes.files.result_types import parse_receipt_id
 from twisted_p2p.nodes.node import internals_of
+from twisted_p2p.nodes.signatures import is_peer_id
 from twisted_p2p.web.api_base import BadRequest, query_parameter, query_values
 from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 from twisted_p2p.web.task_progress import TaskEventStream
@@ -23,7 +23,6 @@ PEER_PREFIX_LENGTH = 12
 """The length of the peer id prefixes in the events."""
 MAX_LATE_PEERS = 50
 """The maximum number of peers in `also`. Their ids fit into the request line of a proxy."""
-_PEER_ID = re.compile("[0-9a-f]{64}")
 
 
 def follow_receipt(overview: NodeOverview, request: Request) -> Any:
@@ -49,7 +48,7 @@ def follow_receipt(overview: NodeOverview, request: Request) -> Any:
         reports.send(event(receipt))
 
     if also := query_values(request, "also"):
-        if len(also) > MAX_LATE_PEERS or not all(map(_PEER_ID.fullmatch, also)):
+        if len(also) > MAX_LATE_PEERS or not all(map(is_peer_id, also)):
             raise BadRequest(f"The query parameter also takes a whole peer id, at most {MAX_LATE_PEERS} times.")
         parts, message = internals_of(node), parse_receipt_id(sent)
         parts.check_running()

@@ -113,6 +113,7 @@ class ChoiceTests(GrownCase):
         self.assertEqual(self.asked(self.join()), 3)
 
     def test_members_behind_nat_do_not_count_as_elders(self):
+        self.world = VersionedWorld(3)  # With one seed in eight, a fourth elder is asked.
         hub = self.start()
         natted = [self.start(home=f"20.0.{number}.1") for number in range(1, MAX_ELDERS + 1)]
         self.start()
@@ -120,7 +121,7 @@ class ChoiceTests(GrownCase):
         self.grow(8)
         self.retire(hub)
         self.assert_complete(new := self.join())
-        self.assertLessEqual(self.asked(new), MAX_ELDERS // 2)  # 1 to 4, depending on the seed
+        self.assertLessEqual(self.asked(new), 3)
 
     def test_no_elder_is_asked_if_more_than_two_neighbours_cover_the_age(self):
         self.send(self.start())
