@@ -95,6 +95,22 @@ class TransfersTests(SynchronousTestCase):
             self.finish(self.ann.fetch(f"site@{self.bob.id}", self.folder / "copy", timeout=5))
             self.assertEqual(bool(folders.publisher_state("site", self.bob.id).error), not is_shared)
 
+    def test_follower_loses_that_error_when_the_publisher_stops_replying(self) -> None:
+        write_tree(self.folder, {"site/page": b"text"})
+        folders = internals_of(self.ann).folders
+        self.finish(self.bob.share(self.folder / "site"))
+        errors = []
+        for change in (
+            lambda: None,
+            lambda: self.bob.unshare(self.folder / "site"),
+            lambda: self.network.freeze(self.bob),
+        ):
+            change()
+            self.finish(self.ann.fetch(f"site@{self.bob.id}", self.folder / "copy", timeout=5))
+            state = folders.publisher_state("site", self.bob.id)
+            errors.append((state.is_offline, bool(state.error)))
+        self.assertEqual(errors, [(False, False), (False, True), (False, False)])
+
     def activity(self) -> tuple[str, int, bool]:
         """Return the activity of the first fetch, its senders, and whether it has a rate."""
         fetch = self.get()["fetches"][0]

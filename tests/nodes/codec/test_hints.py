@@ -213,6 +213,10 @@ class ConstraintTests(HintTestCase):
         self.assert_unsupported(kind, "would omit Record.state")
         check_type(type("Child", (kind,), {"__post_init__": lambda _: None}))
 
+    def test_model_in_a_field_leaves_the_other_fields_strict(self) -> None:
+        kind = dataclasses.make_dataclass("Record", [("pet", model({"lives": int})), ("count", int)])
+        self.assert_mismatch({"pet": {"lives": 9}, "count": "7"}, kind, "got `str`")
+
     def test_constrained_text_and_bytes_are_not_converted_to_each_other(self) -> None:
         import pydantic
 

@@ -38,6 +38,16 @@ class FirstCallbackTests(SynchronousTestCase):
         self.network.advance(10)
         self.assertCountEqual(self.listen(), [("deleted", None), ("edited", "server"), ("new", 2)])
 
+    def test_key_that_was_deleted_before_is_not_reported_for_a_higher_tombstone(self):
+        self.network.advance(10)
+        changes = self.listen()
+        changes.clear()
+        replica = self.laptop.dictionary("d")._replica
+        old = replica.entries.get("deleted")
+        replica.merge([("deleted", old._replace(stamp=old.stamp + 1))])
+        self.network.advance(1)
+        self.assertEqual((replica.entries.get("deleted").stamp, changes), (old.stamp + 1, []))
+
     def test_second_callback_gets_only_later_changes(self):
         self.network.advance(10)
         first, second = self.listen(), self.listen()
