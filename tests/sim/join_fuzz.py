@@ -8,8 +8,8 @@ which join through the youngest member, and only the last three request history.
 
 The oracle, `join_checks`, applies the contract for a peer's first messages (docs/reference/guarantees.md). Every plan
 checks that no new message is marked `replayed`, that each unmarked old one is a documented case
-(docs/internals/delivery.md), and that a loss, a fault in the last 30 seconds or a documented doubt explains each gap. A
-quarter of the plans have no faults, and also check the table of earlier messages (docs/internals/delivery.md) and the
+(docs/reference/delivery.md), and that a loss, a fault in the last 30 seconds or a documented doubt explains each gap. A
+quarter of the plans have no faults, and also check the table of earlier messages (docs/reference/delivery.md) and the
 requested history. Another quarter include peers of the last two minor versions. The oracle
 quotes the manual for each case that it accepts. `python -m tests.sim.join_marks` counts the marks.
 
