@@ -20,7 +20,7 @@ ERROR_HIDING_METHODS = "exists", "is_file", "is_dir"
 
 
 def find_import_cycle(modules: Iterable[Module]) -> list[str]:
-    """Return the modules of one cycle, or [] if there is none. Imports in functions and for type checking count.
+    """Return the modules of one cycle, or [] if there is none. Lazy imports and those in functions count.
 
     The imports of the package's `__init__` do not count, because it loads the public names lazily.
     """
@@ -113,7 +113,7 @@ class CheckerTests(SynchronousTestCase):
             "import twisted_p2p.a",
             "from twisted_p2p import a",
             "from .a import A",
-            "if TYPE_CHECKING:\n    from twisted_p2p.a import A",
+            "lazy from twisted_p2p.a import A",
             "def load():\n    from twisted_p2p.a import A",
         ):
             cycle = find_import_cycle(sample({"a": "from twisted_p2p.b import B", "b": source}))

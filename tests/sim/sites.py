@@ -642,7 +642,7 @@ class Site(VersionedWorld):
             replace(channels, peer_for=lambda _: self.current.adapter),
             replace(channels, Mailboxes=partial(RecordingMailboxes, seconds=clock.monotonic)),
             replace(mailboxes, **shared),
-            replace(held_file, HeldFile=lambda secret: _SimHeldFile(self.current, secret)),
+            replace(channels, HeldFile=lambda secret: _SimHeldFile(self.current, secret)),
             replace(held_file, time=SimpleNamespace(time=clock.monotonic)),
             replace(site_node, Network=make_network, always_use_standard_log=lambda: None),
             replace(site_node, thread_of=lambda network: network, lifecycle_of=lambda network: network),

@@ -18,6 +18,8 @@ from twisted_p2p.cli.declaring import Subcommands, complete_with
 from twisted_p2p.cli.stdio import CommandLineError, Screen
 from twisted_p2p.nodes.user_text import count, sanitise_text
 from twisted_p2p.run.exit_codes import EXIT_FAILURE, EXIT_SUCCESS
+lazy from twisted_p2p.errors import BadAddress
+lazy from twisted_p2p.run.invitation_input import read_join
 
 _JOIN_TIMEOUT = _LEAVE_TIMEOUT = 30.0
 
@@ -75,9 +77,6 @@ def _join(peer: ControlClient, screen: Screen, options: Namespace) -> int:
 
 
 def _read_invitation(text: str) -> str:
-    from twisted_p2p.errors import BadAddress
-    from twisted_p2p.run.invitation_input import read_join  # imported lazily: it needs the core
-
     try:
         return read_join(text)
     except BadAddress as error:

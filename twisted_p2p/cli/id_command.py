@@ -9,12 +9,11 @@ from twisted_p2p.cli.declaring import Subcommands
 from twisted_p2p.cli.stdio import Screen
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.run.exit_codes import EXIT_SUCCESS
+lazy from twisted_p2p.store.datadir import DataDir
 
 
 def print_id(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p id`. Raises RequestRejected."""
-    from twisted_p2p.store.datadir import DataDir  # imported lazily: it is slow to load
-
     try:
         found = DataDir.peer_id_in(peer.folder)
         if found is None and options.create:

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from twisted_p2p.core.actions import Action, Actions
 from twisted_p2p.core.peer import PeerCore
-
-if TYPE_CHECKING:
-    from twisted_p2p.store.log.spool import Spool
+lazy from twisted_p2p.store.log.spool import Spool
 
 
 def broadcast_spooled(spool: Spool | None, core: PeerCore, batches: list[bytes], now: float) -> Actions:

@@ -8,6 +8,7 @@ from typing import Any
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.user_text import normalise_name, sanitise_text
+lazy from twisted_p2p.core.wire.fields import MORE_MAX
 
 _MIN_ID_PREFIX = 4
 """The minimum length of an id prefix that identifies a peer, provided that it is unique."""
@@ -28,8 +29,6 @@ def short_name(peer: str, nick: str) -> str:
 
 def check_name_length(word: str) -> None:
     """Raise PeerLookupError if `word` is too long for any name. Normalising such a text could take very long."""
-    from twisted_p2p.core.wire.fields import MORE_MAX  # imported lazily: the `p2p` command must start quickly
-
     if len(word) > MORE_MAX:
         raise PeerLookupError(f"The name has {len(word):,} characters. No peer's name has more than {MORE_MAX}.")
 

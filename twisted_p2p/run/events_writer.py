@@ -15,7 +15,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
@@ -40,13 +40,11 @@ from twisted_p2p.run.events_resume import (
 )
 from twisted_p2p.run.resumed_output import ResumedOutput, resume_output
 from twisted_p2p.system import disk, machine
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.codec.messages import Message
-    from twisted_p2p.nodes.listener_queue import Item, TimedItem
-    from twisted_p2p.nodes.node import Node
-    from twisted_p2p.nodes.reader import Item as Read
-    from twisted_p2p.nodes.reader import MessageReader
+lazy from twisted_p2p.nodes.codec.messages import Message
+lazy from twisted_p2p.nodes.listener_queue import Item, TimedItem
+lazy from twisted_p2p.nodes.node import Node
+lazy from twisted_p2p.nodes.reader import Item as Read
+lazy from twisted_p2p.nodes.reader import MessageReader
 
 _READ_AHEAD_MESSAGES, _READ_AHEAD_BYTES = 10_000, 8 * 1024 * 1024
 """Read-ahead limits for the log, in messages and in bytes of JSON."""

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 
+lazy from twisted_p2p.core.redaction import INVITATION_PREFIX
+
 _BASE32 = re.compile(r"(?<![a-z0-9])(?=[a-f2-7]*[g-z])[a-z2-7]{32,}(?![a-z0-9])")
 """A piece of an invitation without its prefix. Hexadecimal ids do not match."""
 _PASSWORD = re.compile(r"://[^\s:/]*:(.+)@|password\s*=\s*(.+)", re.DOTALL)
@@ -47,9 +49,6 @@ def has_secret(word: str) -> bool:
 
 def _invitations(words: Sequence[str]) -> Iterator[str]:
     """Yield the parts of the arguments that may belong to an invitation, which the shell may have split."""
-    # The `p2p` command imports this module at start-up, when it must not load the core.
-    from twisted_p2p.core.redaction import INVITATION_PREFIX
-
     is_open = False
     for word in words:
         is_open = is_open and not word.startswith("--")

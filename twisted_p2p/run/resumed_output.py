@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from twisted_p2p.nodes.codec.messages import as_repeated
 from twisted_p2p.nodes.listener_queue import EventBacklog
 from twisted_p2p.nodes.node import Node, internals_of
 from twisted_p2p.nodes.pubsub.event_feed import LogProgress
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.listener_queue import Item, TimedItem
-    from twisted_p2p.store.delivery_positions import DeliveryPosition
+lazy from twisted_p2p.nodes.listener_queue import Item, TimedItem
+lazy from twisted_p2p.store.delivery_positions import DeliveryPosition
 
 _ATOMIC_WRITE = 4096
 """The bytes that Linux writes to a pipe whole or not at all (PIPE_BUF), so that an exit splits no line."""

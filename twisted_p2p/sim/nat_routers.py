@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 import attrs
 
-if TYPE_CHECKING:
-    from twisted_p2p.sim.peer import Address, SimPeer
+lazy from twisted_p2p.sim.peer import Address, SimPeer
 
 
 class NatPortPolicy(enum.Enum):

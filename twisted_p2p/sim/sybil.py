@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 import attrs
 
@@ -20,10 +20,8 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.reachability_format import LEVEL
 from twisted_p2p.sim.fake_signatures import CheapSigner
 from twisted_p2p.sim.peer import Address, SimPeer, TrafficCounters
-
-if TYPE_CHECKING:
-    from twisted_p2p.sim.connection import SimConnection
-    from twisted_p2p.sim.world import World
+lazy from twisted_p2p.sim.connection import SimConnection
+lazy from twisted_p2p.sim.world import World
 
 _ADVERTISED_PEERS = 100
 """The number of other Sybil peers that one response advertises."""

@@ -9,6 +9,8 @@ import stat
 from collections.abc import Iterator
 from typing import Any
 
+lazy import psutil
+
 PARENT_ADVICE = (
     "Your program's start-up code may have run again. With Flask's debug mode, turn the reloader off "
     '(use_reloader=False). With multiprocessing, start the peer only under `if __name__ == "__main__":`'
@@ -44,8 +46,6 @@ def is_parent(pid: int) -> bool:
 
 def listening_parent(interface: str, port: int) -> int:
     """Return the pid of such an ancestor whose listening socket conflicts with `interface` and `port`, or else 0."""
-    import psutil
-
     for parent in _python_parents():
         with contextlib.suppress(psutil.Error, OSError):
             for each in parent.net_connections("tcp"):
@@ -56,8 +56,6 @@ def listening_parent(interface: str, port: int) -> int:
 
 def _python_parents() -> Iterator[Any]:
     """Yield the ancestors with this process's executable. A fork server or a launcher may be in between."""
-    import psutil  # imported lazily: it takes 20 ms
-
     with contextlib.suppress(psutil.Error, OSError):
         own = psutil.Process()
         for parent in own.parents():

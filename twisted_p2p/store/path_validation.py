@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from twisted_p2p.store.safe_filenames import invalid_windows_component
 from twisted_p2p.system import machine
+lazy from twisted_p2p.core.redaction import is_credential, redact_name
 
 AnyPath = str | os.PathLike[str]
 
@@ -24,9 +25,6 @@ def full_path(path: AnyPath) -> str:
 
     An invitation or a URL with a password is refused unless that path exists, because logs and errors would show it.
     """
-    # The `p2p` command imports this module at start-up, when it must not load the core.
-    from twisted_p2p.core.redaction import is_credential
-
     text = os.fsdecode(path)
     if not text:
         raise BadPath("the path is empty; give the name of a file or folder.")
@@ -61,8 +59,6 @@ def shown_path(path: AnyPath) -> str:
 
     Do not chain the OSError to such a message, because it has the whole path.
     """
-    from twisted_p2p.core.redaction import redact_name
-
     text = os.fsdecode(path)
     missing = _missing_part(text)
     name = missing.replace("\0", "")  # UTF-16 that was read as UTF-8

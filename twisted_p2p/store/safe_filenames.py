@@ -7,6 +7,8 @@ import os
 import re
 from unicodedata import category
 
+lazy from twisted_p2p.core.unicode_forms import is_printable, normalise
+
 NAME_MAX = 200
 """Maximum length of a name in UTF-8 bytes. Most file systems allow 255, but a download adds a suffix."""
 _SUFFIX_MAX = 20
@@ -25,8 +27,6 @@ def safe_name(name: object, fallback: str) -> str:
         fallback: The name to use if nothing is left.
     """
     text = name if isinstance(name, str) else ""
-    from twisted_p2p.core.unicode_forms import is_printable, normalise  # imported lazily: `p2p` must start quickly
-
     text = re.split(r"[/\\]", text.rstrip("/\\"))[-1]
     if len(text) > _MAX_EXAMINED:
         text = text[: _MAX_EXAMINED // 2] + text[-_MAX_EXAMINED // 2 :]

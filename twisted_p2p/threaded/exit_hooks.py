@@ -8,6 +8,7 @@ import sys
 import time
 import weakref
 from collections.abc import Callable
+lazy from multiprocessing import parent_process, util
 
 
 class _ProcessSentinel:
@@ -37,18 +38,15 @@ def call_at_exit(stop: Callable[[], object], end_wait: Callable[[], object] = bo
         A function that unregisters `stop`.
     """
     finalizer = weakref.finalize(_process, _stop, stop, end_wait)
-    if "multiprocessing.util" in sys.modules:
-        from multiprocessing import parent_process, util
+    if "multiprocessing.util" in sys.modules and parent_process() is not None:
+        # Run after the child's queues are flushed (priority -5), because other processes may be waiting for them.
+        job = util.Finalize(None, finalizer, exitpriority=-10)
 
-        if parent_process() is not None:
-            # Run after the child's queues are flushed (priority -5), because other processes may be waiting for them.
-            job = util.Finalize(None, finalizer, exitpriority=-10)
+        def unregister() -> None:
+            finalizer.detach()
+            job.cancel()
 
-            def unregister() -> None:
-                finalizer.detach()
-                job.cancel()
-
-            return unregister
+        return unregister
     return finalizer.detach
 
 

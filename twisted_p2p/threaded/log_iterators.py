@@ -8,7 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred
 
@@ -17,11 +17,8 @@ from twisted_p2p.net.after_fork import FORKED_CHILD_ERROR, check_for_fork
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import Item
 from twisted_p2p.threaded.node_thread import NodeThread
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.archive.history_reader import HistoryProgress, HistoryReader
-    from twisted_p2p.nodes.reader import MessageReader
-
+lazy from twisted_p2p.nodes.archive.history_reader import HistoryProgress, HistoryReader
+lazy from twisted_p2p.nodes.reader import MessageReader
 
 Batch = Future["list[Item]"]
 

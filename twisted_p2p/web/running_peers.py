@@ -14,6 +14,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+lazy from platformdirs import user_state_path
+
 from twisted_p2p.system import disk
 
 SOCKET = "control"
@@ -42,8 +44,6 @@ def running_folder() -> Path:
     Raises:
         RuntimeError: The user has no home directory.
     """
-    from platformdirs import user_state_path
-
     return user_state_path("twisted-p2p", appauthor=False) / "running"
 
 

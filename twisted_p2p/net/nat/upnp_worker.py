@@ -35,6 +35,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 from urllib.parse import urljoin, urlsplit
+lazy import http.client
 
 DESCRIPTION = "twisted_p2p"
 """Marks our mappings in the router's table."""
@@ -122,8 +123,6 @@ class MappingTable:
 
 def fetch_description(location: str) -> str:
     """Return a device's description, or "" after any failure. Redirects are not followed."""
-    import http.client  # imported lazily: most gateways have one connection
-
     url = urlsplit(location)
     with (
         contextlib.suppress(OSError, ValueError, http.client.HTTPException),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import attrs
 from twisted.logger import Logger
 
@@ -11,10 +9,8 @@ from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.queries import verifier_of
 from twisted_p2p.core.wire import BadFrame, Broadcast, bundle_bytes, decode_bundle
 from twisted_p2p.net.logs.log_limits import RepeatFilter
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.archive.database import StoredRow
-    from twisted_p2p.nodes.interfaces import LocalNode
+lazy from twisted_p2p.nodes.archive.database import StoredRow
+lazy from twisted_p2p.nodes.interfaces import LocalNode
 
 REPEAT_INTERVAL = 600.0
 """Seconds until the same row is logged again."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from twisted_p2p.errors import DictionaryFull
 from twisted_p2p.nodes.dictionary.keeper import DictionaryKeeper
@@ -12,9 +11,7 @@ from twisted_p2p.nodes.dictionary.page_codec import Rows, canonical
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.dictionary.stored_hashes import StoredHashes
 from twisted_p2p.store.dictionary_db import DictionaryDatabase
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.interfaces import LocalNode
+lazy from twisted_p2p.nodes.interfaces import LocalNode
 
 
 class StoredEntries(LwwMap):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import attrs
 
@@ -17,9 +17,7 @@ from twisted_p2p.core import queries
 from twisted_p2p.core.joining import view as join_view
 from twisted_p2p.core.shell_interface import IPeerShell
 from twisted_p2p.errors import LogError
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.groups.joining import GroupJoiner
+lazy from twisted_p2p.nodes.groups.joining import GroupJoiner
 
 RECONNECT_SECONDS = 5.0
 """How long after a restart requests to all peers wait for the first link. A guess, which allows for a few dials."""

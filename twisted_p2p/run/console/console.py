@@ -5,7 +5,6 @@ from __future__ import annotations
 import collections
 import os
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING
 
 import attrs
 from twisted.internet import defer
@@ -28,12 +27,10 @@ from twisted_p2p.run.events_writer import LineWriter
 from twisted_p2p.run.resumed_output import ResumedOutput, resume_output
 from twisted_p2p.store.text_decoding import InputLineDecoder, describe_faults
 from twisted_p2p.system import machine
-
-if TYPE_CHECKING:
-    from twisted_p2p.core.actions import Receipt
-    from twisted_p2p.nodes.codec.messages import Message, Prepared
-    from twisted_p2p.nodes.listener_queue import Item, TimedItem
-    from twisted_p2p.nodes.node import Node
+lazy from twisted_p2p.core.actions import Receipt
+lazy from twisted_p2p.nodes.codec.messages import Message, Prepared
+lazy from twisted_p2p.nodes.listener_queue import Item, TimedItem
+lazy from twisted_p2p.nodes.node import Node
 
 TYPING_HINT = "Type a line to broadcast it; press Ctrl-C to leave."
 _RETRY_DELAY = 1.0

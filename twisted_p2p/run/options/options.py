@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Collection, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import attrs
 from twisted.python import usage
@@ -57,10 +57,9 @@ from twisted_p2p.store.dir_lock import lock_holder_pid
 from twisted_p2p.store.path_validation import shown_path
 from twisted_p2p.store.text_decoding import decode_argument
 from twisted_p2p.web.access_control import read_origin
-
-if TYPE_CHECKING:
-    from twisted_p2p.nodes.folders.following import FollowEntry
-    from twisted_p2p.run.options.tunnel_tables import TunnelEntry
+lazy from twisted_p2p.core.trunks.naming import read_group_name
+lazy from twisted_p2p.nodes.folders.following import FollowEntry
+lazy from twisted_p2p.run.options.tunnel_tables import TunnelEntry
 
 GENESIS = ("127.0.0.1", PORT)
 NETWORK = "p2p"
@@ -289,8 +288,6 @@ class Options(usage.Options):
 
     def opt_group(self, text: str) -> None:
         """NAME of a group to join or create, or NAME:private to wait for an invitation, or NAME:public. Repeatable."""
-        from twisted_p2p.core.trunks.naming import read_group_name  # imported lazily: many peers have no group
-
         name, colon, kind = text.partition(":")
         with as_usage_error("--group"):
             arguments = self["group"].setdefault(read_group_name(name), {})

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from twisted_p2p.nodes.node import GroupNode, Node, internals_of
 from twisted_p2p.nodes.peer_names import short_name
 from twisted_p2p.nodes.user_text import names_text, rejoin_advice
-
-if TYPE_CHECKING:
-    from twisted_p2p.web.monitor.warnings import Finding
+lazy from twisted_p2p.web.monitor.warnings import Finding
 
 GROUP_STATES = ("joining", "joined", "failed", "open", "expelled")
 _NOT_PASSED_ON = ("not-joined", "alone", "expelled", "busy", "clock", "disk-full", "group-failed", "group-split")
